@@ -13,7 +13,8 @@ TIME_MAX = (1 << 63) - 1
 
 
 class ClusterClock:
-    """A monotonic clock. `now` never decreases, even if a new leader's timestamps start below its predecessor's."""
+    """A monotonic clock. `now` never decreases, even if a new leader's timestamps are lower than the previous
+    leader's."""
 
     __slots__ = ("now",)
 

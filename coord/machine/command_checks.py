@@ -95,12 +95,13 @@ def decode(payload: bytes, version: int = ANY_VERSION) -> Command:
         raise BadCommand(f"no operation has the number {command[0]}")
     check(command)
     if version < 2 and command[0] == TRANSACTION and any(one[0] in _COMPARES_OF_VERSION_2 for one in command[4]):
-        raise BadCommand("this condition can be used once all members run a release that knows it")
+        raise BadCommand("this condition cannot be used until all members run a release that supports it")
     return command
 
 
 def sender(payload: bytes) -> tuple[int, int] | None:
-    """Return the (session, sequence) of a command that `decode` rejected, or None if they cannot be determined."""
+    """Return the session ID and sequence number of a command that `decode` rejected, or None if they cannot be
+    determined."""
     try:
         command = _unpack(payload)
         if command[0] == OPEN_SESSION and len(command) > 1:
@@ -116,7 +117,7 @@ def sender(payload: bytes) -> tuple[int, int] | None:
 
 def _unpack(payload: bytes) -> Command:
     if len(payload) > COMMAND_BYTES_MAX:
-        raise BadCommand(f"{len(payload)} bytes, more than any command has")
+        raise BadCommand(f"the command is too large ({len(payload)} bytes)")
     try:
         # Use tuples, because an empty tuple costs no memory. Limit the number of arrays during unpacking: a 2 MB
         # payload could otherwise expand a hundredfold and block every member for a third of a second.
@@ -129,19 +130,20 @@ def _unpack(payload: bytes) -> Command:
             list_hook=_counted_arrays() if len(payload) > HARMLESS_BYTES else None,
         )
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise BadCommand(f"not msgpack: {error}") from error
+        raise BadCommand(f"the command is not valid msgpack: {error}") from error
     if type(command) is not tuple or not command or type(command[0]) is not int:
-        raise BadCommand("not an array that starts with an operation number")
+        raise BadCommand("the command must be an array that starts with an operation number")
     return command
 
 
 def _counted_arrays() -> Callable[[Any], Any]:
-    """Return a msgpack list hook that limits the number of arrays. It is called once per array, innermost first."""
+    """Return a msgpack list hook that limits the number of arrays. msgpack calls the hook once per array, innermost
+    first."""
     numbers = iter(range(_ARRAYS_MAX))
 
     def count(array: Any) -> Any:
         if next(numbers, None) is None:
-            raise ValueError(f"more than {_ARRAYS_MAX} arrays")
+            raise ValueError(f"the command contains more than {_ARRAYS_MAX} arrays")
         return array
 
     return count
@@ -149,7 +151,7 @@ def _counted_arrays() -> Callable[[Any], Any]:
 
 def _need(condition: bool, what: str) -> None:
     if not condition:
-        raise BadCommand(f"bad {what}")
+        raise BadCommand(f"invalid {what}")
 
 
 def _is_number(field: object, low: int, high: int = SIGNED_MAX) -> bool:
@@ -162,7 +164,7 @@ def _is_session(field: object) -> bool:
 
 def _check_sender(command: Command, length: int) -> None:
     if len(command) != length:
-        raise BadCommand(f"{len(command)} fields instead of {length}")
+        raise BadCommand(f"the command has {len(command)} fields, expected {length}")
     session, sequence, low_water = command[1], command[2], command[3]
     if not (
         type(session) is type(sequence) is type(low_water) is int
@@ -170,14 +172,14 @@ def _check_sender(command: Command, length: int) -> None:
         and 0 <= low_water < sequence <= SIGNED_MAX
         and sequence - low_water <= WINDOW
     ):
-        raise BadCommand("bad session, sequence or low water")
+        raise BadCommand("invalid session ID, sequence number or low-water mark")
 
 
 def _check_put_fields(key: object, value: object, ephemeral: object, ttl: object) -> None:
     if not is_text(key, KEY_BYTES_MAX):
-        raise BadCommand("bad key")
+        raise BadCommand("invalid key")
     if not (type(value) is bytes and type(ephemeral) is bool and type(ttl) is int and 0 <= ttl <= SIGNED_MAX):
-        raise BadCommand("bad value, ephemeral flag or ttl")
+        raise BadCommand("invalid value, ephemeral flag or TTL")
 
 
 def _check_open(command: Command) -> None:
@@ -185,7 +187,7 @@ def _check_open(command: Command) -> None:
     _, session, owner, instance, ttl, replaces, gone = command
     _need(_is_session(session) and _is_number(instance, 0, UNSIGNED_MAX), "session or instance")
     _need(is_text(owner, OWNER_BYTES_MAX), "owner")
-    _need(_is_number(ttl, 1) and _is_number(replaces, 0, UNSIGNED_MAX) and type(gone) is bool, "ttl, replaced or gone")
+    _need(_is_number(ttl, 1) and _is_number(replaces, 0, UNSIGNED_MAX) and type(gone) is bool, "session parameters")
 
 
 def _check_expire(command: Command) -> None:
@@ -206,7 +208,7 @@ def _check_limits(command: Command) -> None:
 
 def _check_report(command: Command) -> None:
     _need(len(command) == 4 and is_text(command[1], OWNER_BYTES_MAX), "owner")
-    _need(_is_number(command[2], 1) and _is_number(command[3], 0, UNSIGNED_MAX), "index or state hash")
+    _need(_is_number(command[2], 1) and _is_number(command[3], 0, UNSIGNED_MAX), "state hash report")
 
 
 def _check_epoch(command: Command) -> None:
@@ -215,7 +217,7 @@ def _check_epoch(command: Command) -> None:
 
 def _check_close_gate(command: Command) -> None:
     _need(len(command) == 5 and _is_number(command[1], 1, EPOCH_MAX), "epoch")
-    _need(_is_number(command[2], 1) and _is_number(command[3], 0) and type(command[4]) is bool, "wait, time or flag")
+    _need(_is_number(command[2], 1) and _is_number(command[3], 0) and type(command[4]) is bool, "gate parameters")
 
 
 def _check_limit_ttl(command: Command) -> None:
@@ -238,7 +240,7 @@ def _check_put(command: Command) -> None:
     _, _, _, _, key, value, ephemeral, ttl, expected = command
     _check_put_fields(key, value, ephemeral, ttl)
     if type(expected) is not int or not ANY <= expected <= SIGNED_MAX:
-        raise BadCommand("bad expected revision")
+        raise BadCommand("invalid expected revision")
 
 
 def _check_delete(command: Command) -> None:
@@ -250,7 +252,7 @@ def _check_delete(command: Command) -> None:
 def _check_renew_key(command: Command) -> None:
     _check_sender(command, 7)
     _need(is_text(command[4], KEY_BYTES_MAX), "key")
-    _need(_is_number(command[5], 1) and _is_number(command[6], ANY), "ttl or expected revision")
+    _need(_is_number(command[5], 1) and _is_number(command[6], ANY), "TTL or revision")
 
 
 def _check_delete_prefix(command: Command) -> None:
@@ -317,7 +319,7 @@ def _check_report_branch(command: Command) -> None:
 
 def check_changes(compares: Any, operations: Any) -> None:
     """Raise BadCommand unless the arguments are valid fields of a `transaction` command."""
-    _need(type(compares) is tuple and len(compares) <= COMPARES_MAX, "compares")
+    _need(type(compares) is tuple and len(compares) <= COMPARES_MAX, "comparisons")
     _need(type(operations) is tuple and len(operations) <= OPERATIONS_MAX, "operations")
     for compare in compares:
         _check_compare(compare)
@@ -330,41 +332,42 @@ def check_changes(compares: Any, operations: Any) -> None:
         else:
             _need(operation[0] == DELETE and len(operation) == 2 and is_text(operation[1], KEY_BYTES_MAX), "delete")
         keys.add(operation[1])
-    _need(len(keys) == len(operations), "operations: one key twice")
+    _need(len(keys) == len(operations), "operations (duplicate key)")
 
 
 def _check_compare(compare: object) -> None:
     if type(compare) is not tuple or len(compare) < 2 or type(compare[0]) is not int:
-        raise BadCommand("bad compare")
+        raise BadCommand("invalid comparison")
     if compare[0] == COMPARE_REVISION:
-        _need(len(compare) == 3 and is_text(compare[1], KEY_BYTES_MAX) and _is_number(compare[2], ABSENT), "compare")
+        _need(len(compare) == 3 and is_text(compare[1], KEY_BYTES_MAX) and _is_number(compare[2], ABSENT), "comparison")
     elif compare[0] == COMPARE_VALUE:
-        _need(len(compare) == 3 and is_text(compare[1], KEY_BYTES_MAX) and type(compare[2]) is bytes, "compare")
+        _need(len(compare) == 3 and is_text(compare[1], KEY_BYTES_MAX) and type(compare[2]) is bytes, "comparison")
     elif compare[0] in (COMPARE_EXISTS, COMPARE_EMPTY):
-        _need(len(compare) == 2 and is_text(compare[1], KEY_BYTES_MAX), "key or prefix of a compare")
+        _need(len(compare) == 2 and is_text(compare[1], KEY_BYTES_MAX), "comparison key")
     else:
-        _need(compare[0] == COMPARE_HOLD and len(compare) == 5, "kind of compare")
-        _need(is_text(compare[1], LOCK_NAME_BYTES_MAX) and _is_session(compare[2]), "lock or session of a hold")
-        _need(_is_number(compare[3], 1) and _is_number(compare[4], 1), "request or token of a hold")
+        _need(compare[0] == COMPARE_HOLD and len(compare) == 5, "comparison type")
+        _need(is_text(compare[1], LOCK_NAME_BYTES_MAX) and _is_session(compare[2]), "lock or session")
+        _need(_is_number(compare[3], 1) and _is_number(compare[4], 1), "request or token")
 
 
 def _check_acquire(command: Command) -> None:
     _check_sender(command, 12)
     _, _, _, _, name, shared, permits, priority, wait, delay, reclaim, value = command
     if not is_text(name, LOCK_NAME_BYTES_MAX):
-        raise BadCommand("bad lock name")
+        raise BadCommand("invalid lock name")
     if not (type(shared) is type(wait) is type(reclaim) is bool):
-        raise BadCommand("bad flag of a lock request")
+        raise BadCommand("invalid flag in a lock request")
     if not (type(permits) is int and 1 <= permits <= (1 if shared else PERMITS_MAX)):
-        raise BadCommand("bad permits")
+        raise BadCommand("invalid number of permits")
     if not (type(priority) is type(delay) is int and -PRIORITY_MAX <= priority <= PRIORITY_MAX):
-        raise BadCommand("bad priority or delay")
+        raise BadCommand("invalid priority or lock-delay")
     if not (0 <= delay <= LOCK_DELAY_MAX and is_lock_value(value)):
-        raise BadCommand("bad delay or lock value")
+        raise BadCommand("invalid lock-delay or lock value")
 
 
 def _check_hold(command: Command, length: int) -> None:
-    """Check the fields with which all commands about a hold begin: the sender, the lock, the request and its token."""
+    """Validate the fields common to all commands on a held lock: the sender, the lock name, the request and the
+    token."""
     _check_sender(command, length)
     _need(is_text(command[4], LOCK_NAME_BYTES_MAX), "lock name")
     _need(_is_number(command[5], 1) and _is_number(command[6], 1), "request or token")
@@ -378,7 +381,7 @@ def _check_release(command: Command) -> None:
 
 def _check_cancel(command: Command) -> None:
     _check_sender(command, 6)
-    _need(is_text(command[4], LOCK_NAME_BYTES_MAX) and _is_number(command[5], 1), "lock name or request")
+    _need(is_text(command[4], LOCK_NAME_BYTES_MAX) and _is_number(command[5], 1), "lock or request")
 
 
 def _check_acquire_for(command: Command) -> None:

@@ -1,4 +1,4 @@
-"""Operation numbers, bounds and encoders for the state machine's commands. Encoding runs on the caller's thread.
+"""Operation numbers, size limits and encoders for the state machine's commands. Encoding runs on the caller's thread.
 
 A command is a msgpack array that starts with its operation number. For operations from CLOSE_SESSION up, the next
 fields are the session, the sequence number and the low-water mark. These provide exactly-once execution: a session
@@ -80,7 +80,7 @@ Command = tuple[Any, ...]
 
 
 class BadCommand(ValueError):
-    """A payload is not a valid command. The message gives the reason."""
+    """Raised when a payload is not a valid command. The message gives the reason."""
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -88,7 +88,7 @@ class BadCommand(ValueError):
 
 
 def open_session(session: int, owner: str, instance: int, ttl: int, replaces: int = 0, gone: bool = False) -> bytes:
-    """Open `session`, a random number from 1 to 2**64 - 1, for the member or client named `owner`.
+    """Open a session for the member or client named `owner`. `session` is a random ID from 1 to 2**64 - 1.
 
     `instance` distinguishes the processes of one owner. `replaces` is the owner's previous session, or 0. That session
     ends and releases everything it holds. If the owner has a different live session, the command has no effect, because
@@ -99,17 +99,20 @@ def open_session(session: int, owner: str, instance: int, ttl: int, replaces: in
 
 
 def expire_session(session: int, proposer_term: int) -> bytes:
-    """End `session`, unless the command's entry has another term: a deposed leader must not expire any session."""
+    """Expire `session`. The command is ignored if its log entry is not from `proposer_term`, because a deposed leader
+    must not expire sessions."""
     return pack((EXPIRE_SESSION, session, proposer_term))
 
 
 def tick() -> bytes:
-    """Expire the keys, holds and lock-delays that are due. Other commands advance the clock but expire nothing."""
+    """Expire the keys, held locks and lock-delays whose time is up. Other commands advance the clock but do not expire
+    anything."""
     return pack((TICK,))
 
 
 def set_limits(limits: Limits, replaces: int) -> bytes:
-    """Set the limits if the current ones were set at index `replaces` (0 if never). A late duplicate has no effect."""
+    """Replace the limits, provided that the current limits were set at log index `replaces` (0 if they were never set).
+    A late duplicate therefore has no effect."""
     return pack((SET_LIMITS, replaces, limits.row()))
 
 
@@ -120,29 +123,39 @@ def report_hash(owner: str, index: int, state_hash: int) -> bytes:
 
 
 def set_epoch(epoch: int) -> bytes:
-    """Raise the epoch, with which every fencing token begins, to `epoch`, 1 to EPOCH_MAX. Does nothing if the epoch is
-    that high already. No lock is granted before the first epoch is set."""
+    """Raise the epoch, which is the prefix of every fencing token, to `epoch` (1 to EPOCH_MAX).
+
+    Does nothing if the current epoch is at least as high. No lock is granted before the first epoch is set.
+    """
     return pack((SET_EPOCH, epoch))
 
 
 def close_gate(epoch: int, wait: int, unix_time: int, recovered: bool = False) -> bytes:
-    """Raise the epoch to `epoch`, and grant no lock for `wait`. Does nothing if the epoch is that high already, or if
-    there is one and the group was not `recovered`. `unix_time`, in seconds, is kept for monitoring. Since version 3."""
+    """Raise the epoch to `epoch`, and suspend lock grants for `wait` nanoseconds. Requires protocol version 3.
+
+    Does nothing if the current epoch is at least as high. Also does nothing if an epoch is already set and `recovered`
+    is false. `unix_time`, in seconds, is kept for monitoring.
+    """
     return pack((CLOSE_GATE, epoch, wait, unix_time, recovered))
 
 
 def limit_ttl(ttl: int) -> bytes:
-    """Reject sessions and holds with a TTL above `ttl`; 0 removes the limit. Since version 3."""
+    """Set the maximum TTL of sessions and locks to `ttl`, or remove the limit if `ttl` is 0. Requires protocol version
+    3."""
     return pack((LIMIT_TTL, ttl))
 
 
 def set_roster(roster: Roster) -> bytes:
-    """Set the roster of the registers, if its version (`epoch`) directly follows the current one."""
+    """Set the roster, which lists the Paxos proposers and acceptors of the registers.
+
+    The command is ignored unless the roster's version (`epoch`) directly follows the current version.
+    """
     return pack((SET_ROSTER, *roster))
 
 
 def set_id_prefix(prefix: int) -> bytes:
-    """Start new transaction IDs with `prefix`, 1 to 2**64 - 1, instead of the group's number. Since version 3."""
+    """Use `prefix` (1 to 2**64 - 1) instead of the group number at the start of new transaction IDs. Requires protocol
+    version 3."""
     return pack((SET_ID_PREFIX, prefix))
 
 
@@ -175,13 +188,15 @@ def delete(session: int, sequence: int, low_water: int, key: str, expected: int 
 
 
 def renew_key(session: int, sequence: int, low_water: int, key: str, ttl: int, expected: int = ANY) -> bytes:
-    """Make the existing `key` expire `ttl` from now, without a new revision. See `put` for `expected`. Since version
-    2."""
+    """Reset the TTL of an existing key to `ttl` without creating a new revision.
+
+    `expected` has the same meaning as in `put`. Requires protocol version 2.
+    """
     return pack((RENEW_KEY, session, sequence, low_water, key, ttl, expected))
 
 
 def delete_prefix(session: int, sequence: int, low_water: int, prefix: str) -> bytes:
-    """Delete all keys that begin with `prefix`, at one revision. Since version 2."""
+    """Delete all keys that start with `prefix`, in a single revision. Requires protocol version 2."""
     return pack((DELETE_PREFIX, session, sequence, low_water, prefix))
 
 
@@ -195,7 +210,8 @@ def move(
     to: str = "",
     claim: str = "",
 ) -> bytes:
-    """Advance the move to etcd from stage `before` of this `attempt` to stage `after` (see `coord.machine.move`).
+    """Advance the migration to etcd from stage `before` to stage `after`, within the given `attempt` (see
+    `coord.machine.move`).
 
     If the move is not at that stage, as with the default arguments, this only queries its progress. Since version 2.
     """
@@ -205,7 +221,8 @@ def move(
 def transaction(
     session: int, sequence: int, low_water: int, compares: Sequence[Command], operations: Sequence[Command]
 ) -> bytes:
-    """Apply all `operations` at one revision if all `compares` succeed. The operations must have distinct keys."""
+    """Apply all `operations` in a single revision if all comparisons in `compares` succeed. The operations must have
+    distinct keys."""
     return pack((TRANSACTION, session, sequence, low_water, compares, operations))
 
 
@@ -228,9 +245,14 @@ def commit(
 
 
 def resolve(session: int, sequence: int, low_water: int, id: str, witness: str = "", committed: bool = False) -> bytes:
-    """Abort the transaction `id` if it is undecided. `committed` decides an intent if `witness` is its marker, and a
-    transaction in doubt if `witness` is one of its reported branches. Since version 3, an intent can also be aborted
-    with one of its branches as `witness`. Its record then stays until the branches are acknowledged."""
+    """Decide the outcome of the unresolved transaction `id`.
+
+    An undecided transaction is aborted. For an intent, `committed` gives the outcome if `witness` is the intent's
+    marker. For a transaction in doubt, `committed` gives the outcome if `witness` is one of the reported branches.
+
+    Since version 3, an intent can also be aborted with one of its branches as `witness`. Its record then stays until
+    the branches are acknowledged.
+    """
     return pack((RESOLVE, session, sequence, low_water, id, witness, committed))
 
 
@@ -252,7 +274,8 @@ def acknowledge(
 
 
 def report_branch(session: int, sequence: int, low_water: int, id: str, branch: str, age: int | None) -> bytes:
-    """Report a prepared `branch` of a transaction that is in doubt, or that another group started. Since version 3.
+    """Report a prepared `branch` of a transaction that is in doubt or that another group started. Requires protocol
+    version 3.
 
     The transaction is listed as unfinished until the branch is acknowledged, unless the group knows the outcome or
     `age` proves an abort. `age` is the time since the prepare. With None, an abort is never presumed.
@@ -261,32 +284,34 @@ def report_branch(session: int, sequence: int, low_water: int, id: str, branch: 
 
 
 def compare_revision(key: str, revision: int) -> Command:
-    """Return a compare that succeeds if `key` has this revision, or does not exist if `revision` is ABSENT."""
+    """Return a comparison that succeeds if `key` has this revision. With ABSENT, it succeeds if the key does not
+    exist."""
     return (COMPARE_REVISION, key, revision)
 
 
 def compare_exists(key: str) -> Command:
-    """Return a compare that succeeds if `key` exists. Since version 2."""
+    """Return a comparison that succeeds if `key` exists. Requires protocol version 2."""
     return (COMPARE_EXISTS, key)
 
 
 def compare_empty(prefix: str) -> Command:
-    """Return a compare that succeeds if no key starts with `prefix`. Since version 2."""
+    """Return a comparison that succeeds if no key starts with `prefix`. Requires protocol version 2."""
     return (COMPARE_EMPTY, prefix)
 
 
 def compare_value(key: str, value: bytes) -> Command:
-    """Return a compare that succeeds if `key` has exactly this encoded value. Since version 2."""
+    """Return a comparison that succeeds if `key` has exactly this encoded value. Requires protocol version 2."""
     return (COMPARE_VALUE, key, value)
 
 
 def compare_hold(name: str, session: int, request: int, token: int) -> Command:
-    """Return a compare that succeeds if `request` of `session` (any session) holds the lock `name` with `token`."""
+    """Return a comparison that succeeds if the given request holds the lock `name` with `token`. The request may belong
+    to any session."""
     return (COMPARE_HOLD, name, session, request, token)
 
 
 def put_operation(key: str, value: bytes, ephemeral: bool = False, ttl: int = 0) -> Command:
-    """Return a put operation for `transaction`. The arguments are those of `put`."""
+    """Return a put operation for `transaction`. The arguments have the same meaning as in `put`."""
     return (PUT, key, value, ephemeral, ttl)
 
 
@@ -313,12 +338,10 @@ def acquire(
 
     Up to `permits` requests can hold the lock at a time, and all requests must pass the same number. `shared` requests,
     which require 1 permit, can hold it together. Higher priorities are served first. Without `wait`, the lock is
-    granted
-    immediately or not at all. `value` is visible to other clients.
+    granted immediately or not at all. `value` is visible to other clients.
 
     If the session is lost while it holds the lock, the lock stays unavailable for `delay`. A request from the same
-    owner
-    with `reclaim` skips that delay and all waiters.
+    owner with `reclaim` skips that delay and all waiters.
 
     With a `ttl` above 0 (since version 2), the hold also expires that long after it was granted.
     """
@@ -327,16 +350,21 @@ def acquire(
 
 
 def renew_hold(session: int, sequence: int, low_water: int, name: str, request: int, ttl: int) -> bytes:
-    """Make the hold of this session's `request` on `name` expire `ttl` from now, unless a renewal with a higher
-    sequence number was already applied. Since version 2."""
+    """Reset the TTL of the lock `name`, held by this session's `request`, to `ttl`.
+
+    The command is ignored if a renewal with a higher sequence number was already applied. Requires protocol version 2.
+    """
     return pack((RENEW_HOLD, session, sequence, low_water, name, request, ttl))
 
 
 def release(
     session: int, sequence: int, low_water: int, name: str, request: int, token: int, successor: str = ""
 ) -> bytes:
-    """Release the hold that `request` of this session has on `name` with this token. The first waiter of the owner
-    `successor` moves to the head of the queue before the lock is granted again."""
+    """Release the lock `name`, which this session's `request` holds with `token`.
+
+    If `successor` names an owner, that owner's first waiting request moves to the head of the queue before the lock is
+    granted again.
+    """
     return pack((RELEASE, session, sequence, low_water, name, request, token, successor))
 
 
@@ -346,17 +374,17 @@ def cancel(session: int, sequence: int, low_water: int, name: str, request: int)
 
 
 def set_value(session: int, sequence: int, low_water: int, name: str, request: int, token: int, value: bytes) -> bytes:
-    """Set the published value of the hold that this session's `request` has on `name` with this token."""
+    """Set the value that is published with the lock `name`, which this session's `request` holds with `token`."""
     return pack((SET_VALUE, session, sequence, low_water, name, request, token, value))
 
 
 def downgrade(session: int, sequence: int, low_water: int, name: str, request: int, token: int) -> bytes:
-    """Convert the exclusive hold of `request` on `name` to a shared hold. The reply contains the new token."""
+    """Downgrade the lock `name`, held by `request`, from exclusive to shared. The reply contains the new token."""
     return pack((DOWNGRADE, session, sequence, low_water, name, request, token))
 
 
 def check_key(key: object) -> None:
-    """Raise TypeError or ValueError, with the reason, if `key` cannot be a config key."""
+    """Raise TypeError or ValueError if `key` is not a valid config key."""
     if not isinstance(key, str):
         raise TypeError(f"A config key must be a str, not {type(key).__name__}.")
     try:
@@ -376,7 +404,8 @@ def kind_of(command: bytes) -> int:
 
 
 def is_text(field: object, most: int) -> bool:
-    """Return whether `field` is a str of 1 to `most` UTF-8 bytes. Strings from msgpack have no lone surrogates."""
+    """Return whether `field` is a str whose UTF-8 length is between 1 and `most` bytes. Strings decoded by msgpack
+    never contain lone surrogates."""
     return type(field) is str and 0 < len(field) <= most and (field.isascii() or len(field.encode()) <= most)
 
 
@@ -385,5 +414,5 @@ def fits(field: object, pattern: re.Pattern[str]) -> bool:
 
 
 def is_lock_value(field: object) -> bool:
-    """Return whether `field` is a valid value for a hold."""
+    """Return whether `field` is a valid value for a lock holder to publish."""
     return type(field) is bytes and len(field) <= LOCK_VALUE_BYTES_MAX

@@ -26,8 +26,7 @@ _VALUE = _FIXED.size
 _fix, _unfix = _FIXED.pack, _FIXED.unpack_from
 
 #: (revision, writes in progress, rows, index, last completed change). During a change, the rows may already contain
-#: some
-#: of the writes while the revision is still the old one, so readers must undo those writes.
+#: some of the writes while the revision is still the old one, so readers must undo those writes.
 _Version = tuple[int, Sequence[Write], dict[str, bytes], KeyIndex, "_Undo"]
 
 #: How many keys a long operation processes before it yields the GIL.
@@ -62,8 +61,11 @@ def key_bytes(key: str) -> int:
 
 
 class _Undo:
-    """A node in the linked list of changes. The store refers only to the newest node, so older nodes are freed
-    immediately, unless a `Frozen` refers to one in order to find all later changes."""
+    """A node in the linked list of changes.
+
+    The store refers only to the newest node, so older nodes are normally freed immediately. A `Frozen` view keeps a
+    reference to an older node in order to find all later changes.
+    """
 
     __slots__ = ("next", "writes")
 
@@ -100,7 +102,7 @@ class Frozen:
         return self._count
 
     def get(self, key: str) -> bytes | None:
-        """Return the packed row that `key` had, or None."""
+        """Return the packed row that `key` had when the view was created, or None."""
         # In this order, because the writer announces a change before it touches the rows.
         packed = self._rows.get(key)
         if self._seen.next is not None:
@@ -130,11 +132,12 @@ class Frozen:
         return found
 
     def is_of(self, store: ConfigStore) -> bool:
-        """Return whether this is a view of `store`, and no snapshot has replaced the store's rows since."""
+        """Return whether this is a view of `store` and the store has not been replaced by a snapshot since the view was
+        created."""
         return self._rows is store._rows
 
     def __iter__(self) -> Iterator[str]:
-        """Yield all keys that existed, in order."""
+        """Yield all keys that existed when the view was created, in order."""
         for block in self._blocks:
             yield from block
 
@@ -144,8 +147,10 @@ class Frozen:
         return sorted(self._before)
 
     def dismantle(self, breathe: Callable[[], None]) -> None:
-        """Free the rows in small batches, because freeing a million in one step would block all threads. Neither the
-        store nor another `Frozen` may still be using the rows."""
+        """Free the rows in small batches, because freeing a million rows at once would block all threads.
+
+        The rows must no longer be in use by the store or by another `Frozen` view.
+        """
         rows = self._rows
         while rows:
             for _ in range(min(STRIDE, len(rows))):
@@ -178,7 +183,7 @@ def _without(writes: Sequence[Write], blocks: Blocks) -> Blocks:
 
 
 class ConfigStore:
-    """A sorted map of key to record.
+    """A sorted map from keys to records.
 
     `_version` is replaced by a new tuple before and after every change. A reader that sees the same tuple before and
     after its read has read a consistent version, and undoes the writes that the tuple lists as in progress. This is a
@@ -214,7 +219,7 @@ class ConfigStore:
 
     @property
     def revision(self) -> int:
-        """Log index of the last entry that changed a key; 0 before the first."""
+        """The log index of the last entry that changed a key, or 0 if no key has changed yet."""
         return self._version[0]
 
     def __len__(self) -> int:
@@ -283,12 +288,16 @@ class ConfigStore:
         return self.freeze().keys(prefix)
 
     def key_blocks(self, prefix: str) -> Iterator[tuple[str, ...]]:
-        """Yield the keys with `prefix` in order, one block of the index at a time. A block that lies wholly within the
-        prefix is the same object until a key in it is created or deleted. May include part of a change in flight."""
+        """Yield the keys that start with `prefix` in order, one index block at a time.
+
+        A block that lies entirely within the prefix stays the same object until one of its keys is created or deleted.
+        The result may reflect part of a change that is in progress.
+        """
         return pieces(self._version[3].blocks(), prefix)
 
     def packed_rows(self, keys: Iterable[str]) -> list[bytes | None]:
-        """Return the packed row of each key, or None, for cheap comparisons. May include part of a change in flight."""
+        """Return the packed row of each key (None for a missing key), for cheap comparisons. The result may reflect
+        part of a change that is in progress."""
         return list(map(self._version[2].get, keys))
 
     # -- the apply thread
@@ -352,7 +361,7 @@ class ConfigStore:
         self.commit(self.revision, [(key, row, after)], self.state_bytes)
 
     def put_plain(self, revision: int, key: str, value: bytes, limits: Limits) -> Sequence[Write] | None:
-        """Put a key on the fast path, which combines `make_row`, `sizes_after` and `commit`, and return the writes.
+        """Write a key on the fast path and return the writes. This combines `make_row`, `sizes_after` and `commit`.
 
         The key must be ASCII and must not belong to a job. It gets no owner or TTL. Returns None without changing
         anything if the key currently has an owner or TTL, or if the write might exceed a limit.
@@ -395,7 +404,8 @@ class ConfigStore:
         self._version = other._version
 
     def differences(self, newer: ConfigStore) -> list[tuple[int, list[Write]]]:
-        """Return the writes that turn this store into `newer`, grouped by revision. Empty if `newer.compared` is set.
+        """Return the writes that turn this store into `newer`, grouped by revision. The result is empty if
+        `newer.compared` is set.
 
         A put keeps its own revision. A delete gets the newest revision, because its own is not recorded. So does a put
         whose revision local watches have already passed (after this member diverged), because watches never go back.
@@ -433,5 +443,6 @@ class ConfigStore:
         return list(islice(((key, row) for key, row in rows if row is not None), count))
 
     def after(self, key: str, prefix: str, least: int) -> tuple[list[str], int]:
-        """Return the next keys with `prefix` after `key` (at least `least`, if available), and how many remain."""
+        """Return a page of keys that start with `prefix` and sort after `key`, and the number of remaining keys. The
+        page has at least `least` keys if that many exist."""
         return self._index.after(key, prefix, least)

@@ -45,7 +45,7 @@ def session_digest(row: tuple[object, ...]) -> int:
 
 
 def ended_digest(session: int, index: int) -> int:
-    """Return the digest of the record that `session` ended at log index `index`."""
+    """Return the digest for a session that ended at log index `index`."""
     hasher = _ENDED_HASH.copy()
     hasher.update(struct.pack("<QQ", session, index))
     return int.from_bytes(hasher.digest(), "little")

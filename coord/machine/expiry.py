@@ -1,4 +1,4 @@
-"""A heap of the expiry times of config keys, holds and lock-delays. Stale entries are removed lazily."""
+"""A heap of expiry times for config keys, held locks and lock-delays. Stale entries are removed lazily."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ Key = TypeVar("Key", str, tuple[int, int])
 
 
 class Expiry(Generic[Key]):
-    """The cluster time at which each key or hold expires, or the next delay of each lock ends.
+    """Tracks the cluster time at which each item expires. An item is a config key, a held lock or a lock's next
+    lock-delay.
 
     Invariant: every (time, key) of `_times` is in `_heap`, and the heap is never much more than twice as long.
     """

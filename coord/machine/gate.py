@@ -1,4 +1,4 @@
-"""The lock gate of an elastic group. Since protocol version 3.
+"""The lock gate, which makes a new or recovered elastic group wait before it grants locks. Requires protocol version 3.
 
 A new or recovered group may replace a group whose lock holders are still running. It therefore closes the gate: it
 queues lock requests but grants none until the old leases have expired. A limit on TTLs bounds this wait for the next
@@ -26,7 +26,8 @@ class Gate(NamedTuple):
     recoveries: int = 0
 
     def remaining(self, now: int) -> int:
-        """Return the nanoseconds until the gate opens at cluster time `now`: 0 if it is open, otherwise at least 1."""
+        """Return the nanoseconds from cluster time `now` until lock grants resume. The result is 0 only if the gate is
+        already open."""
         return max(1, self.opens_at - now) if self.opens_at else 0
 
 

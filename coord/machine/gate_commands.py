@@ -1,4 +1,4 @@
-"""The commands that decide whether locks can be granted: they set the epoch and change the gate."""
+"""Applies the commands that control when locks can be granted, by setting the epoch or by changing the lock gate."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ OPERATIONS = (commands.SET_EPOCH, commands.CLOSE_GATE, commands.LIMIT_TTL)
 
 
 def apply(table: LockTable, sessions: Mapping[int, Session], index: int, now: int, command: Command) -> None:
-    """Apply one of `OPERATIONS`, from the entry at `index`, at cluster time `now`."""
+    """Apply a command whose operation is in `OPERATIONS`. `index` is its log index, and `now` is the cluster time."""
     if command[0] == commands.LIMIT_TTL:
         table.gate = table.gate._replace(ttl_max=command[1])
     elif command[0] == commands.CLOSE_GATE:

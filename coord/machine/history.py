@@ -20,7 +20,7 @@ BYTES_MAX = 16 << 20
 
 
 class History:
-    """The changes at each revision above `compacted`, in order.
+    """An ordered record of the changes in each revision after `compacted`.
 
     It contains exactly the changes above `compacted`, including deletes, so a watch that has seen every revision up to
     `compacted` can resume without a gap.
@@ -47,7 +47,7 @@ class History:
         self.add(revision, writes, size)
 
     def add(self, revision: int, writes: Sequence[Write], size: int) -> None:
-        """Do the same as `append`, with the size of the writes already computed."""
+        """Record the writes of `revision` like `append`, but with a precomputed size."""
         entries = self._entries
         entries.append((revision, writes, size))
         self._bytes += size
@@ -71,7 +71,7 @@ class History:
         self._bytes = 0
 
     def since(self, revision: int) -> list[tuple[int, Sequence[Write]]] | None:
-        """Return the changes after `revision`, oldest first, or None if some of them were evicted."""
+        """Return the changes after `revision`, oldest first, or None if some of those changes have been evicted."""
         if revision < self.compacted:
             return None
         found: list[tuple[int, Sequence[Write]]] = []
@@ -101,8 +101,8 @@ class Difference:
     """
 
     def __init__(self, before: Frozen, after: ConfigStore) -> None:
-        """Prepare to compare `before`, a view of the live store, with its replacement `after`, which must not
-        change."""
+        """Prepare to compare `before`, a view of the live store, with the store `after` that will replace it. `after`
+        must not change."""
         self._before, self._after = before, after.freeze()
         #: `_ordered` has the keys of puts, sorted by revision and key. `_late` has the sorted keys of all changes that
         #: get the newest revision. Both use tuples, which the garbage collector does not need to traverse.
@@ -111,7 +111,7 @@ class Difference:
         self._changes: Iterator[Change] = iter(())
 
     def compare(self, breathe: Callable[[], None]) -> None:
-        """Find the differences so far. Calls `breathe` every STRIDE keys to yield the GIL."""
+        """Find the differences between the two stores. Calls `breathe` every STRIDE keys to yield the GIL."""
         before, after = self._before, self._after
         seen, bits = before.revision, max(0, after.revision.bit_length() - _HEAP_BITS)
         heaps: dict[int, list[str]] = {}
@@ -131,8 +131,8 @@ class Difference:
             self._ordered += _pieces(_in_order(heaps.pop(heap), self._place, bits, breathe))
 
     def settle(self, current: ConfigStore) -> None:
-        """Add the changes made to `current` since the view `before` was created, and prepare `take`. Call this just
-        before replacing `current`."""
+        """Include the changes made to `current` since the comparison started, so that `take` can be called. Call this
+        just before replacing `current`."""
         before, after = self._before, self._after
         floor = current.revision
         last = max(floor, after.revision)
@@ -173,7 +173,7 @@ class Difference:
 
 
 class Present:
-    """The initial events of a watch: the keys with a prefix at the time of `settle`, ordered by revision.
+    """The initial events of a watch: one put for each existing key with the prefix, ordered by revision.
 
     Any thread can do the bulk of the work in the constructor. `settle` only handles the changes made since then.
     """
@@ -198,7 +198,8 @@ class Present:
             self._frozen = newer
 
     def settle(self) -> Iterator[Change] | None:
-        """Return a thread-safe iterator of puts for all keys. Must be called on the apply thread.
+        """Return a thread-safe iterator with a put event for each key. Must be called on the thread that applies
+        commands.
 
         Returns None if a snapshot has replaced the state in the meantime. The caller must then start again.
         """
@@ -226,7 +227,7 @@ class Present:
 
 
 class _Puts:
-    """An iterator of puts for pairs of keys and packed rows, which skips the rows that `later` has replaced.
+    """An iterator that yields a put event for each (key, packed row) pair, except for rows that `later` has replaced.
 
     Several threads may consume it, so `pairs` must not run Python code. A thread could be preempted there, and an
     `itertools` iterator loses its remaining items if another thread enters it at that point."""
@@ -248,7 +249,8 @@ class _Puts:
 def _in_order(
     keys: list[str], place: Callable[[str], tuple[int, str]], bits: int, breathe: Callable[[], None]
 ) -> Iterator[str]:
-    """Yield the sorted `keys` in (revision, key) order. Their revisions differ only in the lowest `bits` bits."""
+    """Yield `keys` ordered by revision and then by key. `keys` must be sorted, and their revisions may differ only in
+    the lowest `bits` bits."""
     if bits <= 0:
         yield from keys
         return

@@ -25,7 +25,7 @@ class Ttl(NamedTuple):
 
 
 class HoldTtls:
-    """TTLs by request. `expiry` tracks the `ends_at` of each record, and `digest` is the sum of their digests."""
+    """The TTL of each lock request. `expiry` tracks when the TTLs end, and `digest` is the sum of their digests."""
 
     def __init__(self) -> None:
         self.records: dict[RequestId, Ttl] = {}
@@ -49,6 +49,7 @@ class HoldTtls:
             self.renew(id, ttl.length, ttl.sequence, now)
 
     def renew(self, id: RequestId, length: int, sequence: int, now: int) -> None:
-        """Restart the TTL. Ignore a renewal that arrives out of order, because the holder may rely on the newer one."""
+        """Restart the TTL. A renewal that arrives out of order is ignored, because the holder may be relying on the
+        newer renewal."""
         if id not in self.records or self.records[id].sequence <= sequence:
             self.put(id, Ttl(length, sequence, min(now + length, TIME_MAX)))

@@ -1,4 +1,5 @@
-"""How much of the config map the keys of jobs take up, in total and per job. `coord.machine.quotas` limits both.
+"""Tracks how much space job keys use in the config map, in total and per job. `coord.machine.quotas` enforces the
+limits.
 
 The numbers follow from the keys and values, so they are not part of snapshots or of the state hash.
 """
@@ -18,7 +19,8 @@ JOB_STEM = "coord/once"
 
 
 class JobUsage:
-    """Numbers of keys and bytes, counted as for `Limits`. Negative if the writes that were counted free room."""
+    """The number of keys and bytes that jobs use, counted in the same way as for `Limits`. The numbers are negative if
+    the counted writes free up space."""
 
     __slots__ = ("by_job", "bytes", "keys")
 
@@ -29,7 +31,7 @@ class JobUsage:
         self.count(writes)
 
     def count(self, writes: Iterable[Write]) -> None:
-        """Add the effect of those `writes` that change keys of jobs."""
+        """Update the usage with `writes`, ignoring keys that do not belong to jobs."""
         for key, before, after in writes:
             if not key.startswith(JOB_KEYS):
                 continue

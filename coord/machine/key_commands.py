@@ -1,4 +1,4 @@
-"""Applies the commands that renew a key and delete a prefix, and evaluates compares on keys."""
+"""Applies the commands that renew a key or delete a prefix, and evaluates transaction comparisons on keys."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from coord.machine.transaction_commands import State
 
 
 def satisfies(row: Row | None, compare: Command) -> bool:
-    """Return whether a key's row satisfies a compare of its revision, existence or value."""
+    """Return whether a key's row satisfies a comparison of its revision, existence or value."""
     if compare[0] == commands.COMPARE_REVISION:
         return bool(compare[2] == (commands.ABSENT if row is None else row[1]))
     return row is not None and (compare[0] == commands.COMPARE_EXISTS or row[0] == compare[2])

@@ -30,7 +30,7 @@ _first_of = itemgetter(0)
 
 
 def pieces(blocks: Blocks, prefix: str = "") -> Iterator[tuple[str, ...]]:
-    """Yield the keys that start with `prefix`, in order, at most _BLOCK_MAX at a time."""
+    """Yield the keys that start with `prefix` in sorted batches, each no larger than one block."""
     if not prefix:
         yield from blocks
         return
@@ -114,8 +114,8 @@ class KeyIndex:
         return list(chain.from_iterable(pieces(self._blocks, prefix)))
 
     def after(self, key: str, prefix: str, least: int) -> tuple[list[str], int]:
-        """Return the first keys above `key` that start with `prefix`, in order, and how many more there are. If there
-        are more, at least `least` are returned."""
+        """Return a page of keys that start with `prefix` and sort after `key`, and the number of remaining keys. If any
+        keys remain, the page has at least `least` keys."""
         found: list[str] = []
         rest = 0
         for piece in pieces(self._blocks, prefix):
@@ -145,6 +145,6 @@ class KeyIndex:
         return chain.from_iterable(self._blocks)
 
     def _exchange(self, low: int, high: int, pieces: list[tuple[str, ...]]) -> None:
-        """Replace the blocks from `low` up to `high` by `pieces`, none of them empty."""
+        """Replace the blocks from `low` up to `high` with `pieces`, which must all be non-empty."""
         self._blocks[low:high] = pieces
         self._firsts[low:high] = [piece[0] for piece in pieces]

@@ -1,4 +1,4 @@
-"""The limits on the replicated state, which are themselves replicated.
+"""The size limits of the replicated state. The limits are replicated too.
 
 `apply` checks these limits and never local options, so every member returns the same reply. The constants here define
 the valid range of each limit. The fixed bounds on commands are in `coord.machine.commands`.
@@ -50,7 +50,7 @@ class Limits:
             low, high = _RANGES[field.name]
             value = getattr(self, field.name)
             if type(value) is not int or not low <= value <= high:
-                raise ValueError(f"limit {field.name} is {value!r}; give an int from {low} to {high}")
+                raise ValueError(f"limit {field.name} must be an int from {low} to {high}, got {value!r}")
 
     def row(self) -> tuple[int, ...]:
         """Return the values in field order, as stored in commands and snapshots."""
@@ -60,5 +60,5 @@ class Limits:
 def read_limits(row: object) -> Limits:
     """Build `Limits` from the output of `Limits.row`. Raises ValueError if `row` is invalid."""
     if type(row) is not tuple or len(row) != len(_RANGES):
-        raise ValueError(f"limits are {len(_RANGES)} integers")
+        raise ValueError(f"the limits must be a tuple of {len(_RANGES)} integers")
     return Limits(*row)

@@ -17,7 +17,8 @@ from coord.machine.sessions import Session
 
 
 def apply(table: LockTable, session: Session, limits: Limits, index: int, now: int, command: Command) -> Reply:
-    """Apply a lock command of `session` from the entry at `index`, at cluster time `now`, and return the reply."""
+    """Apply a lock command from `session` and return the reply. `index` is the command's log index, and `now` is the
+    cluster time."""
     if command[0] in (commands.ACQUIRE, commands.ACQUIRE_FOR):
         return _acquire(table, session, limits, index, now, command)
     return _OF_A_REQUEST[command[0]](table, session, index, now, command)
@@ -101,7 +102,7 @@ def _cancel(table: LockTable, session: Session, index: int, now: int, command: C
 
 
 def _remove(table: LockTable, session: Session, index: int, now: int, name: str, request: int, successor: str) -> None:
-    """End a request that holds or waits for `name`, and serve the lock's queue."""
+    """Remove a granted or waiting request for the lock `name`, and grant the lock to the next waiters if possible."""
     lock = table.record(name)
     assert lock is not None, f"session {session.id} has a request for the unknown lock {name!r}"
     hold, waiting = table.hold(session.id, request), table.waiting(session.id, request)
@@ -134,7 +135,7 @@ def _renew(table: LockTable, session: Session, index: int, now: int, command: Co
 
 
 def _downgrade(table: LockTable, session: Session, index: int, now: int, command: Command) -> Reply:
-    """Convert an exclusive hold to a shared hold. It gets a new token but keeps its original grant time."""
+    """Downgrade a lock from exclusive to shared. The holder gets a new token, but the original grant time is kept."""
     _, id, _, _, name, request, token = command
     lock, hold = table.record(name), table.hold(id, request)
     if lock is None or hold is None or not table.stands(name, id, request, token):

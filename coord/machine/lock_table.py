@@ -1,8 +1,7 @@
 """The locks: their holders, their waiters, and their lock-delays.
 
 Only the thread that applies commands writes. Any thread may call `hold`, `waiting` and `stands`. The entry that
-releases
-a lock also grants it to the head of its queue, so clients do not poll and only the new holder is woken.
+releases a lock also grants it to the head of its queue, so clients do not poll and only the new holder is woken.
 
 The table does not modify sessions. A caller that removes a request must also delete it from `Session.requests`.
 """
@@ -31,7 +30,7 @@ Delay = tuple[int, int, str]
 
 
 class Hold(NamedTuple):
-    """A granted request."""
+    """A lock request that has been granted."""
 
     #: The lock's name.
     name: str
@@ -57,7 +56,7 @@ class Hold(NamedTuple):
 
 
 class Waiting(NamedTuple):
-    """A request in the queue."""
+    """A lock request that is waiting in the queue."""
 
     #: The lock's name.
     name: str
@@ -91,7 +90,7 @@ class LockEvent(NamedTuple):
 
 
 class LockRecord:
-    """One lock.
+    """The state of a single lock.
 
     Every lock in the table has a holder, waiter, delay or pin. A slot has at most one holder, except that slot 0 of a
     lock with one permit can have any number of shared holds, all with the same token.
@@ -135,7 +134,8 @@ class LockRecord:
         return (free & -free).bit_length() - 1
 
     def reclaimable_slot(self, owner: str, now: int) -> int:
-        """Return the lowest unheld slot that is in a lock-delay caused by the loss of `owner`, or -1."""
+        """Return the lowest slot that has no holder and is in a lock-delay because `owner` lost it. Return -1 if there
+        is no such slot."""
         fitting = (
             slot
             for slot, (not_before, _, lost) in self.delays.items()
@@ -144,17 +144,19 @@ class LockRecord:
         return min(set(fitting) - {pin[1] for pin in self.pins}, default=-1)
 
     def first_holder(self) -> Hold:
-        """Return the oldest hold. The lock must have a holder."""
+        """Return the oldest granted request. The lock must have a holder."""
         return next(iter(self.holders.values()))
 
     def compute_digest(self) -> int:
-        """Compute the lock's digest. It omits the owners of live sessions, which the sessions' digests cover."""
+        """Compute the lock's digest. The owners of live sessions are omitted, because the session digests already
+        include them."""
         holders, queue = map(_hold_row, self.holders.values()), map(_waiting_row, self.queue)
         return lock_digest((self.name, self.permits, sorted(self.delays.items()), [*holders], [*queue]))
 
 
 class TableCopy(NamedTuple):
-    """A copy of a lock table. Only the holds of each lock and the requests within each queue are ordered."""
+    """A copy of a lock table. The holders of each lock and the requests in each queue are in order, but the locks are
+    not."""
 
     #: (name, permits)
     locks: list[tuple[str, int]]
@@ -165,7 +167,7 @@ class TableCopy(NamedTuple):
     queues: list[list[Waiting]]
 
     def rows(self) -> Iterator[tuple[Any, ...]]:
-        """Yield all rows in a fixed order, as snapshots carry them."""
+        """Yield all rows in the fixed order that snapshots use."""
         by_name = itemgetter(0)
         yield from sorted(self.locks)
         yield from sorted(self.delays)
@@ -203,16 +205,18 @@ class LockTable:
 
     @property
     def granting(self) -> bool:
-        """Whether free locks are granted: there is an epoch, and the gate is open."""
+        """Whether locks can currently be granted. This requires that an epoch is set and that the lock gate is open."""
         return self.epoch != 0 and not self.gate.opens_at
 
     def hold(self, session: int, request: int) -> Hold | None:
-        """Return the request's hold, or None if it is not granted."""
+        """Return the `Hold` of a granted request, or None if the request has not been granted."""
         return self._holds.get((session, request))
 
     def waiting(self, session: int, request: int) -> Waiting | None:
-        """Return this request if it is in a queue, or None. A thread that calls this first and then `hold` does not
-        miss a request that is granted in between."""
+        """Return the request if it is waiting in a queue, or else None.
+
+        A thread that calls this method before `hold` cannot miss a request that is granted between the two calls.
+        """
         return self._waits.get((session, request))
 
     def stands(self, name: str, session: int, request: int, token: int) -> bool:
@@ -223,7 +227,7 @@ class LockTable:
     # -- the apply thread: queries
 
     def holders(self, name: str) -> list[Hold]:
-        """Return the holds of `name`, the oldest first."""
+        """Return the granted requests for the lock `name`, oldest first."""
         lock = self._locks.get(name)
         return [] if lock is None else list(lock.holders.values())
 
@@ -243,12 +247,14 @@ class LockTable:
         return {} if lock is None else dict(sorted(lock.delays.items()))
 
     def pins(self, name: str) -> list[tuple[str, int, bool]]:
-        """Return (transaction, slot, shared) for each hold of `name` that an unfinished transaction has required."""
+        """Return a (transaction, slot, shared) tuple for each slot of the lock `name` that an unfinished transaction
+        has pinned."""
         lock = self._locks.get(name)
         return [] if lock is None else sorted(lock.pins)
 
     def names(self, prefix: str = "") -> list[str]:
-        """Return the names of all locks, sorted: each has a holder, a waiter, a delay or a pin."""
+        """Return the sorted names of the locks that start with `prefix`. Every listed lock has a holder, a waiter, a
+        lock-delay or a pin."""
         return sorted(name for name in self._locks if name.startswith(prefix))
 
     def records(self) -> Collection[LockRecord]:
@@ -264,8 +270,10 @@ class LockTable:
         return self._locks.get(name)
 
     def next_due(self) -> int | None:
-        """Return the earliest cluster time at which a lock-delay or a hold's TTL expires, or None. While the gate is
-        closed nothing can be granted, so return the time at which it opens."""
+        """Return the earliest cluster time at which a lock-delay or the TTL of a held lock expires, or None.
+
+        While the gate is closed nothing can be granted, so the result is the time at which the gate opens.
+        """
         if self.gate.opens_at:
             return self.gate.opens_at
         delay = self._expiry.next()
@@ -302,7 +310,7 @@ class LockTable:
     # -- the apply thread: updates
 
     def make(self, name: str, permits: int) -> LockRecord:
-        """Add a lock; the same entry must give it a holder or a waiter."""
+        """Add a lock. The same log entry must also give the lock a holder or a waiter."""
         lock = self._locks[name] = LockRecord(name, permits)
         return lock
 
@@ -317,7 +325,8 @@ class LockTable:
         self._touched[lock.name] = lock
 
     def grant(self, lock: LockRecord, asked: Waiting, slot: int, index: int, now: int) -> Hold:
-        """Grant `slot`, which must be available, to a request that is not queued or is about to leave the queue."""
+        """Grant `slot` to a request. The slot must be available, and the caller must remove the request from the queue
+        if it is queued."""
         _, session, request, owner, shared, _, delay, value, _, _ = asked
         name = lock.name
         # Shared holds have one token: a higher one for a new reader would fence off the present readers.
@@ -353,12 +362,12 @@ class LockTable:
             self._sum -= lock.digest
 
     def pump_all(self, index: int, now: int) -> None:
-        """Call `pump` for every lock, in order of name."""
+        """Call `pump` for every lock, in name order."""
         for name in sorted(self._locks):
             self.pump(self._locks[name], index, now)
 
     def remove_hold(self, lock: LockRecord, hold: Hold) -> None:
-        """Remove a hold. The caller must then call `pump`."""
+        """Remove a granted request. The caller must then call `pump`."""
         id = (hold.session, hold.request)
         del self._holds[id]
         del lock.holders[id]
@@ -381,14 +390,15 @@ class LockTable:
         self._events.append((GONE, lock.name, waiting.session, waiting.request))
 
     def replace_hold(self, lock: LockRecord, hold: Hold) -> None:
-        """Change the value, or the mode and token, of the hold of this request."""
+        """Replace a granted request's record, in order to change its value or its mode and token."""
         id = (hold.session, hold.request)
         self._holds[id] = lock.holders[id] = hold
         self._touched[lock.name] = lock
         self._events.append((CHANGED, lock.name, hold.session, hold.request))
 
     def move_to_head(self, lock: LockRecord, owner: str) -> None:
-        """Move the first request of `owner`, or of a client with that name, to the head of the queue, if it has one."""
+        """Move the first waiting request of `owner` to the head of the queue, if there is such a request. `owner` may
+        also be a client's name without its suffix."""
         for place, waiting in enumerate(lock.queue):
             if owner in (waiting.owner, waiting.owner.partition("~")[0]):
                 lock.queue.insert(0, lock.queue.pop(place))
@@ -396,26 +406,28 @@ class LockTable:
                 return
 
     def pin(self, transaction: str, holds: Iterable[tuple[str, int, bool]]) -> None:
-        """Prevent these (lock, slot, shared) entries from passing to another holder, even if their holds end."""
+        """Prevent the given lock slots from passing to another holder, even after they are released. Each item is
+        (lock, slot, shared)."""
         for name, slot, shared in holds:
             self._locks[name].pins += ((transaction, slot, shared),)
 
     def unpin(self, transaction: str, holds: Iterable[tuple[str, int, bool]], index: int, now: int) -> None:
-        """Undo `pin`, and serve the queues."""
+        """Undo `pin`, and grant the freed locks to their waiters."""
         for name in sorted({hold[0] for hold in holds}):
             lock = self._locks[name]
             lock.pins = tuple(pin for pin in lock.pins if pin[0] != transaction)
             self.pump(lock, index, now)
 
     def lift_delay(self, lock: LockRecord, slot: int) -> None:
-        """End the delay of a slot. The caller must then call `pump`."""
+        """End the lock-delay of a slot. The caller must then call `pump`."""
         del lock.delays[slot]
         self._delays_changed(lock)
 
     def end_session(
         self, session: int, requests: Iterable[tuple[int, str]], delayed: bool, index: int, now: int
     ) -> None:
-        """Remove a session's (request, lock) pairs, waiters first, then `pump` the locks in name order.
+        """Remove all lock requests of a session, starting with the waiting requests, and then call `pump` for each lock
+        in name order.
 
         `delayed` means that the session's process may still be running, so each slot it held enters a lock-delay.
         """
@@ -444,7 +456,7 @@ class LockTable:
                 self._forget_waiting(lock, waiting)
 
     def _close(self, lock: LockRecord, hold: Hold, now: int) -> None:
-        """Start the lock-delay for the slot of a lost hold."""
+        """Start the lock-delay for a slot whose holder was lost."""
         until = min(now + hold.delay, TIME_MAX)
         not_before, not_before_shared, lost = lock.delays.get(hold.slot, (0, 0, ""))
         # Reclaiming skips the whole delay, so record an owner only if no other owner's loss contributed to the delay.
@@ -459,7 +471,8 @@ class LockTable:
         self._touched[lock.name] = lock
 
     def tick(self, index: int, now: int, most: int) -> None:
-        """Remove the delays that have passed and `pump` their locks, up to `most` locks. Open the gate if it is due."""
+        """Remove the expired lock-delays of up to `most` locks, and grant those locks to their waiters. Also open the
+        lock gate if its wait is over."""
         if 0 < self.gate.opens_at <= now:
             self.gate = self.gate._replace(opens_at=0)
             self.pump_all(index, now)
@@ -470,8 +483,8 @@ class LockTable:
             self.pump(lock, index, now)
 
     def expire(self, index: int, now: int, most: int) -> list[RequestId]:
-        """Remove and return up to `most` holds whose TTL has expired. Their holders may still be running, so their
-        slots enter a lock-delay."""
+        """Remove and return up to `most` granted requests whose TTL has expired. Their holders may still be running, so
+        their slots enter a lock-delay."""
         due = self.ttls.expiry.take_due(now, most)
         for id in due:
             hold = self._holds[id]
@@ -508,7 +521,8 @@ class LockTable:
         self._waits = other._waits
 
     def _differences(self, newer: LockTable) -> Iterator[tuple[str, str, int, int]]:
-        """Yield the events that lead to `newer`, sorted by kind, lock and request. Intermediate states are unknown."""
+        """Yield the events that describe the change from this table to `newer`, sorted by kind, lock and request.
+        Intermediate states are unknown."""
         gone = [item for items in (self._waits, self._holds) for item in items.items()]
         lost = [(item.name, *id) for id, item in gone if id not in newer._holds and id not in newer._waits]
         granted = [(hold.name, *id) for id, hold in newer._holds.items() if id not in self._holds]

@@ -1,4 +1,4 @@
-"""The progress of a move to etcd, and the commands that a group still accepts once it is closed for the move.
+"""Tracks a migration to etcd, and decides which commands a group still accepts once it is closed for the migration.
 
 A closed group accepts no new locks, waiters or two-phase commits. After the existing ones have finished, no key that
 must be moved can change, so movers can copy the data at any time, even concurrently.
@@ -41,7 +41,10 @@ NO_MOVE = Move()
 
 
 class Progress(NamedTuple):
-    """The fields that follow (OK, log index, 0) in the reply to `commands.move`. The first four are a `Move`."""
+    """The progress of a migration to etcd, as reported in the reply to `commands.move`.
+
+    These fields follow (OK, log index, 0) in the reply. The first four are the fields of `Move`.
+    """
 
     attempt: int
     stage: str
@@ -77,7 +80,7 @@ def reply(state: State, move: Move, index: int, roster_epoch: int) -> Reply:
 
 
 def is_refused(state: State, command: Command) -> bool:
-    """Return whether a closed group rejects this session command."""
+    """Return whether a group that is closed for a migration to etcd rejects this session command."""
     kind = command[0]
     if kind == commands.COMMIT:
         # A caller that retries a decided transaction must get the decision.
@@ -91,8 +94,11 @@ def is_refused(state: State, command: Command) -> bool:
 
 
 def _may_hand_over(state: State) -> bool:
-    """Return whether all locks and transactions have finished. Records without an owner are ignored, because recovery
-    can report a branch during the copy and such a record reserves no keys."""
+    """Return whether all locks have been released and all transactions have finished.
+
+    Transaction records without an owner are ignored, because recovery can report a branch during the copy and such a
+    record reserves no keys.
+    """
     records = state.transactions.records.values()
     return not state.locks.records() and not any(record.unfinished and record.owner for record in records)
 

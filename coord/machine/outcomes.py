@@ -1,4 +1,4 @@
-"""Remembers which transactions committed after their records are removed. Since protocol version 3.
+"""Remembers which transactions committed, even after their records have been removed. Requires protocol version 3.
 
 A database failover can lose a COMMIT PREPARED that was acknowledged, so that the branch is prepared again. Recovery
 must not presume that it was aborted.
@@ -41,7 +41,8 @@ class Block(NamedTuple):
 
 
 class Outcomes:
-    """Sessions are identified by the log index that opened them."""
+    """The set of recently committed transactions. Each session is identified by the log index at which it was
+    opened."""
 
     def __init__(self) -> None:
         #: By (stem, first), in order of `Block.time`.
@@ -66,7 +67,8 @@ class Outcomes:
         return block is not None and bool(int.from_bytes(block.bits, "little") >> bit & 1)
 
     def may_have_forgotten(self, opened: int, number: int, is_live: bool) -> bool:
-        """Return whether this transaction can be among the evicted commits. Depends on no clock."""
+        """Return whether this transaction may have committed and then been evicted. The answer does not depend on any
+        clock."""
         if is_live:
             return number <= self.live_floors.get(opened, 0)
         if opened in self.ended_floors:
@@ -93,7 +95,7 @@ class Outcomes:
             self._note_eviction(self._pop(key), is_live)
 
     def put(self, block: Block) -> None:
-        """Append a block whose key is not present."""
+        """Append a block. No block with the same key may exist yet."""
         self.blocks[block.stem, block.first] = block
         self._bytes += block.size
         self._blocks_digest += transaction_digest(block)
@@ -108,7 +110,8 @@ class Outcomes:
                 self.untracked = max(self.untracked, oldest)
 
     def digest(self) -> int:
-        """Return 0 if empty, so that the state hash of protocol version 2 does not change."""
+        """Return the digest of the recorded commits. It is 0 if there are none, so that the state hash is unchanged
+        under protocol version 2."""
         floors = sorted(self.live_floors.items()), list(self.ended_floors.items())
         return self._blocks_digest + transaction_digest((*floors, self.untracked, self.horizon)) if self else 0
 
@@ -130,7 +133,7 @@ class Outcomes:
 
 
 def _locate(id: str) -> tuple[tuple[str, int], int]:
-    """Return the key of a transaction's block, and its bit there."""
+    """Return the key of the block that contains a transaction, and the transaction's bit position in that block."""
     stem, _, text = id.rpartition("-")
     bit = int(text) % BLOCK_NUMBERS
     return (stem, int(text) - bit), bit

@@ -12,7 +12,8 @@ from coord.machine.records import Write
 
 
 class Overwrites:
-    """A buffer of puts that are not in the store yet. Nothing else may use the store until `commit`."""
+    """A buffer of puts that have not been written to the store yet. No other code may use the store until `commit` is
+    called."""
 
     def __init__(self, store: ConfigStore, limits: Limits) -> None:
         self._store, self._limits = store, limits
@@ -22,7 +23,8 @@ class Overwrites:
         self._revision = 0
 
     def put(self, revision: int, key: str, value: bytes) -> bool:
-        """Buffer a put, with the rules of `ConfigStore.put_plain`. Return False if it needs the general path."""
+        """Buffer a put, following the rules of `ConfigStore.put_plain`. Return False if the put cannot use the fast
+        path."""
         before, limits, length = self._last.get(key), self._limits, len(value)
         if before is None and (row := self._store.row(key)) is not None:
             if row[4] or row[5]:

@@ -34,7 +34,7 @@ _KEYS_PER_JOB = 4
 
 
 class State(Protocol):
-    """The parts of the machine that these checks read."""
+    """The parts of the state machine that the quota checks read."""
 
     protocol: int
     limits: Limits
@@ -46,7 +46,7 @@ class State(Protocol):
 
 
 def session_refusal(state: State, owner: str, ttl: int, replaces_one: bool) -> Reply | None:
-    """Return the reply that rejects a new session of `owner`, or None if there is room."""
+    """Return an error reply if a new session for `owner` would exceed a limit, or else None."""
     # An operator ends sessions through a member, so a member must always be able to open its own session.
     if state.protocol >= FREEING_VERSION and _is_member(owner):
         return None
@@ -58,7 +58,7 @@ def session_refusal(state: State, owner: str, ttl: int, replaces_one: bool) -> R
 
 
 def lock_refusal(state: State, session: Session, command: Command) -> Reply | None:
-    """Return the reply that rejects a lock command because of a TTL, or None."""
+    """Return an error reply if a lock command's TTL or its session's TTL exceeds the limit, or else None."""
     if not state.locks.gate.ttl_max:
         return None
     # The session may be older than the limit.
@@ -72,8 +72,11 @@ def lock_refusal(state: State, session: Session, command: Command) -> Reply | No
 
 
 def _ttl_refusal(state: State, name: str, ttl: int) -> Reply | None:
-    """Reject `ttl` in an elastic group if it exceeds the `session_ttl` of every member. If only the leader's value
-    counted, a rollout could never raise it, because the new members would never become ready."""
+    """Return an error reply if, in an elastic group, `ttl` exceeds the `session_ttl` of every member.
+
+    If only the leader's value counted, a rollout could never raise the TTL, because the new members would never become
+    ready.
+    """
     limit = state.locks.gate.ttl_max
     if not limit or ttl <= limit:
         return None
@@ -87,7 +90,8 @@ def _is_member(owner: str) -> bool:
 
 
 def size_refusal(state: State, writes: Sequence[Write]) -> Reply | None:
-    """Return the reply that rejects `writes`, which include a put, if the config map would be too large; else None."""
+    """Return an error reply if `writes` would make the config map too large, or else None. `writes` must include a
+    put."""
     limits, store = state.limits, state.store
     size, keys = store.sizes_after(writes)
     if state.protocol >= FREEING_VERSION:
@@ -109,7 +113,7 @@ def size_refusal(state: State, writes: Sequence[Write]) -> Reply | None:
 
 
 def _job_refusal(state: State, added: JobUsage) -> Reply | None:
-    """Return the reply that rejects a write which adds `added` to the keys of jobs, or None if there is room.
+    """Return an error reply if the additional usage `added` would exceed the quota for job keys, or else None.
 
     A job can add a record only while its records use no more than the remaining free space. One job can use half of the
     quota, busy jobs converge to equal shares, and there is room left for other jobs and for the end of each run.
@@ -132,8 +136,10 @@ def _job_refusal(state: State, added: JobUsage) -> Reply | None:
 
 
 def with_ending_key(state: State, session: Session, deletes: list[Write]) -> list[Write]:
-    """Return the sorted deletes for the end of `session`, including the key that requested its end. That key is exempt
-    from the limits, so if it stayed it would use up the next space that is freed."""
+    """Add the deletion of the key that requested the end of `session` to `deletes`, and return the sorted list.
+
+    That key is exempt from the limits. If it were kept, it would use up the next space that is freed.
+    """
     key = ending_key(session.id)
     row = state.store.row(key)
     if state.protocol < FREEING_VERSION or row is None or key in session.keys:
@@ -142,7 +148,8 @@ def with_ending_key(state: State, session: Session, deletes: list[Write]) -> lis
 
 
 def _ends_live_session(state: State, write: Write) -> bool:
-    """Return whether `write` asks to end a live session. Such keys are bounded: at most one small key per session."""
+    """Return whether `write` is a request to end a live session. There is at most one such key per session, and it is
+    small."""
     key, _, after = write
     if after is None or len(after[0]) > _ENDING_VALUE_BYTES_MAX:
         return False

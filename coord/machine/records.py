@@ -52,7 +52,7 @@ class Change(NamedTuple):
 
 
 def make_row(key: bytes, value: bytes, revision: int, before: Row | None, session: int, expires_at: int) -> Row:
-    """Return the row that replaces `before` when `value` is written at `revision`. `key` is in UTF-8."""
+    """Return the row that replaces `before` when `value` is written at `revision`. `key` is UTF-8 encoded."""
     created, version = (revision, 1) if before is None else (before[2], before[3] + 1)
     digest = record_digest(key, value, revision, created, version, session, expires_at)
     return value, revision, created, version, session, expires_at, digest

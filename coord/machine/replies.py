@@ -70,22 +70,24 @@ CANCELLED_REPLY: Reply = (CANCELLED,)
 
 
 def intent_in(reply: Reply) -> str:
-    """Return the ID of the transaction whose intent blocked a write, or "" for any other reply."""
+    """Return the ID of the transaction that blocked a write by reserving its key, or "" for any other reply."""
     return str(reply[2]) if reply[0] == DENIED and len(reply) == 3 else ""
 
 
 def gate_wait(reply: Reply) -> int:
-    """Return the nanoseconds until the gate opens if the reply to an acquire reports a closed gate; otherwise 0."""
+    """Return the nanoseconds until lock grants resume, if the reply reports that the lock gate is closed. Otherwise,
+    return 0."""
     return reply[-1] if len(reply) > 2 and reply[-2] == GATE_CLOSED and type(reply[-1]) is int else 0
 
 
 def moved_to(reply: Reply) -> str:
-    """Return the etcd address in a closed group's reply, or "" for any other reply."""
+    """Return the etcd address if the reply reports that the group is closed for a migration. Otherwise, return ""."""
     return str(reply[2]) if reply[:2] == (BAD_COMMAND, MOVES_TO) and len(reply) == 3 else ""
 
 
 def is_too_new(reply: Reply) -> bool:
-    """Return whether the command is too new for the cluster protocol version. All releases use this exact text."""
+    """Return whether the reply rejects a command as too new for the cluster protocol version. All releases use the same
+    text for this reply."""
     return bool(reply[0] == BAD_COMMAND and reply[1].startswith("no operation has the number"))
 
 
@@ -101,7 +103,8 @@ def remembered_value_bytes(reply: Reply) -> int:
 
 
 def is_reply(reply: object) -> bool:
-    """Return whether an object from a snapshot is a valid reply: a flat tuple, except for a conflict's record."""
+    """Return whether an object from a snapshot is a valid reply. A reply is a flat tuple, except that a conflict reply
+    contains a nested record."""
     if type(reply) is not tuple or not reply or type(reply[0]) is not int or not OK <= reply[0] <= NOT_ALLOWED:
         return False
     if reply[0] != CONFLICT:

@@ -1,4 +1,5 @@
-"""The roster of the registers' proposers and acceptors. It is replicated through the log and follows the membership.
+"""The roster, which lists the Paxos proposers and acceptors of the registers. It is replicated through the log and
+tracks the membership.
 
 Acceptors change through a joint roster, in which a quorum needs a majority of both the old and the incoming acceptors.
 The joint phase ends when every key has been rewritten under it, or when the roster reverts to the old acceptors.
@@ -39,8 +40,8 @@ class Roster(NamedTuple):
         return is_majority(numbers, self.acceptors) and (not self.incoming or is_majority(numbers, self.incoming))
 
     def towards(self, members: Sequence[Who], voters: Sequence[Who], rescanned: bool = False) -> Roster:
-        """Return the next roster on the way to these members, with `voters` as acceptors, or `self` if no step is
-        due."""
+        """Return the next roster in the transition to the given `members`, with `voters` as the acceptors. Return
+        `self` if no step is needed now."""
         seats, last = {(seat.name, seat.incarnation): seat for seat in self.seats}, self.last_number
         for who in (*voters, *members):
             if who not in seats:
@@ -67,7 +68,7 @@ def read_roster(row: Any) -> Roster:
     if not has_shape(row, int, tuple, tuple, tuple, int) or not all(
         has_shape(one, int, str, int, int) for one in row[1]
     ):
-        raise ValueError("bad roster")
+        raise ValueError("the roster is malformed")
     roster = Roster(row[0], tuple(Seat(*one) for one in row[1]), *row[2:])
     numbers = [seat.number for seat in roster.seats]
     if not (
@@ -76,7 +77,7 @@ def read_roster(row: Any) -> Roster:
         and all(0 < number <= roster.last_number < _NUMBER_LIMIT for number in numbers)
         and all(type(number) is int and number in numbers for number in roster.acceptors + roster.incoming)
     ):
-        raise ValueError("bad numbers in a roster")
+        raise ValueError("the roster contains an invalid version or member number")
     return roster
 
 

@@ -93,7 +93,7 @@ class Session:
             self.reply_value_bytes += remembered_value_bytes(reply)
 
     def row(self) -> Command:
-        """Return the session's attributes as a snapshot row."""
+        """Return the session's attributes as a row for a snapshot."""
         return (self.id, self.owner, self.instance, self.ttl, self.opened, self.low_water)
 
     def compute_digest(self) -> int:
@@ -102,7 +102,7 @@ class Session:
 
 
 class SessionTable:
-    """Every live session, and the newest ENDED_MAX ended ones."""
+    """The table of all live sessions and of the most recently ended sessions (at most ENDED_MAX)."""
 
     __slots__ = ("_events", "_sum", "_touched", "by_opened", "ended", "live", "owners")
 
@@ -140,7 +140,7 @@ class SessionTable:
             self._sum -= ended_digest(oldest, self.ended.pop(oldest))
 
     def remember_ended(self, session: int, index: int) -> None:
-        """Record that `session` ended at `index`, which must be later than all recorded ends."""
+        """Record that `session` ended at log index `index`, which must be higher than any index recorded so far."""
         self.ended[session] = index
         self._sum += ended_digest(session, index)
 
@@ -158,7 +158,8 @@ class SessionTable:
         return self._sum
 
     def follow(self, older: SessionTable) -> None:
-        """Replace the table `older`. Queue its unreported events, followed by events for the differences."""
+        """Take over from the table `older`. Its unreported events are queued first, followed by events for the
+        differences between the tables."""
         ended = [(id, ENDED) for id in sorted(older.live.keys() - self.live.keys())]
         opened = [(id, OPENED) for id in sorted(self.live.keys() - older.live.keys())]
         self._events = [*older.take_events(), *ended, *opened]

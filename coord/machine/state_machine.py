@@ -69,13 +69,15 @@ class Machine:
         history_revisions: int = REVISIONS_MAX,
         history_bytes: int = BYTES_MAX,
     ) -> None:
-        """Create an empty state. `limits` must be equal on all members, so normally omit it and replicate the limits
-        with `commands.set_limits`. The history size can differ between members."""
+        """Create an empty state.
+
+        `limits` must be the same on all members, so callers normally omit it and replicate the limits with
+        `commands.set_limits`. The history size can differ between members.
+        """
         #: The index of the last applied entry. It is updated together with the state, on one thread (pitfall 44).
         self.applied_index = 0
         #: The cluster protocol version at `applied_index`. The driver sets it from the log, so all members have the
-        #: same
-        #: version at a given index, and produce the same replies.
+        #: same version at a given index, and produce the same replies.
         self.protocol = commands.FIRST_VERSION
         self.limits = Limits() if limits is None else limits
         #: Index of the entry that set the limits, 0 before the first.
@@ -100,7 +102,7 @@ class Machine:
 
     @property
     def time(self) -> int:
-        """Cluster time, nanoseconds."""
+        """The current cluster time, in nanoseconds."""
         return self._clock.now
 
     @property
@@ -130,13 +132,15 @@ class Machine:
         return self._sessions.by_opened.get(index)
 
     def remembered_reply(self, session: int, sequence: int) -> Reply | None:
-        """Return a command's cached reply, or None if it is unapplied or acknowledged, or its session has ended."""
+        """Return a command's cached reply. Return None if the command has not been applied, its reply was acknowledged,
+        or its session has ended."""
         found = self._sessions.live.get(session)
         return None if found is None else found.replies.get(sequence)
 
     @property
     def state_hash(self) -> int:
-        """A 64-bit hash that is equal on all members at a given log index, unless one has diverged (pitfall 52)."""
+        """A 64-bit hash of the state. At a given log index it is the same on all members, unless a member has diverged
+        (pitfall 52)."""
         return self._state().digest()
 
     def next_due(self) -> int | None:
@@ -150,14 +154,15 @@ class Machine:
         return self.history.compacted
 
     def changes_since(self, revision: int) -> list[Change] | None:
-        """Return the changes above `revision`, oldest first; None if some are no longer known (`compacted`)."""
+        """Return the changes after `revision`, oldest first, or None if some of those changes have been compacted."""
         found = self.history.since(revision)
         if found is None:
             return None
         return [change for number, writes in found for change in changes_of(number, writes, False)]
 
     def take_changes(self) -> list[Change]:
-        """Return and clear the pending changes, oldest first. Call this in every loop iteration, or they accumulate."""
+        """Return and clear the pending changes, oldest first. Call this in every loop iteration, so that changes do not
+        accumulate."""
         pending, self._pending = self._pending, []
         return [change for number, writes, resync in pending for change in changes_of(number, writes, resync)]
 
@@ -182,7 +187,7 @@ class Machine:
         Returns the command's identity and reply, or None if no session is waiting for a reply. An invalid payload never
         raises, and changes only the applied index and the clock. `index` must directly follow `applied_index`.
         """
-        assert index == self.applied_index + 1, f"entry {index} after {self.applied_index}"
+        assert index == self.applied_index + 1, f"entry {index} does not directly follow {self.applied_index}"
         self.applied_index = index
         if time > self._clock.now:
             self._clock.advance(time)
@@ -193,8 +198,10 @@ class Machine:
         return self._apply_any(index, term, payload)
 
     def replay(self, runs: Iterable[tuple[int, int, Iterable[bytes]]]) -> None:
-        """Apply the next entries in half the time that `apply` takes, without returning replies or recording changes.
-        `runs` yields (term, time, payloads). The history is cleared."""
+        """Apply a series of entries without returning replies or recording changes. This is twice as fast as `apply`.
+
+        `runs` yields (term, time, payloads). The history is cleared.
+        """
         index, unseen = self.applied_index, None
         for term, time, payloads in runs:
             self._clock.advance(time)
@@ -241,18 +248,19 @@ class Machine:
             if command[1] == self.roster.epoch + 1:
                 self.roster = read_roster(command[1:])
         else:
-            assert operation == commands.SET_LIMITS, f"operation {operation} is decoded but not applied"
+            assert operation == commands.SET_LIMITS, f"no handler for operation {operation}"
             self._set_limits(index, command)
         return None
 
     def skip(self, index: int, time: int) -> None:
         """Skip entries up to `index` that contain no command, such as no-ops and membership changes."""
-        assert index >= self.applied_index, f"entry {index} after {self.applied_index}"
+        assert index >= self.applied_index, f"cannot skip back to index {index} from {self.applied_index}"
         self.applied_index = index
         self._clock.advance(time)
 
     def _apply_in_session(self, index: int, command: Command) -> Outcome:
-        """Apply a command exactly once. A duplicate gets the cached reply, or STALE once acknowledged (pitfall 51)."""
+        """Apply a session's command exactly once. A duplicate gets the cached reply, or STALE if the reply was already
+        acknowledged (pitfall 51)."""
         operation, id, sequence, low_water = command[0], command[1], command[2], command[3]
         session = self._sessions.live.get(id)
         if session is None:
@@ -285,14 +293,14 @@ class Machine:
         elif operation >= commands.COMMIT:
             reply = transaction_commands.apply(self, session, index, command)
         else:
-            assert operation == commands.CLOSE_SESSION, f"operation {operation} is decoded but not applied"
+            assert operation == commands.CLOSE_SESSION, f"no handler for operation {operation}"
             return id, sequence, (replies.OK, index, self._end_session(index, session, CLOSED))
         session.remember(sequence, reply)
         self._sessions.touch(session)
         return id, sequence, reply
 
     def _put_plain(self, index: int, payload: bytes, unseen: Overwrites | None = None) -> Outcome | None:
-        """Apply a plain put on the fast path, in half the time that `_apply_any` takes.
+        """Apply an unconditional put on the fast path, which is twice as fast as the general path.
 
         Most entries are plain puts, which have no condition, TTL or owning session. Returns None without changing
         anything if the command is not a plain put or would be rejected; the general path then handles it. If `unseen`
@@ -366,7 +374,7 @@ class Machine:
             self._end_session(index, session, EXPIRED)
 
     def _end_session(self, index: int, session: Session, event: str, gone: bool = True) -> int:
-        """End `session`, delete its ephemeral keys at one revision, and return the number of deleted keys.
+        """End `session`, delete its ephemeral keys in a single revision, and return the number of deleted keys.
 
         Its locks pass to the next waiters, or enter a lock-delay if its process may still be running. `gone` means that
         the process is known to have stopped.
@@ -439,7 +447,7 @@ class Machine:
     def plan(
         self, index: int, session: Session, compares: Sequence[Command], operations: Sequence[Command]
     ) -> Reply | list[Write]:
-        """Return the writes of a transaction, or the reply that rejects it."""
+        """Return the writes that a transaction would make, or an error reply if the transaction is rejected."""
         table = self.transactions
         if table.intent_bytes and (held := table.in_the_way(compares, [operation[1] for operation in operations])):
             return replies.DENIED, *held
@@ -496,14 +504,16 @@ class Machine:
         return key, before, make_row(key.encode(), value, index, before, owner, expires_at)
 
     def _write(self, index: int, session: Session, writes: list[Write]) -> Reply:
-        """Check `writes` and apply them atomically, or return the reply that rejects them."""
+        """Validate `writes` and apply them atomically. Return the reply, which is an error if the writes are
+        rejected."""
         if (refusal := self.refusal(session, writes)) is not None:
             return refusal
         self._commit(index, writes, self.store.sizes_after(writes)[0])
         return replies.OK, index, len(writes)
 
     def refusal(self, session: Session, writes: list[Write]) -> Reply | None:
-        """Return the reply if a limit or another session's ephemeral key forbids `writes`."""
+        """Return an error reply if `writes` would exceed a limit or overwrite another session's ephemeral key, or else
+        None."""
         puts = False
         for key, before, after in writes:
             if after is None:
@@ -532,7 +542,8 @@ class Machine:
         self._pending.append((index, writes, False))
 
     def _conflict(self, session: Session, key: str, current: Row | None) -> Reply:
-        """Return the reply to a failed compare. Omit the value if the session's cached replies are too large."""
+        """Return the reply to a failed comparison. The current value is omitted if the session's cached replies are too
+        large."""
         if current is None:
             return replies.CONFLICT, key, None
         value, *rest = current[:6]
@@ -562,14 +573,16 @@ class Machine:
         return Cut(self._state())
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state with a snapshot. Raises ValueError, and changes nothing, if it is damaged or older.
+        """Replace the state with a snapshot. If the snapshot is damaged or older than the current state, raise
+        ValueError and change nothing.
 
         For a large state, call `state_snapshot.read_state` on another thread and pass the result to `install`.
         """
         self.install(read_state(chunks))
 
     def install(self, state: State) -> None:
-        """Take ownership of `state` and make it the current state. Raises ValueError if it is older.
+        """Take ownership of `state` and make it the current state. Raises ValueError if `state` is older than the
+        current state.
 
         Watches receive the differences as changes with `resync` set. Puts keep their revisions, and deletes get the new
         state's revision because their own is not recorded. No revision is lower than one already delivered. The history
@@ -600,5 +613,5 @@ def is_plain_put(payload: bytes) -> bool:
 
 
 def _revision(row: Row | None) -> int:
-    """Return the revision that compares use for a row: ABSENT if the key does not exist."""
+    """Return a row's revision for use in comparisons, or ABSENT if the key does not exist."""
     return commands.ABSENT if row is None else row[1]

@@ -79,12 +79,12 @@ def nothing() -> None:
 
 
 class DamagedState(ValueError):
-    """A snapshot of the replicated state is incomplete or corrupt. The message gives the reason."""
+    """Raised when a snapshot of the replicated state is incomplete or corrupt. The message gives the reason."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class State:
-    """The whole replicated state, as a restore builds it."""
+    """The complete replicated state, as restored from a snapshot."""
 
     index: int
     time: int
@@ -99,7 +99,7 @@ class State:
 
     @property
     def is_plain(self) -> bool:
-        """Whether format 2 can represent this state, ignoring the gate."""
+        """Whether snapshot format 2 can represent this state, not counting the lock gate."""
         return not (self.transactions or self.roster.epoch or self.locks.ttls.records) and self.move == NO_MOVE
 
     @property
@@ -129,7 +129,8 @@ class State:
 
 
 class Cut:
-    """The state captured at one log index. Later commands do not affect it, and another thread can encode it."""
+    """The state captured at one log index. Later commands do not affect the capture, so another thread can encode
+    it."""
 
     def __init__(self, state: State) -> None:
         self.index = state.index
@@ -220,7 +221,8 @@ def _transaction_rows(table: TransactionTable) -> Iterator[_Row]:
 
 
 def read_state(chunks: Iterable[bytes], breathe: Callable[[], None] = nothing) -> State:
-    """Decode the output of `Cut.chunks`, split into pieces of any length. Raises DamagedState if it is invalid.
+    """Decode a snapshot that `Cut.chunks` produced. The chunks may have any length. Raises DamagedState if the snapshot
+    is invalid.
 
     This is slow for a large state, but touches no shared data and can run on any thread. See `Cut.chunks` for
     `breathe`.
@@ -228,10 +230,10 @@ def read_state(chunks: Iterable[bytes], breathe: Callable[[], None] = nothing) -
     source = _Source(chunks)
     head = source.take(len(MAGIC) + 1)
     if head[:-1] != MAGIC:
-        raise DamagedState("it has the wrong magic number")
+        raise DamagedState("the state has the wrong magic number")
     if head[-1] not in _READERS:
         readable = ", ".join(map(str, sorted(_READERS)))
-        raise DamagedState(f"format version {head[-1]}; this release reads {readable}")
+        raise DamagedState(f"unsupported format version {head[-1]}; this release reads {readable}")
     return _READERS[head[-1]](source, breathe)
 
 
@@ -242,26 +244,26 @@ def _read(source: _Source, breathe: Callable[[], None], *, format: int) -> State
     assert header is not None
     index, time, limits_row, limits_index, revision, epoch, state_hash, *counts = header
     _check(_is_number(index, 0) and _is_number(time, 0, TIME_MAX), "index or time")
-    _check(_is_number(limits_index, 0, index) and _is_number(revision, 0, index), "limits index or revision")
+    _check(_is_number(limits_index, 0, index) and _is_number(revision, 0, index), "index or revision")
     _check(_is_number(epoch, 0, commands.EPOCH_MAX), "epoch")
     _check(_is_number(state_hash, 0, commands.UNSIGNED_MAX) and all(_is_number(n, 0) for n in counts), "header")
     try:
         in_force = limits.read_limits(limits_row)
     except ValueError as error:
-        raise DamagedState(f"bad limits: {error}") from error
+        raise DamagedState(f"invalid limits: {error}") from error
     sessions = _read_sessions(rows, index, *counts[:3])
     store = ConfigStore(revision, _read_records(rows, revision, sessions.live, counts[3]))
     locks = _read_locks(rows, index, time, epoch, sessions.live, counts[4:])
     state = State(index, time, in_force, limits_index, sessions, store, locks)
     for row in rows:
         if format == PLAIN_FORMAT:
-            raise DamagedState("it has extra data after its end")
-        _check(type(row) is tuple and len(row) > 0 and type(row[0]) is str and row[0] in _KINDS, "kind of row")
+            raise DamagedState("there is extra data after the end of the state")
+        _check(type(row) is tuple and len(row) > 0 and type(row[0]) is str and row[0] in _KINDS, "row type")
         _KINDS[row[0]](state, row[1:], rows)
-    _check(all(one.delays or one.holders or one.queue or one.pins for one in locks.records()), "lock: it is unused")
+    _check(all(one.delays or one.holders or one.queue or one.pins for one in locks.records()), "lock (unused)")
     if state.digest() != state_hash:
-        raise DamagedState(f"its contents hash to {state.digest():#x}, but its header has {state_hash:#x}")
-    _check(format == state.format, "format version for these rows")
+        raise DamagedState(f"the contents hash to {state.digest():#x}, but the header specifies {state_hash:#x}")
+    _check(format == state.format, "format version")
     return state
 
 
@@ -277,7 +279,7 @@ def _frame(array_header: bytes, packed: list[bytes]) -> bytes:
 
 
 class _Source:
-    """Reads exact numbers of bytes from an iterable of chunks."""
+    """Reads a requested number of bytes at a time from an iterable of chunks."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = iter(chunks)
@@ -287,7 +289,7 @@ class _Source:
         while len(self._buffer) < size:
             chunk = next(self._chunks, None)
             if chunk is None:
-                raise DamagedState("it is truncated")
+                raise DamagedState("the state is truncated")
             self._buffer += chunk
         taken = bytes(self._buffer[:size])
         del self._buffer[:size]
@@ -312,7 +314,7 @@ def _rows_of(source: _Source, breathe: Callable[[], None]) -> Iterator[Any]:
         try:
             rows = msgpack.unpackb(frame, use_list=False)
         except (ValueError, TypeError, msgpack.UnpackException) as error:
-            raise DamagedState(f"a frame is not msgpack: {error}") from error
+            raise DamagedState(f"a frame is not valid msgpack: {error}") from error
         _check(type(rows) is tuple and len(rows) > 0, "frame")
         for start in range(0, len(rows), STRIDE):
             if start:
@@ -322,7 +324,7 @@ def _rows_of(source: _Source, breathe: Callable[[], None]) -> Iterator[Any]:
 
 def _check(condition: bool, what: str) -> None:
     if not condition:
-        raise DamagedState(f"bad {what}")
+        raise DamagedState(f"invalid {what}")
 
 
 def _is_number(field: object, low: int, high: int = commands.SIGNED_MAX) -> bool:
@@ -334,7 +336,7 @@ def _take(rows: Iterator[Any], count: int, length: int, what: str) -> Iterator[_
     for _ in range(count):
         row = next(rows, None)
         if type(row) is not tuple or len(row) != length:
-            raise DamagedState(f"bad or missing {what}")
+            raise DamagedState(f"invalid or missing {what}")
         yield row
 
 
@@ -357,7 +359,7 @@ def _read_sessions(rows: Iterator[Any], index: int, live: int, replies: int, end
         _check(is_reply(reply) and len(session.replies) < commands.WINDOW, "reply")
         session.remember(sequence, reply)
         place = (id, sequence)
-    _check(ended <= ENDED_MAX, "number of ended sessions")
+    _check(ended <= ENDED_MAX, "ended-session count")
     previous = 0
     for id, end in _take(rows, ended, 2, "ended session"):
         _check(
@@ -372,7 +374,8 @@ def _read_sessions(rows: Iterator[Any], index: int, live: int, replies: int, end
 def _read_records(
     rows: Iterator[Any], newest: int, sessions: dict[int, Session], count: int
 ) -> Iterator[tuple[str, Row]]:
-    """Yield each key and its row. A row's numbers are validated in one check, because this loop dominates startup."""
+    """Yield each key and its row. All numeric fields of a row are validated in a single check, because this loop
+    dominates startup time."""
     previous = ""
     for key, value, revision, created, version, session, expires_at in _take(rows, count, 7, "record"):
         _check(
@@ -385,10 +388,10 @@ def _read_records(
             and 1 <= version <= revision
             and 0 <= expires_at <= TIME_MAX
             and 0 <= session <= commands.UNSIGNED_MAX,
-            "number in a record",
+            "numeric record field",
         )
         if session:
-            _check(session in sessions, "session of a record")
+            _check(session in sessions, "record session")
             sessions[session].keys.add(key)
         digest = record_digest(key.encode(), value, revision, created, version, session, expires_at)
         yield key, (value, revision, created, version, session, expires_at, digest)
@@ -411,8 +414,8 @@ def _read_locks(
     locks: dict[str, _Lock] = {}
     previous = ""
     for name, permits in _take(rows, counts[0], 2, "lock"):
-        _check(commands.is_text(name, commands.LOCK_NAME_BYTES_MAX) and previous < name, "name of a lock")
-        _check(_is_number(permits, 1, commands.PERMITS_MAX), "permits of a lock")
+        _check(commands.is_text(name, commands.LOCK_NAME_BYTES_MAX) and previous < name, "lock name")
+        _check(_is_number(permits, 1, commands.PERMITS_MAX), "number of permits")
         locks[name] = _Lock(permits, {}, [], [])
         previous = name
     _read_delays(rows, counts[1], locks, time)
@@ -428,31 +431,32 @@ def _read_delays(rows: Iterator[Any], count: int, locks: dict[str, _Lock], time:
     place = ("", 0)
     for name, slot, not_before, not_before_shared, owner in _take(rows, count, 5, "delay"):
         lock = _find_lock(locks, name, place[0])
-        _check(_is_number(slot, 0, lock.permits - 1), "slot of a delay")
+        _check(_is_number(slot, 0, lock.permits - 1), "lock-delay slot")
         _check(place < (name, slot), "order of delays")
         _check(_is_number(not_before, 1, TIME_MAX) and _is_number(not_before_shared, 0, not_before), "delay")
         _check(not_before_shared == not_before or not_before_shared <= time, "delay")
-        _check(owner == "" or commands.is_text(owner, commands.OWNER_BYTES_MAX), "owner of a delay")
+        _check(owner == "" or commands.is_text(owner, commands.OWNER_BYTES_MAX), "lock-delay owner")
         lock.delays[slot] = (not_before, not_before_shared, owner)
         place = (name, slot)
 
 
 def _find_lock(locks: dict[str, _Lock], name: object, previous: str) -> _Lock:
-    """Return the lock that a row refers to. Its name must not sort before `previous`, the previous row's lock."""
-    _check(type(name) is str and name in locks and previous <= name, "lock of a request or delay")
+    """Return the lock that a row refers to. The lock's name must not sort before `previous`, the name in the previous
+    row."""
+    _check(type(name) is str and name in locks and previous <= name, "lock reference")
     assert isinstance(name, str)
     return locks[name]
 
 
 def _read_request(session: object, request: object, name: str, sessions: dict[int, Session]) -> Session:
     """Register a request with its session, and return the session."""
-    _check(_is_number(session, 1, commands.UNSIGNED_MAX) and session in sessions, "session of a request")
+    _check(_is_number(session, 1, commands.UNSIGNED_MAX) and session in sessions, "lock request session")
     assert isinstance(session, int)
     found = sessions[session]
-    _check(_is_number(request, 1) and request not in found.requests, "number of a request")
+    _check(_is_number(request, 1) and request not in found.requests, "lock request number")
     assert isinstance(request, int)
     # Otherwise the command that asked for the lock could be applied once more.
-    _check(request <= found.low_water or request in found.replies, "request that was never answered")
+    _check(request <= found.low_water or request in found.replies, "lock request (unanswered)")
     found.requests[request] = name
     return found
 
@@ -467,14 +471,14 @@ def _read_holds(
         name, id, request, shared, slot, token, delay, value, granted_at, granted = row
         lock = _find_lock(locks, name, previous)
         session = _read_request(id, request, name, sessions)
-        _check(type(shared) is bool and (not shared or lock.permits == 1), "mode of a hold")
-        _check(_is_number(slot, 0, lock.permits - 1), "slot of a hold")
+        _check(type(shared) is bool and (not shared or lock.permits == 1), "lock mode")
+        _check(_is_number(slot, 0, lock.permits - 1), "lock slot")
         _check(_is_number(token, 1 << EPOCH_SHIFT, (epoch << EPOCH_SHIFT) + index), "token")
         _check(_is_number(delay, 0, commands.LOCK_DELAY_MAX) and commands.is_lock_value(value), "hold")
-        _check(_is_number(granted_at, 0, time) and _is_number(granted, 1, index), "grant of a hold")
+        _check(_is_number(granted_at, 0, time) and _is_number(granted, 1, index), "lock grant")
         hold = Hold(name, id, request, session.owner, shared, slot, token, delay, value, granted_at, granted)
         other = taken.setdefault((name, slot), hold)
-        _check(other is hold or (shared and other.shared and token == other.token), "hold of a slot that is taken")
+        _check(other is hold or (shared and other.shared and token == other.token), "slot (already taken)")
         lock.holders.append(hold)
         previous = name
 
@@ -488,16 +492,16 @@ def _read_waiting(
         name, id, request, shared, priority, delay, value, asked_at, asked = row
         lock = _find_lock(locks, name, previous)
         session = _read_request(id, request, name, sessions)
-        _check(type(shared) is bool and (not shared or lock.permits == 1), "mode of a request")
-        _check(_is_number(priority, -commands.PRIORITY_MAX, commands.PRIORITY_MAX), "priority of a request")
+        _check(type(shared) is bool and (not shared or lock.permits == 1), "lock request mode")
+        _check(_is_number(priority, -commands.PRIORITY_MAX, commands.PRIORITY_MAX), "lock request priority")
         _check(_is_number(delay, 0, commands.LOCK_DELAY_MAX) and commands.is_lock_value(value), "waiting request")
-        _check(_is_number(asked_at, 0, time) and _is_number(asked, 1, index), "age of a request")
+        _check(_is_number(asked_at, 0, time) and _is_number(asked, 1, index), "lock request age")
         lock.queue.append(Waiting(name, id, request, session.owner, shared, priority, delay, value, asked_at, asked))
         previous = name
 
 
 def _read_closed(state: State, row: _Row, rows: Iterator[Any]) -> None:
-    _check(len(row) == 3 and _is_number(row[0], 1) and row[0] in state.sessions.by_opened, "session of transactions")
+    _check(len(row) == 3 and _is_number(row[0], 1) and row[0] in state.sessions.by_opened, "transaction session")
     opened, ceiling, exceptions = row
     _check(_is_number(ceiling, 0) and type(exceptions) is tuple, "closed transactions")
     _check(all(_is_number(number, 1, ceiling) for number in exceptions), "open transactions")
@@ -512,14 +516,14 @@ def _read_decision(state: State, row: _Row, rows: Iterator[Any]) -> None:
         command_checks.check_branches(record.id, record.pending, record.marker)
         command_checks.check_changes(record.compares, record.operations)
     except commands.BadCommand as error:
-        raise DamagedState(f"{error} in a decision") from error
+        raise DamagedState(f"a transaction record is malformed: {error}") from error
     _check(record.id not in state.transactions.records and type(record.pins) is tuple, "decision")
     _check(record.state in (INTENT, COMMITTED, ABORTED, IN_DOUBT), "decision")
     _check(record.owner == "" or commands.is_text(record.owner, commands.OWNER_BYTES_MAX), "decision")
-    _check(_is_number(record.since, 0, state.time) and _is_number(record.revision, 0, state.index), "age of a decision")
+    _check(_is_number(record.since, 0, state.time) and _is_number(record.revision, 0, state.index), "decision age")
     for pin in record.pins:
         _check(type(pin) is tuple and tuple(map(type, pin)) == (str, int, bool), "pin")
-        _check(0 <= pin[1] < state.locks.permits(pin[0]), "slot of a pin")
+        _check(0 <= pin[1] < state.locks.permits(pin[0]), "pinned slot")
     state.locks.pin(record.id, record.pins)
     state.transactions.put(record)
 
@@ -543,7 +547,7 @@ def _read_commits(state: State, row: _Row, rows: Iterator[Any]) -> None:
 
 
 def _read_floor(state: State, row: _Row, rows: Iterator[Any]) -> None:
-    _check(len(row) == 2 and _is_number(row[0], 1) and _is_number(row[1], 0), "floor of a session")
+    _check(len(row) == 2 and _is_number(row[0], 1) and _is_number(row[1], 0), "session floor")
     kept = state.transactions.outcomes
     (kept.live_floors if row[0] in state.sessions.by_opened else kept.ended_floors)[row[0]] = row[1]
 
@@ -556,11 +560,11 @@ def _read_roster(state: State, row: _Row, rows: Iterator[Any]) -> None:
 
 
 def _read_ttl(state: State, row: _Row, rows: Iterator[Any]) -> None:
-    _check(len(row) == 5 and _is_number(row[0], 1, commands.UNSIGNED_MAX), "session of a ttl")
+    _check(len(row) == 5 and _is_number(row[0], 1, commands.UNSIGNED_MAX), "TTL session")
     _check(all(_is_number(number, 1) for number in row[1:4]) and _is_number(row[4], 0, TIME_MAX), "ttl")
     id, ttl, locks = (row[0], row[1]), Ttl(*row[2:]), state.locks
     request = locks.hold(*id) if ttl.ends_at else locks.waiting(*id)
-    _check(request is not None and id not in locks.ttls.records, "request of a ttl")
+    _check(request is not None and id not in locks.ttls.records, "TTL request")
     locks.ttls.put(id, ttl)
 
 
@@ -569,7 +573,7 @@ def _read_move(state: State, row: _Row, rows: Iterator[Any]) -> None:
     try:
         command_checks.check_move(*row)
     except commands.BadCommand as error:
-        raise DamagedState(f"{error} of a move") from error
+        raise DamagedState(f"the record of the migration to etcd is malformed: {error}") from error
     state.move = Move(*row)
 
 

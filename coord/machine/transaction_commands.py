@@ -1,4 +1,5 @@
-"""Applies the two-phase commit commands. A decision is final, and all later commands for the transaction return it."""
+"""Applies the commands for two-phase commit. A decision is final, and all later commands for the transaction return
+that decision."""
 
 from __future__ import annotations
 
@@ -33,7 +34,7 @@ _OUTCOMES_SINCE = commands.SINCE[commands.REPORT_BRANCH]
 
 
 class State(Protocol):
-    """The parts of the machine that these commands use."""
+    """The parts of the state machine that the two-phase commit commands use."""
 
     transactions: TransactionTable
     locks: LockTable
@@ -56,7 +57,7 @@ class State(Protocol):
 
 
 def apply(state: State, session: Session, index: int, command: Command) -> Reply:
-    """Apply a command of `session` that is neither a duplicate nor stale."""
+    """Apply a two-phase commit command from `session`. The command must not be a duplicate or stale."""
     if command[0] == commands.ACKNOWLEDGE:
         return _acknowledge(state, session, index, command)
     if command[0] == commands.REPORT_BRANCH:
@@ -85,8 +86,10 @@ def decision_of(state: State, id: str) -> Decision:
 
 
 def session_ended(state: State, session: Session) -> None:
-    """Close an ended session's transactions, so that undecided ones can no longer commit. Keep its intents, because a
-    database may have committed them."""
+    """Close the transactions of a session that has ended, so that undecided transactions can no longer commit.
+
+    The session's intents are kept, because a database may have committed them.
+    """
     state.transactions.closed.pop(session.opened, None)
     state.transactions.outcomes.session_ended(session.opened)
     _forget(state, state.transactions.of_session(session.opened))
@@ -179,7 +182,8 @@ def _report_branch(state: State, index: int, command: Command) -> Reply:
 
 
 def _keep(state: State, index: int, record: Decision) -> Reply:
-    """Store a record. Unpin its locks once it has finished, so that the next holder sees all of its writes."""
+    """Store a transaction record. If the transaction has finished, unpin its locks, so that the next holder sees all of
+    its writes."""
     if record.pins and not record.unfinished:
         state.locks.unpin(record.id, record.pins, index, state.time)
         record = record._replace(pins=())

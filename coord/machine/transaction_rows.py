@@ -1,4 +1,5 @@
-"""Builds the transaction status rows that a member returns to local callers and clients. Runs on the apply thread."""
+"""Builds the transaction status rows that a member returns to local callers and clients. Runs on the thread that
+applies commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The replicated state of two-phase commits: a record for each active transaction, and the keys that intents reserve.
+"""The replicated state for two-phase commit: a record for each active transaction, and the keys that pending
+transactions have reserved.
 
 A transaction's ID is `GROUP-OPENED-NUMBER`: the group's number, the log index that opened the transaction coordinator's
 session, and a number within that session. Starting a transaction needs no log entry. It is *open*, and may still
@@ -59,18 +60,20 @@ class Decision(NamedTuple):
 
 
 def numbers_in(id: str) -> tuple[int, int]:
-    """Return (log index that opened the session, number within the session) for a validated transaction ID."""
+    """Parse a validated transaction ID into the log index that opened its session and its number within that
+    session."""
     _, opened, number = id.split("-")
     return int(opened), int(number)
 
 
 def bytes_of(changes: Iterable[Command]) -> int:
-    """Return the bytes that an intent's compares and operations count towards the state size limit."""
+    """Return the number of bytes that these comparisons and operations count towards the state size limit."""
     return sum(RECORD_OVERHEAD_BYTES + len(one[1]) + (len(one[2]) if one[0] == commands.PUT else 0) for one in changes)
 
 
 class TransactionTable:
-    """The transaction records. If an intent writes a key, no other intent writes or compares that key."""
+    """The table of transaction records. While a pending transaction (an intent) has reserved a key for writing, no
+    other intent can write or compare that key."""
 
     def __init__(self) -> None:
         self.records: dict[str, Decision] = {}
@@ -96,7 +99,7 @@ class TransactionTable:
         return bool(self.outcomes or self.id_prefix) or not all(record.owner for record in self.records.values())
 
     def put(self, record: Decision) -> None:
-        """Add a record, or replace the one with its id."""
+        """Add a record, replacing any existing record with the same ID."""
         if record.id in self.records:
             self.remove(record.id)
         self.records[record.id] = record
@@ -131,7 +134,8 @@ class TransactionTable:
         return sorted(self._of_session.get(opened, ()))
 
     def in_the_way(self, compares: Sequence[Command], written: Iterable[str]) -> tuple[str, str] | None:
-        """Return (key, intent ID) for an intent that conflicts with these compares or written keys, or None."""
+        """Find a pending transaction (an intent) that conflicts with these comparisons or written keys. Return the
+        conflicting key and the transaction's ID, or None."""
         for key in written:
             ids = [*self._written.get(key, ()), *self._compared.get(key, ())]
             ids += [id for prefix, some in self._empty.items() if key.startswith(prefix) for id in some]
@@ -149,7 +153,7 @@ class TransactionTable:
         return number <= ceiling and number not in exceptions
 
     def close(self, opened: int, said: Closed) -> None:
-        """Add `said` to the session's closed transactions. A late command never reopens a transaction."""
+        """Add `said` to the session's set of closed transactions. A late command never reopens a transaction."""
         (low, open_below), (high, exceptions) = sorted((said, self.closed.get(opened, (0, ()))))
         self.closed[opened] = high, tuple(number for number in exceptions if number > low or number in open_below)
 

@@ -37,7 +37,8 @@ _BUILTIN_ADVICE = "cannot be stored. Use None, bool, int, float, str, bytes, lis
 
 
 def encode_value(value: Value, path: str = "value") -> bytes:
-    """Encode `value` for a command. `path` is the name used for it in the message of UnstorableValue."""
+    """Encode `value` for a command. If it cannot be stored, raise UnstorableValue with a message that refers to it as
+    `path`."""
     if type(value) is str or type(value) is bytes:  # the common case, with no nested values to check
         try:
             return pack(value)
@@ -65,7 +66,8 @@ def decode_value(data: bytes) -> Value:
 
 
 def pack(item: object) -> bytes:
-    """Encode `item` like `msgpack.packb`, but faster, by reusing packers. Safe in any thread or signal handler."""
+    """Encode `item` like `msgpack.packb`, but reuse packers for speed. This is safe to call from any thread or signal
+    handler."""
     try:
         packer = _packers.pop()
     except IndexError:
@@ -77,7 +79,8 @@ def pack(item: object) -> bytes:
 
 
 def _find_problem(value: object, depth: int) -> tuple[str, list[str]] | None:
-    """Return why `value` cannot be stored and the path to the offending item (innermost first), or None."""
+    """Return the reason why `value` cannot be stored and the path to the offending item (innermost first). Return None
+    if the value is valid."""
     kind = type(value)
     if value is None or kind is bool or kind is bytes:
         return None

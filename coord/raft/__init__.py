@@ -1,1 +1,2 @@
-"""Raft without side effects: `core.Core` is the algorithm, `messages` defines its inputs and outputs."""
+"""A Raft implementation without side effects. `core.Core` runs the algorithm, and `messages` defines its inputs and
+outputs."""

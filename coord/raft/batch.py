@@ -1,4 +1,4 @@
-"""Defines the batch: consecutive log entries of one term, encoded once.
+"""Defines `Batch`, a run of consecutive log entries that belong to one term and are encoded together.
 
 The log, replication and storage all work in whole batches. A leader builds a batch from entries that its callers
 encoded. The same bytes are then written to its disk, sent to every follower, written to their disks, and sent to any
@@ -30,7 +30,7 @@ BATCH_BYTES_MAX = 64 << 20
 
 
 class DamagedBatch(ValueError):
-    """The bytes are not a complete, valid batch."""
+    """Raised when bytes cannot be decoded as a complete, valid batch."""
 
 
 def encode_entry(payload: bytes) -> bytes:
@@ -84,7 +84,7 @@ class Batch:
 
 
 def make_batch(kind: int, term: int, first: int, time: int, entries: Iterable[bytes], count: int) -> Batch:
-    """Join `count` entries, each already passed through `encode_entry`, into a batch."""
+    """Build a batch from `count` entries that were encoded with `encode_entry`."""
     body = b"".join(entries)
     rest = _HEADER.pack(0, len(body), kind, count, term, first, time)[4:]
     crc = zlib.crc32(body, zlib.crc32(rest))
@@ -95,16 +95,16 @@ def read_batch(buffer: bytes | memoryview, offset: int = 0) -> Batch:
     """Validate and return a copy of the batch that starts at `offset`. Raise `DamagedBatch` if it is invalid."""
     size = len(buffer)
     if size - offset < HEADER_BYTES:
-        raise DamagedBatch("shorter than a batch header")
+        raise DamagedBatch("the data is too short to contain a batch header")
     crc, length, kind, count, term, first, time = _HEADER.unpack_from(buffer, offset)
     end = offset + HEADER_BYTES + length
     if length > BATCH_BYTES_MAX or end > size:
-        raise DamagedBatch(f"header claims a body of {length} bytes")
+        raise DamagedBatch(f"the batch header specifies an invalid body length of {length} bytes")
     data = bytes(buffer[offset:end])
     if zlib.crc32(memoryview(data)[4:]) != crc:
-        raise DamagedBatch("checksum does not match")
+        raise DamagedBatch("the batch checksum does not match")
     if kind not in KINDS or not 0 < count <= length // ENTRY_OVERHEAD_BYTES or first < 1:
-        raise DamagedBatch(f"kind {kind}, {count} entries from index {first} in {length} bytes")
+        raise DamagedBatch(f"invalid batch header: kind {kind}, {count} entries, first index {first}, {length} bytes")
     _check_lengths(data, count)
     return Batch(kind, term, first, count, time, data)
 
@@ -115,7 +115,7 @@ def _check_lengths(data: bytes, count: int) -> None:
     offset, end, unpack_from = HEADER_BYTES, len(data), _LENGTH.unpack_from
     for _ in range(count):
         if offset + ENTRY_OVERHEAD_BYTES > end:
-            raise DamagedBatch("entries run past the end of the body")
+            raise DamagedBatch("the entries extend past the end of the batch")
         offset += ENTRY_OVERHEAD_BYTES + unpack_from(data, offset)[0]
     if offset != end:
-        raise DamagedBatch("entries do not fill the body")
+        raise DamagedBatch("the entry lengths do not add up to the length of the batch")

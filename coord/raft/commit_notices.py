@@ -11,12 +11,13 @@ from collections import deque
 
 
 class Notices:
-    """The commit notices of one leader."""
+    """Tracks when the leader must notify each follower of a new commit index."""
 
     __slots__ = ("_pause", "awaited", "due", "forwarded", "waiting")
 
     def __init__(self, pause: float) -> None:
-        """`pause`: seconds that a new commit index may wait for an append to carry it."""
+        """`pause` is the number of seconds to wait for an append to carry a new commit index before sending the index
+        separately."""
         self._pause = pause
         #: When to send the current commit index to every follower.
         self.due = float("-inf")

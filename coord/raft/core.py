@@ -1,5 +1,7 @@
-"""The Raft algorithm as a pure state machine: inputs change its state, and `take()` returns the commands to execute. It
-uses no sockets, threads, clocks or disks, and its random generator is passed in.
+"""The Raft algorithm as a pure state machine.
+
+Inputs change the state, and `take()` returns the commands to execute. The core uses no sockets, threads, clocks or
+disks, and the caller provides its random number generator.
 
 Input methods never block. Those that need the time take it as an argument (monotonic seconds, any origin). After one or
 more inputs, the driver calls `take()` and executes the returned commands in order. Writes and sends are decided there,
@@ -75,7 +77,7 @@ class Core(State):
         return min(due, snapshot_transfer.due(self))
 
     def set_time(self, now: float) -> None:
-        """Advance the clock without running timers. Cluster time and the read lease are computed from it."""
+        """Advance the clock without running timers. Cluster time and the read lease are computed from this clock."""
         self.now = now
 
     def tick(self, now: float) -> None:
@@ -114,8 +116,10 @@ class Core(State):
             self.forwarded.add(read_id)
 
     def tell_commit(self, now: float, to: str | None = None) -> None:
-        """If this member leads, send the commit index immediately to the follower `to`, where a caller waits for it, or
-        to all followers."""
+        """Send the commit index immediately to the follower `to`, or to all followers if `to` is None.
+
+        Use this when a caller on the follower is waiting for the commit. Does nothing unless this member is the leader.
+        """
         leading = self.leading
         if leading is None:
             return
@@ -125,9 +129,11 @@ class Core(State):
                 leading.notices.awaited[name] = self.commit
 
     def transfer_leadership(self, now: float, to: str | None = None) -> str:
-        """Start a leadership transfer to `to`, or to the best follower. Return "" if it started, or the reason why it
-        did not. The transfer has succeeded when this member is no longer the leader, and has failed when
-        `leading.transfer_state` is None."""
+        """Start a leadership transfer to `to`, or to the best follower if `to` is None.
+
+        Returns "" if the transfer started, and otherwise the reason why it could not. The transfer has succeeded when
+        this member is no longer the leader, and has failed when `leading.transfer_state` is None.
+        """
         self.begin(now)
         return leadership_transfer.begin(self, to) if not self.halted else f"stopped: {self.halted}"
 
@@ -139,8 +145,11 @@ class Core(State):
         return membership_changes.begin(self, change) if not self.halted else Verdict(0, f"stopped: {self.halted}")
 
     def check_caught_up(self, name: str) -> bool:
-        """Return whether this member is the leader and `name` is keeping up with its log. Call this on every heartbeat:
-        a call can end a catch-up round, and only a short round counts as caught up."""
+        """Return whether this member is the leader and the follower `name` is keeping up with the log.
+
+        Call this on every heartbeat. A call can end a catch-up round, and the follower counts as caught up only if the
+        round was short.
+        """
         progress = self.progress_of(name)
         if progress is None:
             return False
@@ -157,7 +166,7 @@ class Core(State):
                 table.pop(name, None)
 
     def persisted(self, now: float, seq: int) -> None:
-        """Record that every `Persist` up to `seq` is on disk."""
+        """Record that all `Persist` commands up to sequence number `seq` have been written to disk."""
         self.now = now
         if self.halted:
             return
@@ -188,7 +197,9 @@ class Core(State):
 
     def applied_to(self, index: int) -> None:
         """Record that the driver has applied all entries up to `index`."""
-        assert self.applied <= index <= self.handed, f"applied {index}, handed {self.handed}"
+        assert self.applied <= index <= self.handed, (
+            f"applied index {index} is out of range (delivered up to {self.handed})"
+        )
         self.applied = index
 
     def found(self, now: float) -> None:
@@ -199,22 +210,27 @@ class Core(State):
             election.found(self)
 
     def peer_gone(self, now: float, peer: str, fate: str = "is gone") -> None:
-        """Record that the transport has detected that `peer`'s process exited or is paused, as described by `fate`. If
-        it was the leader, an election can start early. A false alarm is harmless, because the other members deny their
-        votes while they are in contact with the leader."""
+        """Record that the process of `peer` has exited or is paused. `fate` describes which, for the log.
+
+        If `peer` was the leader, an election can start early. A false alarm is harmless, because the other members deny
+        their votes while they are in contact with the leader.
+        """
         self.begin(now)
         self.gone.add(peer)
         election.leader_gone(self, peer, fate)
 
     def refused_by(self, now: float, name: str, incarnation: int, reason: str) -> None:
-        """Record that member `name` rejects this specific data directory, as opposed to another process with the same
-        member name."""
+        """Record that member `name` has rejected this member's data directory.
+
+        The rejection must refer to this specific directory, and not to another process with the same member name.
+        """
         self.begin(now)
         if not self.halted and self.membership.has(name, incarnation):
             sender_check.refused_by(self, name, reason)
 
     def note_removal(self, now: float, reason: str) -> None:
-        """Record that the group has removed this member, as another member reported. The next `take` halts it."""
+        """Record a report from another member that this member was removed. The next call to `take` halts this
+        member."""
         self.begin(now)
         self.removed = reason
 
@@ -229,12 +245,13 @@ class Core(State):
         self.speaks[name] = version
 
     def note_cluster_time(self, sender: str, term: int, time: int) -> None:
-        """Record the cluster time that `sender` reported in `term`. Ignored unless it is this follower's leader."""
+        """Record the cluster time that `sender` reported in `term`, if `sender` is this follower's current leader."""
         if (sender, term) == (self.leader, self.term) and self.leading is None:
             self.clock_base = max(self.clock_base, time)
 
     def schedule_election(self, at: float) -> None:
-        """Set when the election timer expires. Infinity stops it until a rule of Raft restarts it."""
+        """Set the time at which the election timer expires. Pass infinity to stop the timer until Raft next resets
+        it."""
         self.election.due = at
 
     def snapshot_taken(self, meta: SnapshotMeta) -> None:
@@ -242,36 +259,43 @@ class Core(State):
         previous = self.snapshot.index if self.snapshot else 0
         if meta.index <= previous:
             return
-        assert meta.index <= self.applied, f"snapshot at {meta.index}, applied {self.applied}"
+        assert meta.index <= self.applied, f"snapshot index {meta.index} exceeds the applied index {self.applied}"
         self.snapshot, self.older_snapshot = meta, self.snapshot
         self.log.compact(previous)
         self.history.compact(previous)
 
     def snapshot_progress(self, now: float, index: int, held: int) -> None:
-        """Record that `held` bytes of the snapshot being pulled have been stored."""
+        """Record that the first `held` bytes of the incoming snapshot have been stored."""
         self.begin(now)
         snapshot_transfer.progressed(self, index, held)
 
     def snapshot_stored(self, now: float, meta: SnapshotMeta) -> None:
-        """Install the pulled snapshot, which is now complete, verified and durable."""
+        """Install the downloaded snapshot, which must be complete, verified and durable."""
         self.begin(now)
         snapshot_transfer.install(self, meta)
 
     def snapshot_unreadable(self, now: float, name: str, index: int) -> None:
-        """Record that the snapshot at `index`, which `name` is pulling from this member, cannot be read. `name` must
-        pull a different snapshot or use another source."""
+        """Record that this member cannot read the snapshot at `index`, which member `name` is downloading.
+
+        `name` must download a different snapshot or use another source.
+        """
         self.begin(now)
         snapshot_transfer.unreadable(self, name, index)
 
     def snapshot_failed(self, now: float, index: int, *, doubted: bool = False) -> None:
-        """Record that the pulled snapshot could not be stored. `doubted` means that it does not match the offer. A
-        later offer restarts the transfer."""
+        """Record that the downloaded snapshot could not be stored.
+
+        `doubted` means that the snapshot does not match the leader's offer. A later offer restarts the transfer.
+        """
         self.begin(now)
         snapshot_transfer.failed(self, index, doubted=doubted)
 
     def take(self) -> list[Command]:
-        """Return the commands to execute, in order. Sends come before the `Persist`, because they do not depend on it
-        and a slow disk must not delay them (dissertation 10.2.1)."""
+        """Return the commands that the driver must execute, in order.
+
+        Sends come before the `Persist` command, because they do not depend on it and a slow disk must not delay them
+        (dissertation 10.2.1).
+        """
         if not self.looked and not self.halted:
             self._look()
             self.looked = True

@@ -1,4 +1,4 @@
-"""Elections: which member may ask for votes, which voter grants them, and when a member campaigns without a timeout.
+"""The election rules: which members may campaign, when a vote is granted, and when an election starts early.
 
 Pre-vote (dissertation 9.6) prevents a member that cannot win from disrupting a group that has a leader (pitfall 7).
 Leader stickiness is a separate rule: a voter denies its vote while it is in contact with a leader (4.2.3, pitfall 8).
@@ -52,8 +52,11 @@ _LEADERS_WORD = (
 
 
 def found(core: State) -> None:
-    """Schedule a campaign for when the other members have probably started. This member has never had a leader, so
-    there is probably none to wait for. If there is one, a pre-vote does not disrupt it."""
+    """Schedule the first campaign of a new member, leaving the other members a short time to start.
+
+    This member has never had a leader, so there is probably no leader to wait for. If a leader does exist, a pre-vote
+    does not disrupt it.
+    """
     core.election.due = core.now + core.settings.heartbeat * core.rng.uniform(1, 3)
 
 
@@ -67,8 +70,11 @@ def hurry(core: State) -> None:
 
 
 def may_campaign(core: State) -> bool:
-    """Return whether this member may campaign. It may not if it is not a voter, may have lost durable state, has
-    withdrawn, has a negative priority while others can lead, is pulling a snapshot, or has a stalled disk."""
+    """Return whether this member may start an election.
+
+    A member may not campaign if it is not a voter, may have lost durable state, has withdrawn, has a negative priority
+    while others can lead, is pulling a snapshot, or has a stalled disk.
+    """
     return (
         _is_voter(core)
         and not core.damage
@@ -80,9 +86,11 @@ def may_campaign(core: State) -> bool:
 
 
 def _is_voter(core: State) -> bool:
-    """Return whether this member is a voter in the latest membership or, until that commits, in the last committed one.
+    """Return whether this member is a voter in either the latest membership or the last committed membership.
+
     A voter that is being removed may have the only complete log, in which case it must lead once more (dissertation
-    4.2.2). If its removal has already committed without its knowledge, the other members notify it."""
+    4.2.2). If its removal has already committed without its knowledge, the other members notify it.
+    """
     memberships = [core.membership]
     if core.history.latest_index > core.commit:
         memberships.append(core.history.at(core.commit)[1])
@@ -91,7 +99,8 @@ def _is_voter(core: State) -> bool:
 
 
 def timed_out(core: State) -> None:
-    """Handle an election timeout: no leader was in contact, or the campaign did not finish in time."""
+    """Handle an election timeout, which means that the leader has been silent or that a campaign did not finish in
+    time."""
     state.reset_timer(core)
     if not may_campaign(core):
         if core.role != FOLLOWER or core.leader is not None:
@@ -113,9 +122,11 @@ def timed_out(core: State) -> None:
 
 
 def campaign(core: State, reason: str, *, transfer: bool) -> None:
-    """Start an election in the next term. An empty `reason` keeps the reason of the pre-vote. Vote requests are sent
-    only after this member's own vote and its log are on disk. Otherwise a crash could lose entries that a voter relied
-    on when granting its vote."""
+    """Start an election in the next term. If `reason` is empty, the reason for the pre-vote is kept.
+
+    Vote requests are sent only after this member's own vote and its log are on disk. Otherwise a crash could lose
+    entries that a voter relied on when granting its vote.
+    """
     core.become_candidate(reason)
     state.reset_timer(core)
     _retry_soon(core)
@@ -123,9 +134,11 @@ def campaign(core: State, reason: str, *, transfer: bool) -> None:
 
 
 def leader_gone(core: State, peer: str, fate: str) -> None:
-    """Handle the exit or pause of `peer`'s process. If it was the leader, schedule an early campaign, but with lease
-    reads not before the read lease expires. This member now also votes for others, so an early election succeeds only
-    if a majority has detected the failure."""
+    """Schedule an early campaign if `peer`, whose process has exited or is paused, was the leader.
+
+    With lease reads, the campaign does not start before the read lease expires. This member also becomes willing to
+    vote for other candidates. An early election succeeds only if a majority has detected the failure.
+    """
     if core.role == LEADER or peer != core.leader:
         return
     core.become_follower(core.term, None, f"the process of leader {peer} {fate}")
@@ -218,9 +231,12 @@ def _ask(core: State, term: int, *, pre: bool, transfer: bool) -> None:
 
 
 def _retry_soon(core: State) -> None:
-    """Shorten the election timeout while the leader is known to be gone. A failed attempt most likely came before the
-    other members detected the failure. The delay doubles each time and the number of attempts is limited, because no
-    leader would ever be elected if responses always took longer than the delay."""
+    """Shorten the election timeout while the leader is known to be gone.
+
+    A failed attempt most likely came before the other members detected the failure. The delay doubles each time and the
+    number of attempts is limited, because no leader would ever be elected if responses always took longer than the
+    delay.
+    """
     if core.election.haste > 0:
         wait = core.settings.heartbeat / 8 * 2 ** (HURRIED_ROUNDS - core.election.haste)
         core.election.haste -= 1
@@ -228,9 +244,11 @@ def _retry_soon(core: State) -> None:
 
 
 def could_win(core: State, message: VoteRequest) -> bool:
-    """Return whether this candidate could win, as far as this member knows. The candidate's identity and its `transfer`
-    flag are ignored. So is its term, because a candidate with a stale term may learn the newer one only from this
-    member's response (pitfall 9)."""
+    """Return whether the candidate that sent `message` could win, as far as this member knows.
+
+    The candidate's identity, term and `transfer` flag are ignored. The term is ignored because a candidate with a stale
+    term may learn the newer term only from this member's response (pitfall 9).
+    """
     return not _hears_a_leader(core, replace(message, transfer=False)) and _up_to_date(core, message)
 
 
@@ -270,8 +288,11 @@ def _up_to_date(core: State, message: VoteRequest) -> bool:
 
 
 def _prefers_itself(core: State, message: VoteRequest) -> bool:
-    """Return whether this member denies a pre-vote because it has a higher priority and could win with an equally
-    recent log. The number of denials is limited, so that priorities cannot leave the group without a leader."""
+    """Return whether this member should deny a pre-vote in order to become the leader itself.
+
+    It does so if it has a higher priority than the candidate and its log is at least as recent. The number of denials
+    is limited, so that priorities cannot leave the group without a leader.
+    """
     return (
         message.priority < core.settings.priority
         and core.election.vetoes < VETOES_MAX
@@ -282,17 +303,22 @@ def _prefers_itself(core: State, message: VoteRequest) -> bool:
 
 
 def is_ahead(core: State, message: Message) -> bool:
-    """Return whether the sender may have become a member through entries that this member lacks. A leader always
-    qualifies. A candidate may qualify, and may need this member's vote. A candidate with an empty log does not, because
-    it may have lost its disk. Neither does a removed candidate while there is a leader."""
+    """Return whether the sender may have been added to the group by log entries that this member has not received yet.
+
+    A leader always qualifies. A candidate may qualify, and may need this member's vote. A candidate with an empty log
+    does not, because it may have lost its disk. Neither does a removed candidate while there is a leader.
+    """
     if isinstance(message, _LEADERS_WORD):
         return core.role != LEADER and message.term >= core.term
     return isinstance(message, VoteRequest) and message.last_index > 0 and could_win(core, message)
 
 
 def candidate(core: State, sender: str) -> str:
-    """Return the name under which a vote for `sender` is recorded. It includes the incarnation if that differs from the
-    known one. Otherwise two processes with the same name could both get this member's vote in one term."""
+    """Return the name under which a vote for `sender` is recorded.
+
+    The name includes the sender's incarnation if this is not the expected incarnation. Otherwise two processes with the
+    same name could both get this member's vote in one term.
+    """
     record, incarnation = core.membership.members.get(sender), core.speaker
     expected = (record.incarnation or core.seen.get(sender, ANY)) if record is not None else ANY
     is_member = incarnation == expected and core.membership.has(sender, incarnation)
@@ -303,8 +329,11 @@ def on_timeout_now(core: State, sender: str, message: TimeoutNow) -> None:
     if message.term != core.term or core.leader != sender:
         return
     if core.log.last_index != message.last_index:
-        core.send(sender, TransferRefused(core.term, f"log ends at {core.log.last_index}, not {message.last_index}"))
+        core.send(
+            sender,
+            TransferRefused(core.term, f"its log ends at index {core.log.last_index} instead of {message.last_index}"),
+        )
     elif not may_campaign(core):
-        core.send(sender, TransferRefused(core.term, "may not campaign now"))
+        core.send(sender, TransferRefused(core.term, "it is not currently eligible to become the leader"))
     else:
         campaign(core, f"{sender} handed leadership over", transfer=True)

@@ -22,12 +22,18 @@ from coord.raft.state import State
 
 
 def follow(core: State, sender: str, term: int) -> bool:
-    """Accept `sender` as the leader of `term`. Return False if this member has halted, or if the term is stale, in
-    which case the caller must send the current term to the sender."""
+    """Accept `sender` as the leader of `term`.
+
+    Returns False if this member has halted or if the term is stale. For a stale term, the caller must send the current
+    term to the sender.
+    """
     if term < core.term:
         return False
     if term == core.term and core.leader not in (None, sender):
-        core.halt(f"{core.leader} and {sender} both lead term {term}: two members share a name or a vote was forgotten")
+        core.halt(
+            f"{core.leader} and {sender} both claim to be the leader of term {term}. "
+            "Either two members have the same name, or a member has lost its record of a vote"
+        )
         return False
     if core.role != FOLLOWER or core.leader != sender or term > core.term:
         core.become_follower(term, sender, f"{sender} leads")
@@ -71,7 +77,8 @@ def on_append(core: State, sender: str, message: Append) -> None:
 
 
 def _acknowledge(core: State, leader: str, index: int, round_number: int) -> None:
-    """Acknowledge `index` once it is durable. Appends that share a disk write share one response."""
+    """Acknowledge the entries up to `index` once they are durable. Appends that share a disk write get a single
+    response."""
     riding = core.writes.riding
     earlier = riding[-1].message if riding and riding[-1].to == leader else None
     if isinstance(earlier, AppendResponse) and earlier.success and earlier.term == core.term:
@@ -107,7 +114,7 @@ def on_propose_response(core: State, sender: str, message: ProposeResponse) -> N
 
 
 def forward_reads(core: State) -> None:
-    """Send one read request to the leader for all local reads of this loop iteration, or retry an unanswered one."""
+    """Send the leader a single request for all new local reads, or resend a request that has not been answered."""
     assert core.leader is not None
     number = core.forwarded.ask(core.now, core.read_retry)
     if number is not None:
@@ -127,8 +134,10 @@ def _accept(core: State, batches: list[Batch]) -> None:
 
 
 def follow_commit(core: State, committed: int, verified: int) -> None:
-    """Raise the commit index to the leader's, but only over whole batches, and only over entries that this member is
-    known to share with the leader (pitfall 17)."""
+    """Advance the commit index towards the leader's commit index.
+
+    Only whole batches are committed, and only entries that this member is known to share with the leader (pitfall 17).
+    """
     index = committed if committed < verified else verified
     if index > core.commit:
         core.commit, _ = core.log.newest_not_above(index, core.term)
@@ -138,8 +147,10 @@ def follow_commit(core: State, committed: int, verified: int) -> None:
 
 
 def _fits(core: State, batches: list[Batch], previous: int) -> bool:
-    """Return whether a correct leader whose log matches this one at `previous` could have sent these batches. Members
-    share whole batches, and a leader never retracts entries that it has sent in its term."""
+    """Return whether a correct leader could have sent these batches, given that both logs match at index `previous`.
+
+    Members share whole batches, and a leader never retracts entries that it has sent in its term.
+    """
     log = core.log
     if not log.ends_batch(previous):
         return False

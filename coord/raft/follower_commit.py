@@ -1,4 +1,5 @@
-"""Lets a follower commit without waiting for the leader, where the two of them form a quorum.
+"""Lets a follower commit entries without waiting for the leader's commit index, if the follower and the leader form a
+quorum.
 
 After its own sync, the leader sends `LeaderPersisted` to each follower that forwarded one of the entries. A follower
 that has them on disk too then knows of a quorum, and replies to its caller after two network hops instead of four.
@@ -23,7 +24,8 @@ _SILENT_HEARTBEATS = 3
 
 
 def announce(core: State, leading: LeaderState, before: int) -> None:
-    """Leader: notify the senders of the entries that have become durable since the log index `before`."""
+    """Notify the followers that forwarded entries after index `before` that those entries are now on the leader's
+    disk."""
     persisted = core.log.persisted
     senders = {name: None for index, name in leading.notices.forwarded if before < index <= persisted}
     if not senders or not _is_allowed(core) or not _all_voters_keep_up(core, leading):
@@ -35,9 +37,12 @@ def announce(core: State, leading: LeaderState, before: int) -> None:
 
 
 def _is_allowed(core: State) -> bool:
-    """Return whether followers may commit. A follower commits any prefix that it has, so all uncommitted entries must
-    be from this term (pitfall 1) and none may be a membership change. Lease reads rule it out, because they require the
-    leader to apply each entry first."""
+    """Return whether followers may currently commit entries on their own.
+
+    A follower commits any prefix that it has, so all uncommitted entries must be from this term (pitfall 1) and none
+    may be a membership change. Lease reads rule out follower commits, because they require the leader to apply each
+    entry first.
+    """
     return (
         core.leads_surely
         and core.history.latest_index <= core.commit
@@ -47,8 +52,11 @@ def _is_allowed(core: State) -> bool:
 
 
 def _all_voters_keep_up(core: State, leading: LeaderState) -> bool:
-    """Return whether every voter is ready to acknowledge the entries. Reads wait until the leader has committed what it
-    announced, so that must not depend on a single follower."""
+    """Return whether every voter is ready to acknowledge new entries.
+
+    Reads wait until the leader has committed the entries that it announced, so this commit must not depend on a single
+    follower.
+    """
     since = core.now - _SILENT_HEARTBEATS * core.settings.heartbeat
     for name in core.voters:
         if name == core.name:
@@ -68,7 +76,8 @@ def on_leader_persisted(core: State, sender: str, message: LeaderPersisted) -> N
 
 
 def advance(core: State) -> bool:
-    """Follower: commit the entries that both its own disk and the leader's have. Return whether any were new."""
+    """Commit the entries that are durable on both this follower and the leader. Return whether the commit index
+    advanced."""
     if core.damage:
         return False  # It may have forgotten a newer term, so its copy must not count towards a quorum.
     before = core.commit

@@ -1,4 +1,4 @@
-"""Single-decree Paxos, which seeds without data use to agree on the initial membership of their group.
+"""Single-decree Paxos, used by seed nodes that have no data yet to agree on their group's initial membership.
 
 Raft cannot make this decision, because it needs a membership to start with. Each seed has a bootstrap record
 (`Pledge`), which it persists before publishing, and it polls the records of the other seeds. The record stands in for
@@ -42,18 +42,18 @@ class Pledge(NamedTuple):
 def read_pledge(encoded: bytes) -> Pledge:
     """Decode the output of `Pledge.encode`. Raise ValueError for any other input."""
     if len(encoded) > PLEDGE_BYTES_MAX:
-        raise ValueError(f"a pledge of {len(encoded)} bytes")
+        raise ValueError(f"the bootstrap record is too long ({len(encoded)} bytes)")
     try:
         row = msgpack.unpackb(encoded)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise ValueError(f"not a pledge: {error}") from error
+        raise ValueError(f"cannot decode the bootstrap record: {error}") from error
     if type(row) is not list or [*map(type, row)] != [int, int, int, int, bytes] or min(row[:4]) < 0:
-        raise ValueError(f"not a pledge: {row!r}")
+        raise ValueError(f"invalid bootstrap record: {row!r}")
     founders = read_membership(row[4]) if row[4] else None
     pledge = Pledge((row[0], row[1]), (row[2], row[3]), founders)
     whole = pledge.accepted <= pledge.promised and (founders is None) == (pledge.accepted == NO_BALLOT)
     if not whole or row[0] > _ATTEMPTS_MAX or (founders and not founders.group_number) or pledge.encode() != encoded:
-        raise ValueError(f"not a pledge: {row!r}")
+        raise ValueError(f"invalid bootstrap record: {row!r}")
     return pledge
 
 
@@ -63,16 +63,19 @@ def attempt(own: Pledge, incarnation: int) -> Pledge:
 
 
 def follow(own: Pledge, other: Pledge) -> Pledge:
-    """Return `own`, updated with the promise and the accepted value from another seed's record where Paxos allows
-    it."""
+    """Merge another seed's promise and accepted value into the record `own`, as far as Paxos allows, and return the
+    result."""
     if other.accepted >= own.promised:
         return other
     return own._replace(promised=max(own.promised, other.promised))
 
 
 def propose(own: Pledge, incarnation: int, others: Collection[Pledge], expect: int, founders: Membership) -> Pledge:
-    """Return `own` with a proposed membership once its ballot has enough promises. The proposal is the most recently
-    accepted membership, which may already be chosen, or `founders` if there is none."""
+    """Add a proposed membership to the record `own` if its ballot has enough promises, and return the record.
+
+    The proposal is the most recently accepted membership, which may already be chosen. If no membership has been
+    accepted, the proposal is `founders`.
+    """
     promises = [pledge for pledge in (own, *others) if pledge.promised == own.promised]
     if own.promised[1] != incarnation or len(promises) < expect:
         return own
@@ -81,5 +84,5 @@ def propose(own: Pledge, incarnation: int, others: Collection[Pledge], expect: i
 
 
 def is_chosen(own: Pledge, others: Collection[Pledge], expect: int) -> bool:
-    """Return whether the initial membership in `own` has been chosen."""
+    """Return whether a quorum of seeds has accepted the initial membership in the record `own`."""
     return own.founders is not None and sum(pledge.accepted == own.accepted for pledge in (own, *others)) >= expect

@@ -35,8 +35,11 @@ _ENTRIES_PER_RESPONSE = 128
 
 
 def lead(core: State) -> None:
-    """Become the leader of this term. The first entry allows older entries to commit (5.4.2) and records the reason for
-    the election. If the log is empty, the first entry is the membership instead."""
+    """Become the leader of the current term and append the term's first entry.
+
+    That entry allows older entries to commit (5.4.2) and records the reason for the election. If the log is empty, the
+    first entry is the membership instead.
+    """
     core.change_role(LEADER, core.name, core.reason)
     core.election.leader_elected()
     core.clock_base, core.led_since = max(core.clock_base, core.log.last_time), core.now
@@ -82,8 +85,11 @@ def tick_leader(core: State, leading: LeaderState) -> None:
 
 
 def _mind_the_host(core: State, leading: LeaderState, late: float) -> None:
-    """Transfer leadership after a long pause, because a machine that paused once is likely to pause again. The target
-    must be a voter that responds promptly. If there is none, the other machines are no better."""
+    """Transfer leadership after a long pause, because a machine that paused once is likely to pause again.
+
+    The target must be a voter that responds promptly. If no voter does, the other machines are no healthier than this
+    one.
+    """
     core.overslept += late
     if late > core.settings.election_timeout[0]:
         leading.woke_at = core.now
@@ -94,7 +100,7 @@ def _mind_the_host(core: State, leading: LeaderState, late: float) -> None:
 
 
 def replicate_all(core: State, leading: LeaderState) -> None:
-    """Send each follower the entries that it lacks, and a heartbeat if no append carries the latest round or commit
+    """Send each follower its missing entries. Send a heartbeat if no append carries the latest round or commit
     index."""
     if leading.reads.gathering:
         leading.reads.ride(leading.rounds.begin(core.now), core.commit_bound)
@@ -123,7 +129,8 @@ def replicate_all(core: State, leading: LeaderState) -> None:
 
 
 def _may_wait(core: State, leading: LeaderState, name: str, progress: Progress) -> bool:
-    """Return whether deferred entries are unsent and not yet due, and nothing else has to be sent to this follower."""
+    """Return whether the deferred entries for this follower can wait longer, because nothing is due to be sent to it
+    yet."""
     return (
         progress.next <= progress.deferred_to
         and core.now < progress.deferred_until
@@ -196,9 +203,11 @@ def on_heartbeat_response(core: State, sender: str, message: HeartbeatResponse) 
 
 
 def _ask_again(core: State, leading: LeaderState, name: str, progress: Progress, message: HeartbeatResponse) -> None:
-    """Request a missing acknowledgement with an empty append, at most once per heartbeat. The follower has received the
-    entries, so its response is either waiting for the disk or lost. Nothing else would resend a lost response (pitfall
-    20)."""
+    """Send an empty append to request a missing acknowledgement, at most once per heartbeat.
+
+    The follower has received the entries, so its response is either waiting for the disk or lost. Nothing else would
+    resend a lost response (pitfall 20).
+    """
     last, size, round_number = progress.inflight[0]
     sent_at = leading.rounds.sent_at(round_number)
     if message.disk_slow or message.verified < last or sent_at is None:
@@ -256,9 +265,11 @@ def on_propose(core: State, sender: str, message: Propose) -> None:
 
 
 def _defer_for_others(core: State, leading: LeaderState, sender: str, first: int) -> None:
-    """Defer replication to the followers that the commit does not need. The proposer needs its entries before it can
-    reply. If it forms a quorum with the leader, the other followers receive several writes and their commit index in
-    one later append."""
+    """Delay replication to the followers that are not needed to commit the new entries.
+
+    The proposer needs its entries before it can reply. If it forms a quorum with the leader, the other followers
+    receive several writes and their commit index in one later append.
+    """
     if core.is_quorum_with(sender):
         for name, progress in leading.progress.items():
             if name != sender:
@@ -292,9 +303,11 @@ def confirm_reads(core: State, leading: LeaderState) -> None:
 
 
 def advance_commit(core: State, leading: LeaderState) -> bool:
-    """Commit the entries that a quorum has on disk, if the last of them is from this term (5.4.2, pitfall 1). The
-    leader's own copy counts only once it is durable, even if it is the only voter (pitfall 36). Return whether the
-    commit index advanced."""
+    """Commit the entries that a quorum has on disk, and return whether the commit index advanced.
+
+    The last of these entries must be from the current term (5.4.2, pitfall 1). The leader's own copy counts only once
+    it is durable, even if the leader is the only voter (pitfall 36).
+    """
     before, index = core.commit, held_by_all(core.quorums, core.match)
     if index <= before or core.log.term_at(index) != core.term:
         return False
@@ -310,8 +323,8 @@ def advance_commit(core: State, leading: LeaderState) -> bool:
 
 
 def _settle_members(core: State, leading: LeaderState) -> None:
-    """Append a membership with newly learned member details. If there are none, continue the pending membership
-    change."""
+    """Append a membership entry if the leader has learned new details about members. Otherwise, continue the pending
+    membership change."""
     pin = membership_to_pin(core, leading) if core.leads_surely else None
     if pin is not None:
         core.append_membership(pin)
@@ -320,9 +333,12 @@ def _settle_members(core: State, leading: LeaderState) -> None:
 
 
 def membership_to_pin(core: State, leading: LeaderState) -> Membership | None:
-    """Return the current membership, updated with the group number, each member's incarnation and supported protocol
-    version, and the resulting cluster protocol version. Return None if nothing is new, during a membership change, or
-    during a leadership transfer, where another entry would leave the target's log incomplete."""
+    """Return the current membership, updated with the details that the leader has learned.
+
+    These are the group number, each member's incarnation and supported protocol version, and the resulting cluster
+    protocol version. Returns None if nothing is new, or during a membership change. Also returns None during a
+    leadership transfer, because another entry would leave the target's log incomplete.
+    """
     index, membership = core.history.latest_index, core.membership
     if index > core.commit or leading.transfer_state is not None or membership.outgoing:
         return None
@@ -353,15 +369,17 @@ def _as_heard(core: State, name: str, record: MemberRecord) -> MemberRecord:
 
 
 def _introduce(core: State, leading: LeaderState) -> None:
-    """Send an introduction to members that have not responded yet or not recently. They may not know this leader, its
-    address, or even which group they belong to."""
+    """Send an `Introduction` to each member that has not responded recently.
+
+    Such a member may not know this leader, the leader's address, or even which group it belongs to.
+    """
     for name, progress in leading.progress.items():
         if progress.acked_round == 0 or core.now - progress.contact > core.settings.election_timeout[0]:
             core.command(Introduce(name))
 
 
 def _leading_in(core: State, sender: str, term: int) -> LeaderState | None:
-    """Return the leader's state if this member leads in a response's `term`. A newer term ends the leadership."""
+    """Return the leader state if this member is the leader of `term`, or else None. Step down if `term` is newer."""
     if term > core.term:
         core.become_follower(term, None, f"{sender} is in a newer term")
         return None
@@ -371,7 +389,7 @@ def _leading_in(core: State, sender: str, term: int) -> LeaderState | None:
 
 
 def _ends_a_batch(core: State, index: int) -> bool:
-    """Return whether `index` is valid in an acknowledgement: it ends a batch in the log, or was already compacted."""
+    """Return whether a follower may acknowledge `index`, which must be the end of a batch or already compacted."""
     return index < core.log.base or core.log.ends_batch(index)
 
 

@@ -1,4 +1,4 @@
-"""The state that exists only while a member leads. Each term starts with a new `LeaderState`."""
+"""The state that a member keeps only while it is the leader. Each term starts with a new `LeaderState`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class LeaderState:
     reads: PendingReads = field(default_factory=PendingReads)
     #: The number of the next expected entry, by member and by stream of `Propose` messages.
     proposed: dict[str, dict[int, int]] = field(default_factory=dict)
-    #: Those numbers that the next heartbeat reports in a `ProposeResponse`, by (member, stream).
+    #: The expected entry numbers to report in a `ProposeResponse` with the next heartbeat, by (member, stream).
     unacknowledged: dict[tuple[str, int], int] = field(default_factory=dict)
     #: The highest log index sent in a `LeaderPersisted`. A follower may have committed up to here.
     announced: int = 0

@@ -19,20 +19,20 @@ _TRIES_MAX = 3
 
 
 def begin(core: State, to: str | None) -> str:
-    """Start a leadership transfer. Return "" if it started, or the reason why it did not."""
+    """Start a leadership transfer. Return "" on success, or the reason why the transfer cannot start."""
     leading = core.leading
     if leading is None:
         return "not the leader"
     if leading.transfer_state is not None:
-        return f"already handing over to {leading.transfer_state.target}"
+        return f"a leadership transfer to {leading.transfer_state.target} is already in progress"
     target = to if to is not None else best_target(core, leading, core.now - core.settings.election_timeout[0])
     if target is None:
-        return "no follower could lead"
+        return "no follower is ready to become the leader"
     if target == core.name:
         return "already the leader"
     voters = [name for name, member in core.membership.members.items() if member.voter]
     if target not in voters:
-        return f"{target!r} is not a voter; voters are {', '.join(voters)}"
+        return f"{target!r} is not a voter. The voters are {', '.join(voters)}"
     leading.transfer_failure = ""
     leading.transfer_state = Transfer(target, core.now + core.settings.election_timeout[0])
     proceed(core)
@@ -40,9 +40,12 @@ def begin(core: State, to: str | None) -> str:
 
 
 def best_target(core: State, leading: LeaderState, since: float) -> str | None:
-    """Return the voter with the longest log among those that have a healthy disk and responded to a message sent after
+    """Return the best voter to transfer leadership to, or None.
+
+    This is the voter with the longest log among those that have a healthy disk and responded to a message sent after
     `since`. Voters that declined earlier transfers rank last, because they may be configured never to lead and would
-    otherwise be chosen every time."""
+    otherwise be chosen every time.
+    """
     fit = [
         name
         for name, member in core.membership.members.items()

@@ -1,4 +1,4 @@
-"""The in-memory Raft log: the batches after a base index, and how much of them is durable on this member."""
+"""The in-memory Raft log, which holds the batches after a base index and tracks how many of them are on disk."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from coord.raft.batch import Batch
 
 
 class Log:
-    """Consecutive batches with log indexes base+1 to last_index. Their terms never decrease.
+    """A sequence of consecutive batches that covers the log indexes from `base + 1` to `last_index`. Terms never
+    decrease.
 
     Invariant: persisted <= last_index.
     """
@@ -37,7 +38,7 @@ class Log:
         return self.base + 1
 
     def _note_end(self) -> None:
-        """Update the cached index, term and time after the last batch or the base has changed."""
+        """Update the cached index, term and time of the last entry."""
         if self._batches:
             last = self._batches[-1]
             self.last_index, self.last_term, self.last_time = last.last, last.term, last.time
@@ -56,18 +57,18 @@ class Log:
 
     def batch_at(self, index: int) -> Batch:
         """Return the batch that contains `index`."""
-        assert self.base < index <= self.last_index, f"index {index} outside {self.first_index}-{self.last_index}"
+        assert self.base < index <= self.last_index, f"index {index} is outside {self.first_index}-{self.last_index}"
         return self._batches[self._position(index)]
 
     def ends_batch(self, index: int) -> bool:
-        """Return whether `index` is the last index of a batch, or the base."""
+        """Return whether `index` is the last index of a batch or the base index of the log."""
         if index in (self.last_index, self.base):
             return True
         return self.base < index < self.last_index and self.batch_at(index).last == index
 
     def append(self, batch: Batch) -> None:
         assert batch.first == self.last_index + 1, f"{batch!r} after {self.last_index}"
-        assert batch.term >= self.last_term, f"{batch!r} after term {self.last_term}"
+        assert batch.term >= self.last_term, f"{batch!r} cannot follow an entry of term {self.last_term}"
         self._batches.append(batch)
         self._firsts.append(batch.first)
         self.last_index, self.last_term, self.last_time = batch.last, batch.term, batch.time
@@ -76,7 +77,7 @@ class Log:
     def truncate_from(self, index: int) -> None:
         """Remove the entries from `index` onward. `index` must be the first index of a batch."""
         position = self._position(index)
-        assert self._firsts[position] == index, f"truncation inside {self._batches[position]!r} at {index}"
+        assert self._firsts[position] == index, f"cannot truncate at {index}, inside {self._batches[position]!r}"
         self.bytes -= sum(len(batch.data) for batch in self._batches[position:])
         del self._batches[position:], self._firsts[position:]
         self._note_end()
@@ -88,13 +89,15 @@ class Log:
         if low > high:
             return []
         found = self._batches[bisect_right(self._firsts, low) - 1 : bisect_right(self._firsts, high)]
-        assert found[0].first == low and found[-1].last == high, f"{low}-{high} cuts {found[0]!r} or {found[-1]!r}"
+        assert found[0].first == low and found[-1].last == high, (
+            f"range {low}-{high} splits {found[0]!r} or {found[-1]!r}"
+        )
         return found
 
     def from_index(self, index: int, max_bytes: int) -> list[Batch]:
         """Return the batches starting at `index`, up to `max_bytes` in total. At least one batch is returned."""
         position = self._position(index)
-        assert self._firsts[position] == index, f"{index} is inside {self._batches[position]!r}"
+        assert self._firsts[position] == index, f"index {index} is inside {self._batches[position]!r}"
         end, size = position, 0
         for batch in self._batches[position:]:
             size += len(batch.data)
@@ -111,8 +114,8 @@ class Log:
         return sum(len(batch.data) for batch in self._batches[position:])
 
     def newest_not_above(self, index: int, term: int) -> tuple[int, int]:
-        """Return the largest index up to `index` whose term is at most `term`, with its term. Return the base if there
-        is no such index.
+        """Return the (index, term) of the last entry whose index is at most `index` and whose term is at most `term`.
+        Return the base of the log if there is no such entry.
 
         This lets the leader and follower skip a whole conflicting suffix in one step (Raft 5.3, pitfall 19). Only batch
         boundaries are considered, because logs that share an entry share its whole batch.

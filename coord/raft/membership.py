@@ -45,8 +45,8 @@ class MemberRecord:
 
     @property
     def has_vote(self) -> bool:
-        """Whether the member is a current or outgoing voter. Only an initial member can vote while its incarnation is
-        unknown."""
+        """Whether the member is a voter in the current or the outgoing configuration. Only an initial member can vote
+        before its incarnation is known."""
         return self.voter or self.leaving
 
 
@@ -97,7 +97,7 @@ class Membership:
         return replace(self, members={each: record for each, record in self.members.items() if each != name})
 
     def has(self, name: str, incarnation: int) -> bool:
-        """Return whether `name` is a member and `incarnation` is not known to be the wrong data directory."""
+        """Return whether `name` is a member whose incarnation is either `incarnation` or not yet known."""
         record = self.members.get(name)
         if record is None:
             return False
@@ -115,8 +115,11 @@ class Membership:
 
 
 class Change(NamedTuple):
-    """A requested membership change. `expected` is the log index of the membership that the request was based on. The
-    change is rejected if the membership has changed since, so a duplicate request is applied only once (pitfall 29)."""
+    """A request to change the membership.
+
+    `expected` is the log index of the membership that the request was based on. The request is rejected if the
+    membership has changed since then, so a duplicate is applied only once (pitfall 29).
+    """
 
     kind: str
     name: str
@@ -130,8 +133,8 @@ class Change(NamedTuple):
 
 
 def ghost_of(name: str, incarnation: int) -> str:
-    """Return the ID of the placeholder voter for `name` and `incarnation`. It contains a space, unlike any member
-    name."""
+    """Return the ID of the placeholder voter for `name` and `incarnation`. The ID contains a space, so it cannot
+    collide with a member name."""
     return f"{name} {incarnation:016x}"
 
 
@@ -164,12 +167,12 @@ def read_membership(payload: bytes) -> Membership:
         members = {name: MemberRecord(*fields) for name, *fields in rows}
         membership = Membership(members, group_number, tuple(outgoing), tuple(ghosts), protocol)
     except (ValueError, TypeError, AttributeError, msgpack.UnpackException) as error:
-        raise ValueError(f"not a membership: {error}") from error
+        raise ValueError(f"invalid membership: {error}") from error
     whole = len(members) == len(rows) and all(len(row) == 7 or (len(row) == 8 and row[7] is True) for row in rows)
     if not (whole and all(_is_record(*item) for item in members.items())):
-        raise ValueError(f"not a membership: {rows!r}")
+        raise ValueError(f"invalid membership: {rows!r}")
     if not _is_whole(membership):
-        raise ValueError(f"not a membership: {decoded!r}")
+        raise ValueError(f"invalid membership: {decoded!r}")
     return membership
 
 
@@ -229,7 +232,7 @@ class MembershipHistory:
         self.latest_index, self.latest = index, membership
 
     def electorate(self) -> set[str]:
-        """Return the members that have a vote in any recorded membership."""
+        """Return the names of the members that are voters in at least one recorded membership."""
         return {name for _, membership in self._entries for name in membership.electorate()}
 
     def names(self, name: str, incarnation: int) -> bool:
@@ -238,7 +241,7 @@ class MembershipHistory:
         return any(record is not None and record.incarnation == incarnation for record in records)
 
     def append(self, index: int, membership: Membership) -> None:
-        assert index > self.latest_index, f"membership at {index} after {self.latest_index}"
+        assert index > self.latest_index, f"membership index {index} is not greater than {self.latest_index}"
         self._entries.append((index, membership))
         self.latest_index, self.latest = self._entries[-1]
 
@@ -270,7 +273,7 @@ class MembershipHistory:
         return next((entry for entry in self._entries if entry[0] > index), None)
 
     def compact(self, index: int) -> None:
-        """Discard the memberships that are not needed by a log that starts after `index`."""
+        """Discard the memberships that are no longer needed once the log has been compacted up to `index`."""
         kept = self.at(index)
         self._entries = [kept, *(entry for entry in self._entries if entry[0] > index)]
 

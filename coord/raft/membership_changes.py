@@ -1,4 +1,4 @@
-"""Membership changes: which are allowed, and the steps that a leader takes to complete them (dissertation 4).
+"""Validates membership changes and implements the steps that the leader takes to complete them (dissertation 4).
 
 Only one change runs at a time. A change that keeps the same voting seats (adding a learner, or substituting a
 placeholder for a lost voter) takes one entry. Any other change uses joint consensus: an entry with both sets of voters
@@ -43,8 +43,11 @@ _ASKED_MAX = 16
 
 @dataclass(slots=True, frozen=True)
 class Verdict:
-    """The outcome of a change request. `index` is the log index of its entry, or 0 if it was rejected for `reason`.
-    `again` means that a retry may succeed soon."""
+    """The outcome of a membership change request.
+
+    `index` is the log index of the change, or 0 if the request was rejected. In that case, `reason` explains why, and
+    `again` indicates that a retry may succeed soon.
+    """
 
     index: int
     reason: str = ""
@@ -52,18 +55,18 @@ class Verdict:
 
 
 def begin(core: State, change: Change) -> Verdict:
-    """Append the first entry of the change on the leader, or return the reason for rejecting it."""
+    """Append the first entry of `change` to the leader's log, or return the reason for rejecting the change."""
     leading = core.leading
     if leading is None:
         return Verdict(0, "not the leader", again=True)
     membership, index = core.membership, core.history.latest_index
     if not core.leads_surely or leading.transfer_state is not None:
         # Until an entry of this term commits, other members may have a different membership in their logs (pitfall 22).
-        return Verdict(0, "leadership is changing hands", again=True)
+        return Verdict(0, "a leader change is in progress", again=True)
     if index > core.commit or membership.outgoing:
         return Verdict(0, f"another change is in progress: {under_way(membership)}", again=True)
     if change.expected != index:
-        return Verdict(0, f"the members have changed since, at {index}", again=True)
+        return Verdict(0, f"the membership was changed at log index {index}, after this request was made", again=True)
     reason = objection(membership, change)
     if reason:
         return Verdict(0, reason)
@@ -82,7 +85,7 @@ def begin(core: State, change: Change) -> Verdict:
     if change.kind == REPLACE and change.name == core.name:
         # The followers would send their responses to the member that replaces this leader.
         problem = leadership_transfer.begin(core, None)
-        return Verdict(0, problem or "leadership is handed over first", again=True)
+        return Verdict(0, problem or "the leader must transfer leadership before it can be replaced", again=True)
     if change.kind == REPLACE:
         # The successor starts from scratch. The recorded progress belongs to the old data directory.
         leading.progress.pop(change.name, None)
@@ -91,7 +94,8 @@ def begin(core: State, change: Change) -> Verdict:
 
 
 def objection(membership: Membership, change: Change) -> str:
-    """Return why `change` is invalid for `membership`, regardless of which members are alive, or "" if it is valid."""
+    """Return the reason why `change` is invalid for `membership`, or "" if it is valid. Whether members are alive is
+    not considered."""
     record = membership.members.get(change.name)
     names = ", ".join(membership.members)
     if reason := too_new(membership, change.kind, change.name):
@@ -100,12 +104,12 @@ def objection(membership: Membership, change: Change) -> str:
         if record is not None:
             return f"{change.name!r} is already a member. The members are {names}"
         if len(membership.members) >= MEMBERS_MAX:
-            return f"a group has at most {MEMBERS_MAX} members"
+            return f"a group cannot have more than {MEMBERS_MAX} members"
         nowhere = [name for name, member in membership.members.items() if not member.address]
         if nowhere:
             return f"{nowhere[0]!r} has no listen address, so other members cannot join. Start it with bind= and peers="
         if not fits(changed_by(membership, change)):
-            return "the names and addresses of all members would not fit in one message. Use shorter ones"
+            return "the member list would not fit in one message. Use shorter member names or addresses"
         return ""
     if record is None:
         return f"{change.name!r} is not a member. The members are {names}"
@@ -117,13 +121,13 @@ def objection(membership: Membership, change: Change) -> str:
     if after == membership:
         return f"{change.name!r} has never connected, so there is nothing to replace. Start it instead"
     if not any(member.voter for member in after.members.values()):
-        return f"{change.name!r} is the last voter, and a group needs at least one"
+        return f"{change.name!r} is the last voter, and a group must have at least one voter"
     alive_at_best = sum(member.voter for member in after.members.values())
     if alive_at_best < majority(len(after.voters)):
         # Rejected even with `force`, because the entry could never commit.
         return (
-            f"without {change.name!r} only {alive_at_best} of {len(after.voters)} voters would be left until its "
-            "successor has caught up, which is not a majority. Add another member first"
+            f"without {change.name!r}, only {alive_at_best} of {len(after.voters)} voters would be available until its "
+            "replacement has caught up. That is not a majority. Add another member first"
         )
     return ""
 
@@ -136,7 +140,8 @@ def fits(membership: Membership) -> bool:
 
 
 def too_new(membership: Membership, kind: str, name: str) -> str:
-    """Return why some member may be unable to decode such a change, or "" if all members can."""
+    """Return the reason why the cluster protocol version does not allow this change yet, or "" if the change is
+    allowed."""
     if membership.protocol > FIRST_PROTOCOL or not (kind == DEMOTE or is_long(name)):
         return ""
     what = "a demotion" if kind == DEMOTE else f"a name of more than {SHORT_NAME_BYTES} characters"
@@ -148,16 +153,16 @@ def _keeps_vote(membership: Membership, change: Change) -> str:
     if changed_by(membership, change) == membership or not (record.voter or record.promote or record.away):
         return f"{name!r} is already a learner"
     if name in map(ghost_name, membership.ghosts):
-        return f"{name!r} has not yet replaced its lost predecessor. Wait until it is a voter, or remove it"
+        return f"{name!r} is still catching up to replace a lost voter. Wait until it becomes a voter, or remove it"
     if record.voter and sum(member.voter for member in membership.members.values()) <= VOTERS_MIN:
-        return f"without {name!r} fewer than {VOTERS_MIN} voters would be left. Add another member first"
+        return f"demoting {name!r} would leave fewer than {VOTERS_MIN} voters. Add another member first"
     if record.voter and not record.incarnation:
         return f"{name!r} has never connected. Start it or remove it"
     return ""
 
 
 def changed_by(membership: Membership, change: Change) -> Membership:
-    """Return the first membership of `change`, without modifying any state."""
+    """Return the membership that results from the first step of `change`. This does not modify any state."""
     name, record = change.name, membership.members.get(change.name)
     if change.kind == ADD:
         return membership.with_record(name, MemberRecord(change.address, voter=False, promote=not change.learner))
@@ -196,9 +201,9 @@ def settled(membership: Membership) -> Membership:
 
 
 def under_way(membership: Membership) -> str:
-    """Describe the pending membership change for users."""
+    """Return a user-facing description of the pending membership change."""
     if not membership.outgoing:
-        return "its entry has not committed yet"
+        return "its log entry has not been committed yet"
     leaving = [name for name, member in membership.members.items() if member.leaving]
     joining = [name for name, member in membership.members.items() if member.voter and name not in membership.outgoing]
     demoted = [name for name in membership.electorate() if not membership.members[name].has_vote]
@@ -229,7 +234,10 @@ def advance(core: State, leading: LeaderState) -> None:
 
 
 def note_address(core: State, now: float, name: str, incarnation: int, address: str) -> None:
-    """Leader: record that a member has moved with its data directory. Nothing happens during another change."""
+    """Append a membership entry with the new address of a member that has moved with its data directory.
+
+    Does nothing unless this member is the leader and no other membership change is in progress.
+    """
     membership, record = core.membership, core.membership.members.get(name)
     if record is None or record.incarnation != incarnation or record.address == address:
         return
@@ -241,7 +249,8 @@ def note_address(core: State, now: float, name: str, incarnation: int, address: 
 
 
 def drop_departed(core: State, leading: LeaderState) -> None:
-    """Stop replicating to removed members that know of their removal or have had enough time to learn of it."""
+    """Stop replicating to removed members once they have been notified of their removal, or the notification has timed
+    out."""
     index = core.history.latest_index
     for name, progress in list(leading.progress.items()):
         if name not in core.membership.members:
@@ -263,7 +272,7 @@ def note_catch_up(core: State, progress: Progress) -> None:
 
 
 def _caught_up(core: State) -> list[str]:
-    """Return the learners that can be promoted now. Their incarnations are known and committed."""
+    """Return the learners that are ready for promotion: they have caught up, and their incarnations are committed."""
     found = []
     for name, record in core.membership.members.items():
         progress = core.progress_of(name)
@@ -305,6 +314,6 @@ def _too_few(core: State, membership: Membership, change: Change, since: float) 
     silent = [name for name, record in membership.members.items() if record.voter and not _answers(core, name, since)]
     return (
         f"cannot {change.kind} {change.name!r}, because too few responsive voters would remain: "
-        f"no answer from {', '.join(silent)}. "
-        "Bring them back first, or force it"
+        f"there is no answer from {', '.join(silent)}. "
+        "Restore those members first, or force it"
     )

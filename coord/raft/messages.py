@@ -17,7 +17,8 @@ from coord.raft.membership import Membership
 
 @dataclass(slots=True)
 class VoteRequest:
-    """A candidate's request for a vote in `term`. With `pre`, it is a non-binding pre-vote (dissertation 9.6)."""
+    """A candidate's request for a vote in `term`. If `pre` is set, the request is for a non-binding pre-vote
+    (dissertation 9.6)."""
 
     term: int
     last_index: int
@@ -40,7 +41,8 @@ class VoteResponse:
 
 @dataclass(slots=True)
 class Append:
-    """Consecutive batches that follow (prev_index, prev_term). An append without batches is a probe."""
+    """A request to append consecutive batches after the entry (prev_index, prev_term). An append without batches is a
+    probe."""
 
     term: int
     prev_index: int
@@ -66,8 +68,10 @@ class AppendResponse:
 
 @dataclass(slots=True)
 class Heartbeat:
-    """The leader is alive, and has committed up to `commit`. The follower commits only entries that it is known to
-    share with this leader (pitfall 17)."""
+    """Notifies a follower that the leader is alive and has committed the log up to `commit`.
+
+    The follower commits only entries that it is known to share with this leader (pitfall 17).
+    """
 
     term: int
     commit: int
@@ -85,8 +89,10 @@ class HeartbeatResponse:
 
 @dataclass(slots=True)
 class LeaderPersisted:
-    """The leader has its log on disk up to `index`, and forms a quorum with the recipient, which may commit those
-    entries once they are on its own disk. Since version 3."""
+    """Notifies a follower that the leader's log is on disk up to `index`. Requires protocol version 3.
+
+    The leader and this follower form a quorum, so the follower may commit those entries once they are on its own disk.
+    """
 
     term: int
     index: int
@@ -94,7 +100,7 @@ class LeaderPersisted:
 
 @dataclass(slots=True)
 class ReadRequest:
-    """A follower's request for a read index that covers its read requests up to `number`."""
+    """A follower's request for a read index. The response covers all of the follower's requests up to `number`."""
 
     term: int
     number: int
@@ -102,8 +108,8 @@ class ReadRequest:
 
 @dataclass(slots=True)
 class ReadResponse:
-    """The response to a `ReadRequest`. An `index` of 0 means that it was rejected and should be retried, possibly with
-    another leader."""
+    """The response to a `ReadRequest`. An `index` of 0 means that the request was rejected and should be retried,
+    possibly with another leader."""
 
     term: int
     number: int
@@ -112,9 +118,11 @@ class ReadResponse:
 
 @dataclass(slots=True)
 class Propose:
-    """Proposals that a follower forwards to the leader. `number` is the sequence number of the first entry in `stream`,
-    which lets the leader append entries in order and without gaps. `stream` is a random ID that changes whenever the
-    follower starts over."""
+    """Proposals that a follower forwards to the leader.
+
+    `stream` is a random ID that changes whenever the follower starts over. `number` is the position of the first entry
+    within that stream, which lets the leader append entries in order and without gaps.
+    """
 
     term: int
     stream: int
@@ -150,7 +158,8 @@ class TransferRefused:
 
 @dataclass(slots=True)
 class SnapshotOffer:
-    """Asks a follower to pull this snapshot, because it needs entries that the leader has compacted."""
+    """Asks a follower to download a snapshot, because the leader has compacted entries that the follower still
+    needs."""
 
     term: int
     round: int
@@ -159,8 +168,11 @@ class SnapshotOffer:
 
 @dataclass(slots=True)
 class SnapshotPull:
-    """A request for the bytes of snapshot `index`, starting at `offset`. An `offset` equal to the snapshot size reports
-    that the complete download does not match the offer."""
+    """A request for the bytes of the snapshot at `index`, starting at `offset`.
+
+    If `offset` equals the snapshot size, the message instead reports that the completed download does not match the
+    offer.
+    """
 
     term: int
     index: int
@@ -177,8 +189,11 @@ class SnapshotChunk:
 
 @dataclass(slots=True)
 class Unknown:
-    """Explains why this member rejects a sender's messages: the sender is not recognized under its name, or belongs to
-    another group. The reason is for the sender's log and its user. This message never gets a response."""
+    """Notifies a sender that its messages are rejected, because it is not recognized as a member or belongs to another
+    group.
+
+    The sender logs `reason` and shows it to the user. This message never gets a response.
+    """
 
     term: int
     reason: str
@@ -211,8 +226,8 @@ Message = (
 
 @dataclass(slots=True, frozen=True)
 class HardState:
-    """The term and vote, which must survive a restart (Raft, figure 2). They are written to the same stream as the
-    entries (pitfalls 2 to 5)."""
+    """The term and vote, which must survive a restart (Raft, figure 2). They are written to the same write-ahead log as
+    the entries (pitfalls 2 to 5)."""
 
     term: int = 0
     #: Name of the member voted for in `term`, or "".
@@ -249,7 +264,7 @@ class Send:
 
 @dataclass(slots=True)
 class Persist:
-    """Make all of this durable, in order, with one sync; then call `core.persisted(seq)`.
+    """A command to write these changes to disk in order, with a single sync, and then call `core.persisted(seq)`.
 
     The order is: replace the log with `reset` (a snapshot that is already durable in its own file), drop the entries
     from `truncate_from` onward, append `batches`, and record `hard_state`. `responses` are valid only after the sync,
@@ -275,7 +290,7 @@ class Apply:
 
 @dataclass(slots=True)
 class ReadOk:
-    """Reads `ids` are linearizable once the state includes `index`."""
+    """Reports that the reads in `ids` can be served linearizably once the log has been applied up to `index`."""
 
     ids: list[int]
     index: int
@@ -298,7 +313,8 @@ class RoleChange:
 
 @dataclass(slots=True)
 class MembershipChange:
-    """Reports that a new membership has taken effect on append, or has committed if `committed` is set."""
+    """Reports that a new membership was appended and has taken effect or, if `committed` is set, that it has been
+    committed."""
 
     membership: Membership
     index: int
@@ -314,7 +330,7 @@ class Introduce:
 
 @dataclass(slots=True)
 class SendSnapshot:
-    """Read the bytes of the snapshot `index` at `offset` and send them to `to` as a SnapshotChunk."""
+    """A command to read a chunk of the snapshot at `index`, starting at `offset`, and send it to the member `to`."""
 
     to: str
     index: int
@@ -323,8 +339,11 @@ class SendSnapshot:
 
 @dataclass(slots=True)
 class RenewSnapshot:
-    """Take a new snapshot of the current state, even at the same log index. The latest snapshot is unreadable, or a
-    member that pulled it found that it does not match the offer."""
+    """A command to take a new snapshot of the current state, even if the log index has not advanced.
+
+    It is issued when the latest snapshot is unreadable, or when a member that downloaded it reports that it does not
+    match the offer.
+    """
 
 
 @dataclass(slots=True)
@@ -346,7 +365,7 @@ class InstallSnapshot:
 
 @dataclass(slots=True)
 class ProposalsTaken:
-    """The leader has accepted this member's proposals in `stream` that are numbered below `expected`."""
+    """Reports that the leader has accepted this member's proposals in `stream` with numbers below `expected`."""
 
     stream: int
     expected: int
@@ -355,7 +374,7 @@ class ProposalsTaken:
 
 @dataclass(slots=True)
 class Refused:
-    """Reports that member `by` does not recognize this process under its member name, and why."""
+    """Reports that member `by` does not recognize this process as a member, for the given reason."""
 
     by: str
     reason: str

@@ -11,7 +11,7 @@ from coord.raft.messages import HardState, Persist, Send, SnapshotMeta
 
 @dataclass(slots=True, kw_only=True)
 class PendingWrites:
-    """The contents of the next `Persist`, and the earlier ones that the driver has yet to confirm."""
+    """The changes for the next `Persist` command, and the earlier commands that the driver has not confirmed yet."""
 
     #: A snapshot that replaces the whole log.
     reset: SnapshotMeta | None = None

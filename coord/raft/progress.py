@@ -93,8 +93,10 @@ class Progress:
         return self.state == REPLICATE and len(self.inflight) < max_messages and self.inflight_bytes < max_bytes
 
     def defer(self, first: int, last: int, until: float) -> None:
-        """Defer sending the new entries `first` to `last`, unless an earlier unsent entry cannot be deferred. Later
-        entries do not extend the delay."""
+        """Delay sending the new entries from `first` to `last`.
+
+        This has no effect if an earlier unsent entry cannot be delayed. Later entries do not extend the delay.
+        """
         if self.state != REPLICATE:
             return
         if self.next == first:
@@ -125,9 +127,12 @@ class Progress:
         return news
 
     def lost_since(self, round_number: int, verified: int) -> bool:
-        """Return whether the leader must resend entries, given that the follower reported a match up to `verified` in
-        round `round_number`. An append sent before that round and not covered by `verified` was lost. A follower that
-        restarted has also forgotten what it acknowledged (pitfall 20)."""
+        """Return whether the leader must resend entries to this follower.
+
+        The follower reported in round `round_number` that its log matches up to `verified`. An append that was sent
+        before that round and is not covered by `verified` was lost. A follower that restarted has also forgotten what
+        it acknowledged (pitfall 20).
+        """
         if verified < self.match:
             return True
         return bool(self.inflight) and self.inflight[0][2] < round_number and verified < self.inflight[0][0]

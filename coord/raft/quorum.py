@@ -1,4 +1,5 @@
-"""Quorum arithmetic, as pure functions. Sorting so few values is fast and easy to verify (pitfall 18).
+"""Pure functions for quorum arithmetic. They simply sort the voters' values, which is fast enough and easy to verify
+(pitfall 18).
 
 During joint consensus, both sets of voters must agree. The smaller of their two values applies, and an election must be
 won in both sets.
@@ -45,7 +46,8 @@ def held_by_all(quorums: Quorums, value: Callable[[str], Ordered]) -> Ordered:
 
 
 def joint_result(quorums: Quorums, granted: Set[str], refused: Set[str]) -> str:
-    """Return WON if the vote is won in every set of `quorums`, LOST if it is lost in any, and otherwise PENDING."""
+    """Return WON if the vote is won in every voter set in `quorums`, LOST if it is lost in any set, and PENDING
+    otherwise."""
     results = {vote_result(voters, granted, refused) for voters in quorums}
     if LOST in results:
         return LOST

@@ -20,7 +20,7 @@ _ROUNDS_KEPT = 1024
 
 
 class Rounds:
-    """The leader's rounds of one term."""
+    """The heartbeat rounds that the leader has started in its current term, with their send times."""
 
     def __init__(self) -> None:
         self.newest = 0
@@ -29,7 +29,7 @@ class Rounds:
         self._times: list[float] = []
 
     def begin(self, now: float) -> int:
-        """Start a round, which the caller sends to every member now. Return its number."""
+        """Start a new round and return its number. The caller must send the round to every member immediately."""
         self.newest += 1
         self._numbers.append(self.newest)
         self._times.append(now)
@@ -46,7 +46,7 @@ class Rounds:
 
 
 class PendingReads:
-    """Reads waiting for their round, oldest first.
+    """The reads that are waiting for a quorum to acknowledge their heartbeat round, oldest first.
 
     Invariant: both the rounds and the indexes in `_confirming` are in increasing order.
     """
@@ -75,7 +75,7 @@ class PendingReads:
         return bool(self._confirming)
 
     def ride(self, round_number: int, index: int) -> None:
-        """Assign the gathered reads to round `round_number`, with `index` as their read index."""
+        """Assign the newly collected reads to round `round_number`, with `index` as their read index."""
         self._confirming.append((round_number, index, self._gathering))
         self._gathering = []
 
@@ -99,7 +99,8 @@ class PendingReads:
 
 
 class ForwardedReads:
-    """A follower's pending read requests to its leader. They are numbered so that a response also covers earlier ones.
+    """A follower's pending read requests to its leader. The requests are numbered, so that one response also covers all
+    earlier requests.
 
     Numbering starts at a random value, because a response to a request from before a restart may still be in flight and
     must not be matched to a newer request (the follower's equivalent of pitfall 31).

@@ -1,4 +1,4 @@
-"""Verifies that a message comes from the member that it names, and that this member still belongs to the group."""
+"""Verifies the identity of each message's sender, and checks that this member still belongs to the group."""
 
 from __future__ import annotations
 
@@ -54,13 +54,18 @@ def known(core: State, sender: str, incarnation: int, message: Message) -> bool:
 
 
 def _removed_as(core: State, name: str) -> int:
-    """Return the incarnation of a removed member that this leader has yet to notify, or ANY."""
+    """Return the incarnation of the removed member `name` if the leader has not notified it yet. Otherwise, return
+    ANY."""
     return core.leading.removed_members.get(name, ANY) if core.leading is not None else ANY
 
 
 def _follows_for_another(core: State, sender: str, message: Message) -> bool:
-    """Return whether this leader got a response from a replaced member that still runs at its successor's address. That
-    member receives the successor's messages, and would keep following forever if its responses were ignored."""
+    """Return whether this leader has received a response from a replaced member that is still running at its
+    replacement's address.
+
+    The old member receives the messages for its replacement, and would keep following the leader forever if its
+    responses were ignored.
+    """
     record = core.membership.members.get(sender)
     awaited = record is not None and not (record.has_vote or record.incarnation or core.seen.get(sender))
     return awaited and core.role == LEADER and isinstance(message, AppendResponse | HeartbeatResponse)
@@ -87,9 +92,10 @@ def _expected(core: State, sender: str, incarnation: int, message: Message) -> i
 
 
 def is_awaited(core: State, leading: LeaderState, sender: str, incarnation: int, message: Message) -> bool:
-    """Return whether the sender is the data directory for which `sender` was added or replaced. The leader's decision
-    is final once it is in the log. Old data directories may still use the name without knowing that they were replaced,
-    so the sender must respond to a message sent since the change and have an empty log.
+    """Return whether the sender has proved that it is the newly added or replacement member named `sender`.
+
+    The leader's decision is final once it is in the log. Old data directories may still use the name without knowing
+    that they were replaced, so the sender must respond to a message sent since the change and have an empty log.
 
     A sender that has entries may have received them from the previous leader, whereas an old data directory halts when
     it reads its own replacement in the log. So a sender with entries must respond three times, each time to a message
@@ -117,19 +123,20 @@ def is_awaited(core: State, leading: LeaderState, sender: str, incarnation: int,
 
 
 def why_not(core: State, sender: str, incarnation: int) -> str:
-    """Explain to the sender's user why the sender is not accepted under its member name."""
+    """Return a user-facing explanation of why the sender is not accepted as a member."""
     record = core.membership.members.get(sender)
     if record is None:
-        return f"{core.name} knows no member {sender!r}; members are {', '.join(core.membership.members)}"
+        return f"{core.name} knows no member {sender!r}. The members are {', '.join(core.membership.members)}"
     expected = record.incarnation or core.seen.get(sender, ANY)
     if not expected:
         return (
-            f"{core.name} waits for {sender!r} with an empty data directory. Incarnation {incarnation:016x} was that "
-            "member before it was removed or replaced"
+            f"{core.name} expects {sender!r} to join with an empty data directory. This directory (incarnation "
+            f"{incarnation:016x}) belongs to a member that was removed or replaced"
         )
     return (
-        f"{core.name} knows {sender!r} as incarnation {expected:016x}, not {incarnation:016x}. This is a different "
-        "data directory. If the original still exists, stop this process. If it is lost, replace the member"
+        f"{core.name} expects {sender!r} to have incarnation {expected:016x}, but this data directory has "
+        f"{incarnation:016x}. If the original directory still exists, stop this process. If the original is lost, "
+        "replace the member"
     )
 
 
@@ -141,9 +148,11 @@ def on_unknown(core: State, sender: str, message: Unknown) -> None:
 
 
 def refused_by(core: State, name: str, reason: str) -> None:
-    """Record that member `name` rejects this data directory, and halt once a majority does. A majority means that this
-    member was removed or replaced while it was out of contact. A single member that lags or has lost entries cannot
-    cause a halt."""
+    """Record that member `name` has rejected this data directory, and halt once a majority of voters has rejected it.
+
+    A majority means that this member was removed or replaced while it was out of contact. A single member that lags or
+    has lost entries cannot cause a halt.
+    """
     if core.leader is not None:
         return
     core.refusing[name] = core.now
@@ -151,14 +160,16 @@ def refused_by(core: State, name: str, reason: str) -> None:
     refuse = {each for each, at in core.refusing.items() if at >= since}
     if core.belonged and all(len(refuse.intersection(voters)) >= majority(len(voters)) for voters in core.quorums):
         core.removed = (
-            f"a majority of its group refuses {core.name!r}: {reason}. To rejoin, give it an empty data "
-            "directory, and add or replace it"
+            f"a majority of the group has rejected {core.name!r}: {reason}. To let the member rejoin, give it an "
+            "empty data directory, then add or replace it"
         )
 
 
 def incarnation_of(core: State, name: str) -> int:
-    """Return the incarnation to address messages for `name` to. This is the one in the membership, unless this member
-    has accepted another sender with that name."""
+    """Return the incarnation to which messages for member `name` should be addressed.
+
+    This is the incarnation in the membership, unless this member has accepted another sender with that name.
+    """
     if core.heard_as and (heard := stand_in(core, name)) is not None:
         return heard
     record = core.membership.members.get(name)
@@ -166,15 +177,19 @@ def incarnation_of(core: State, name: str) -> int:
 
 
 def stand_in(core: State, name: str) -> int | None:
-    """Return the incarnation accepted as `name` because its log may be ahead, although the membership does not list it.
-    A leader returns None, because its own log is authoritative and it must reach the member listed there."""
+    """Return the incarnation that is provisionally accepted as member `name`, or None.
+
+    A sender that the membership does not list is accepted provisionally if its log may be ahead of this member's log. A
+    leader always returns None, because its own log is authoritative and it must reach the member listed there.
+    """
     return None if core.role == LEADER else core.heard_as.get(name)
 
 
 def join(core: State, now: float, others: Membership) -> None:
-    """Join the group of the members `others` with an empty log. This member learns its own role from the log later."""
+    """Join the group whose other members are `others`. The log must be empty. This member later learns its own role
+    from the log."""
     core.begin(now)
-    assert core.log.last_index == 0, f"a log to {core.log.last_index}, of no group"
+    assert core.log.last_index == 0, f"cannot join with a non-empty log (last index {core.log.last_index})"
     core.become_follower(core.term, None, "taken into a group")
     core.history.reset(0, others)
     core.membership = others

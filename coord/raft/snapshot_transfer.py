@@ -1,4 +1,5 @@
-"""Snapshot transfer to a member that needs compacted entries (section 7). The leader offers, and the member pulls.
+"""Transfers a snapshot to a member that needs compacted entries (section 7). The leader offers the snapshot, and the
+member pulls it.
 
 The receiver controls the pace. It requests one chunk at a time, starting after the bytes that it has, so a lost chunk,
 a new leader or a restart costs only one retry. All members take snapshots at the same log indexes, and equal states
@@ -36,9 +37,11 @@ _LOG_PER_SNAPSHOT = 4
 
 
 def offer(core: State, leading: LeaderState, name: str, progress: Progress) -> None:
-    """Offer a snapshot to `name`, which needs entries that the leader has compacted. If the member is already pulling a
-    snapshot that still exists, offer that one again. A slow member that restarted with each new snapshot might never
-    finish."""
+    """Offer a snapshot to member `name`, which needs entries that the leader has compacted.
+
+    If the member is already pulling a snapshot that still exists, the same snapshot is offered again. A slow member
+    that restarted with each new snapshot might never finish.
+    """
     meta = _kept(core, progress.snapshot_index) or core.snapshot
     if meta is None:
         # Only possible while this member itself has not finished its first snapshot: keep probing.
@@ -159,9 +162,12 @@ def unreadable(core: State, name: str, index: int) -> None:
 
 
 def failed(core: State, index: int, *, doubted: bool) -> None:
-    """Handle a pulled snapshot that was not stored. `doubted` means that it is complete but does not match the offer.
-    If all bytes came from one member, that member is notified, takes a new snapshot, and is not used as a source again.
-    The snapshot is then pulled again from a single member."""
+    """Handle a failure to store a downloaded snapshot.
+
+    `doubted` means that the snapshot is complete but does not match the offer. If all bytes came from one member, that
+    member is notified, takes a new snapshot, and is not used as a source again. The snapshot is then pulled again from
+    a single member.
+    """
     pull = core.pull
     if pull is None or pull.meta.index != index:
         return
@@ -219,7 +225,8 @@ def due(core: State) -> float:
 
 
 def wanted(core: State) -> bool:
-    """Return whether this leader should postpone a new snapshot because a member is pulling the latest one."""
+    """Return whether the leader should postpone taking a snapshot because a member is still downloading the latest
+    snapshot."""
     leading, meta = core.leading, core.snapshot
     if leading is None or meta is None:
         return False
@@ -257,12 +264,12 @@ def _serve_waiting(core: State) -> None:
 
 
 def _not_here(core: State, name: str, index: int, offset: int) -> None:
-    """Send an empty chunk, which makes `name` try another member immediately."""
+    """Send an empty chunk to member `name`, so that it immediately tries another source."""
     core.send(name, SnapshotChunk(core.term, index, offset, b""))
 
 
 def _look_up(core: State, pull: Pull) -> None:
-    """Store an empty chunk, so that the driver reports how many bytes remain from an earlier pull of this snapshot."""
+    """Ask the driver how many bytes of this snapshot it has from an earlier download, by storing an empty chunk."""
     pull.storing = True
     core.command(StoreSnapshot(pull.meta, 0, b""))
 

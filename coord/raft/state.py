@@ -1,4 +1,4 @@
-"""One member's Raft state, and the methods that change its role and log and queue writes, sends and applies.
+"""A member's Raft state, with methods that change its role and its log and that queue commands for the driver.
 
 The rule modules (`election`, `leader` and so on) operate on this state and call each other. This module never calls
 them.
@@ -125,7 +125,7 @@ class State:
             reset_timer(self)
 
     def _restore(self, start: Start) -> None:
-        """Set the fields that come from the disk."""
+        """Initialize the fields that are restored from disk."""
         self.damage = start.damage
         self.term = start.hard_state.term
         self.vote = start.hard_state.vote
@@ -176,7 +176,7 @@ class State:
 
     @property
     def quorums(self) -> tuple[tuple[str, ...], ...]:
-        """The sets of voters: one, or two while they change. A majority of each must agree."""
+        """The voter sets: normally one, or two during joint consensus. A decision needs a majority of each set."""
         return self.membership.quorums
 
     @property
@@ -203,7 +203,7 @@ class State:
 
     @property
     def commit_bound(self) -> int:
-        """On a leader, the highest log index that any member may have committed in this term. See
+        """The highest log index that any member may have committed in this term. Only valid on the leader. See
         `coord.raft.follower_commit`."""
         assert self.leading is not None
         return max(self.commit, self.leading.announced)
@@ -230,7 +230,7 @@ class State:
         return held_by_all(self.quorums, lambda voter: int(voter in (self.name, name))) == 1
 
     def match(self, name: str) -> int:
-        """Return the index up to which that voter has the leader's log on disk. It is 0 for a placeholder voter."""
+        """Return the index up to which voter `name` has the leader's log on disk. Return 0 for a placeholder voter."""
         progress = self.leading.progress.get(name) if self.leading is not None else None
         return self.log.persisted if name == self.name else progress.match if progress is not None else 0
 
@@ -255,13 +255,16 @@ class State:
         return max(self.clock_base + running, self.log.last_time)
 
     def disk_stalled(self) -> bool:
-        """Return whether the oldest pending `Persist` has exceeded the disk stall timeout (pitfall 45)."""
+        """Return whether the oldest pending write has taken longer than the disk stall timeout (pitfall 45)."""
         awake, in_flight = self.now - self.overslept, self.writes.in_flight
         return bool(in_flight) and awake - in_flight[0][1] > self.settings.disk_stall_timeout
 
     def awaits_disk(self) -> bool:
-        """Return whether completing the in-flight writes would allow any progress. It would not for a leader that is
-        still waiting for other members' copies, unless a follower is waiting to learn of the leader's copy."""
+        """Return whether this member is waiting for its own in-flight disk writes in order to make progress.
+
+        A leader that still needs acknowledgements from other members is not waiting for its disk, unless a follower is
+        waiting for a `LeaderPersisted`.
+        """
         if not self.writes.in_flight:
             return False
         if self.leading is None or self.leading.notices.forwarded:
@@ -293,7 +296,7 @@ class State:
         return first
 
     def begin(self, now: float) -> None:
-        """Record the time of a new input, and make the next `take` process its effects."""
+        """Record the time of a new input, and make sure that the next call to `take` processes the input's effects."""
         self.now, self.looked = now, False
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -360,7 +363,7 @@ class State:
         self._out.append(persist)
 
     def _hand_over(self) -> None:
-        """Give the driver the newly committed entries to apply, and report the memberships among them."""
+        """Pass the newly committed entries to the driver to apply, and report any membership changes among them."""
         if self.handed < self.commit:
             self._out.append(Apply(self.log.between(self.handed + 1, self.commit)))
             self.handed = self.commit
@@ -383,7 +386,7 @@ class State:
 
     def set_term(self, term: int) -> None:
         """Enter a newer term and clear the vote. This is the only place where a vote is cleared (pitfall 3)."""
-        assert term > self.term, f"term {term} after {self.term}"
+        assert term > self.term, f"term {term} is not newer than the current term {self.term}"
         self.term = term
         self.vote = ""
         self.verified = 0
@@ -395,7 +398,7 @@ class State:
         self.vote = name
 
     def become_follower(self, term: int, leader: str | None, reason: str) -> None:
-        """Follow `leader`, or no leader yet, in `term`."""
+        """Become a follower of `leader` in `term`. `leader` is None if the leader is not known yet."""
         if term > self.term:
             self.set_term(term)
         leading, self.leading = self.leading, None
@@ -435,8 +438,9 @@ class State:
             self.command(MembershipChange(self.membership, batch.first, False))
 
     def truncate_from(self, index: int) -> None:
-        """Drop a tail that conflicts with the leader's log (5.3). Committed entries never conflict."""
-        assert index > self.commit, f"truncation at {index}, committed {self.commit}"
+        """Remove the entries from `index` onward, which conflict with the leader's log (5.3). Committed entries never
+        conflict."""
+        assert index > self.commit, f"cannot truncate at index {index}: the commit index is {self.commit}"
         unasked = self.writes.appended[0].first if self.writes.appended else self.log.last_index + 1
         self.log.truncate_from(index)
         while self.writes.appended and self.writes.appended[-1].first >= index:
@@ -478,7 +482,8 @@ class State:
 
 
 def came_into_force(core: State, before: Membership) -> None:
-    """Update the state after an append, a truncation or a snapshot has changed the membership from `before`."""
+    """Update the state after the membership has changed through an append, a truncation or a snapshot. `before` is the
+    previous membership."""
     core.membership = core.history.latest
     members, leading = core.membership.members, core.leading
     for name, record in members.items():
@@ -504,15 +509,20 @@ def came_into_force(core: State, before: Membership) -> None:
 
 
 def _is_replaced(old: MemberRecord, record: MemberRecord) -> bool:
-    """Return whether the member was replaced, when neither record has an incarnation. An initial member that is being
-    removed is still the same member."""
+    """Return whether `record` describes a replacement of the member in `old`, given that neither record has an
+    incarnation.
+
+    An initial member that is being removed is still the same member.
+    """
     return (old.address, old.has_vote) != (record.address, record.has_vote)
 
 
 def note_membership(core: State, index: int, membership: Membership) -> None:
-    """Handle a committed membership. If it excludes this member, the member must stop, but only if it belonged to the
-    group before. A new member also reads older memberships, in which its name may have belonged to others (pitfall
-    47)."""
+    """Check whether a committed membership removes this member.
+
+    A member that the membership excludes must stop, but only if it belonged to the group before. A new member also
+    reads older memberships, in which its name may have belonged to other data directories (pitfall 47).
+    """
     if _names(membership, core):
         core.removed, core.belonged = "", True
     elif membership.has(core.name, core.incarnation) and (not core.belonged or _names(core.membership, core)):
@@ -522,7 +532,7 @@ def note_membership(core: State, index: int, membership: Membership) -> None:
     elif core.belonged:
         core.removed = (
             f"the group removed {core.name!r} or replaced it with another data directory at index {index}. To "
-            "rejoin, give it an empty data directory, and add or replace it"
+            "let the member rejoin, give it an empty data directory, then add or replace it"
         )
 
 

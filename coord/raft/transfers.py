@@ -17,7 +17,7 @@ class Transfer:
 
 @dataclass(slots=True, eq=False, repr=False)
 class Pull:
-    """A snapshot that this member is pulling."""
+    """The state of a snapshot download by this member."""
 
     meta: SnapshotMeta
     #: Bytes stored so far, which is also the offset of the next chunk.
@@ -44,7 +44,8 @@ class Pull:
 
 @dataclass(slots=True, eq=False, repr=False)
 class Handouts:
-    """The number of chunks sent in this loop iteration, and the requests queued for the next one."""
+    """The number of snapshot chunks sent in this loop iteration, and the requests that are queued for the next
+    iteration."""
 
     turn: float = float("-inf")
     pieces: int = 0

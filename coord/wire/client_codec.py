@@ -131,7 +131,8 @@ _Read = Callable[[Any], Any]
 
 
 def _shown(field: Any) -> str:
-    """Abbreviate `field` for a log message. An unknown peer can send megabytes, which `repr` would quadruple."""
+    """Abbreviate `field` for a log message. An unknown peer can send megabytes of data, and `repr` could quadruple that
+    size."""
     if type(field) in (str, bytes):
         return repr(field[:40])
     return "an array" if type(field) is tuple else repr(field)
@@ -224,7 +225,7 @@ def _long_arguments(field: Any) -> Any:
 
 
 def _plain(field: Any, depth: int = 0) -> Any:
-    """Validate the value of an `Answer`: plain values, in arrays nested at most `_DEPTH_MAX` deep."""
+    """Validate the value of an `Answer`, which may contain only scalars and arrays of limited depth."""
     if type(field) is tuple and depth < _DEPTH_MAX:
         for part in field:
             _plain(part, depth + 1)
@@ -237,7 +238,7 @@ def _settings(field: Any) -> Any:
     rows = _list(_row(_text(64), _number()), SETTINGS_MAX)(field)
     settings = dict(rows)
     if len(settings) != len(rows):
-        raise ValueError("a setting appears twice")
+        raise ValueError("the message contains a duplicate setting")
     return settings
 
 
@@ -356,7 +357,8 @@ def is_client_kind(number: int) -> bool:
 
 
 def is_sender(name: str) -> bool:
-    """Return whether `name` is a valid sender: a member's name, or a client's name with "~" and its instance."""
+    """Return whether `name` is a valid sender name: either a member name, or a client name followed by "~" and an
+    instance ID."""
     return name.isascii() and name.isprintable() and " " not in name and 0 < len(name) <= NAME_BYTES_MAX
 
 
@@ -387,7 +389,7 @@ def decode_from_client(frame: bytes, receiver: Identity) -> Envelope:
     Raises BadFrame, and never another error, if the frame is damaged, invalid or addressed to another recipient.
     """
     if len(frame) > MESSAGE_BYTES_MAX and kind_number(frame) not in (SUBMIT_KIND, _LONG_ASK_KIND):
-        raise BadFrame("length", f"{len(frame)} bytes is too long for a frame without commands")
+        raise BadFrame("length", f"the frame is too long ({len(frame)} bytes) for a message without commands")
     return _decode(frame, receiver, from_home=False)
 
 
@@ -401,18 +403,18 @@ def _decode(frame: bytes, receiver: Identity, *, from_home: bool) -> Envelope:
     header = read_header(frame, receiver.speaks)
     view = memoryview(frame)
     if zlib.crc32(view[CRC_END:], PREAMBLE_CRCS[header.version]) != CRC.unpack_from(frame, CRC_START)[0]:
-        raise BadFrame("checksum", "does not match")
+        raise BadFrame("checksum", "the checksum does not match the frame's contents")
     kind = _check_header(header, receiver, from_home)
     try:
         values = _unpack(view[header.body :], kind)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise BadFrame("field", f"the body is not msgpack: {error}") from error
+        raise BadFrame("field", f"the message body is not valid msgpack: {error}") from error
     if type(values) is not tuple or len(values) != len(kind.readers):
-        raise BadFrame("field", f"message {kind.number} must have {len(kind.readers)} fields")
+        raise BadFrame("field", f"a message of kind {kind.number} must have {len(kind.readers)} fields")
     try:
         message = kind.build(*[read(value) for read, value in zip(kind.readers, values, strict=True)])
     except ValueError as error:
-        raise BadFrame("field", f"message {kind.number}: {error}") from error
+        raise BadFrame("field", f"invalid message of kind {kind.number}: {error}") from error
     return Envelope(header.sender, message)
 
 
@@ -424,16 +426,20 @@ def _check_header(header: Header, receiver: Identity, from_home: bool) -> _Kind:
     if kind is None:
         raise BadFrame("kind", f"message kind {number} is not valid in this direction")
     if not is_sender(sender.name) or sender.incarnation == ANY:
-        raise BadFrame("sender", f"invalid name {sender.name!r} or incarnation {sender.incarnation}")
+        raise BadFrame("sender", f"invalid sender name {sender.name!r} or incarnation {sender.incarnation}")
     introduces = (number == HELLO_KIND and not sender.fingerprint) or number == _DECLINED_KIND
     if not introduces and receiver.fingerprint and not same_cluster(sender, receiver):
-        raise BadFrame("cluster", f"({sender}) does not belong to the group of ({receiver})")
+        raise BadFrame("cluster", f"the sender ({sender}) is not in the receiver's group ({receiver})")
     if recipient not in ("", receiver.name) or recipient_incarnation not in (ANY, receiver.incarnation):
         raise BadFrame(
-            "recipient", f"addressed to {recipient!r}, incarnation {recipient_incarnation:016x}, but this is {receiver}"
+            "recipient",
+            f"the frame is addressed to {recipient!r}, incarnation {recipient_incarnation:016x}, "
+            f"but was received by {receiver}",
         )
     if sender.speaks < version or term:
-        raise BadFrame("field", f"invalid term {term} or version {version}; the sender supports up to {sender.speaks}")
+        raise BadFrame(
+            "field", f"invalid term {term} or version {version} (the sender's newest version is {sender.speaks})"
+        )
     return kind
 
 
@@ -445,14 +451,14 @@ def _unpack(body: memoryview, kind: _Kind) -> Any:
             return _unpack_long(body, len(kind.readers))
         longest = ROWS_MAX
     elif len(body) > _PLAIN_BYTES_MAX + MESSAGE_BYTES_MAX * (kind.number in (_LONG_ASK_KIND, SIDE_SUBMIT_KIND)):
-        raise ValueError(f"{len(body)} bytes is too long for this kind of message")
+        raise ValueError(f"the body is too long ({len(body)} bytes) for this kind of message")
     else:
         longest = ARGUMENTS_MAX
     return msgpack.unpackb(body, use_list=False, max_array_len=longest, max_map_len=0, max_ext_len=0)
 
 
 def _unpack_long(body: memoryview, count: int) -> Any:
-    """Unpack `count` fields. The last must be a list, and no other array is allowed."""
+    """Unpack `count` fields. The last field must be a list, and no other field may be an array."""
     unpacker = msgpack.Unpacker(read_size=1, max_buffer_size=len(body), max_array_len=0, max_map_len=0, max_ext_len=0)
     unpacker.feed(body)
     if unpacker.read_array_header() != count:
@@ -463,5 +469,5 @@ def _unpack_long(body: memoryview, count: int) -> Any:
         raise ValueError(f"a list of {rows} items is too long")
     values.append(tuple([unpacker.unpack() for _ in range(rows)]))
     if unpacker.tell() != len(body):
-        raise ValueError("extra data after the last field")
+        raise ValueError("there is extra data after the last field")
     return tuple(values)

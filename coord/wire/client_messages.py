@@ -1,4 +1,4 @@
-"""The message types between a client and the member that it is attached to. They are plain data classes.
+"""The messages exchanged between a client and the member that it is attached to. They are plain data classes.
 
 Any message can be lost, duplicated or reordered, and both sides must tolerate that:
 
@@ -31,9 +31,8 @@ from coord.machine.commands import WINDOW
 from coord.wire.frame import group_hash as group_hash
 
 #: The number of digits of the instance in a client's owner string ("worker~0a1b2c3d"). A client's frames use this
-#: string
-#: as the sender's name. Their incarnation is a random number chosen at startup, which lets a member recognize the
-#: client on a new connection.
+#: string as the sender's name. Their incarnation is a random number chosen at startup, which lets a member recognize
+#: the client on a new connection.
 INSTANCE_DIGITS = 8
 #: The longest name of a client, in bytes: the header has room for 63, including "~" and the instance's digits.
 CLIENT_NAME_BYTES_MAX = 63 - 1 - INSTANCE_DIGITS
@@ -94,9 +93,8 @@ LockRow = tuple[int, str, int, int, bool]
 #: deleted at `revision` is (key, None, revision, 0, 0, 0, 0).
 KeyRow = tuple[str, "bytes | None", int, int, int, int, int]
 #: (revision, key, reset): a watch's position. If `key` is "", all changes up to `revision` were delivered. Otherwise
-#: all
-#: earlier revisions were delivered, plus the changes of `revision` up to `key` in key order. With `reset`, the watch is
-#: receiving the existing keys at that revision instead of changes, and has received them up to `key`.
+#: all earlier revisions were delivered, plus the changes of `revision` up to `key` in key order. With `reset`, the
+#: watch is receiving the existing keys at that revision instead of changes, and has received them up to `key`.
 Place = tuple[int, str, bool]
 
 
@@ -121,7 +119,8 @@ class Hello:
 
 @dataclass(slots=True)
 class Bye:
-    """Asks the member to forget a client that is stopping or has moved. This does not end the client's session."""
+    """Asks the member to discard its state for a client that is stopping or has switched to another member. This does
+    not end the client's session."""
 
 
 @dataclass(slots=True)
@@ -154,8 +153,8 @@ class Attach:
     """Requests the status of the client's `session`, and subscribes to its updates.
 
     The member answers with Attached once it has applied `applied_index`, the highest log index that the client has
-    seen.
-    A client has one session, so each Attach replaces the previous one. The client resends it to recover lost updates.
+    seen. A client has one session, so each Attach replaces the previous one. The client resends it to recover lost
+    updates.
     """
 
     session: int
@@ -166,8 +165,11 @@ class Attach:
 
 @dataclass(slots=True)
 class Renew:
-    """Renews `session`. The member answers with Renewed if the leader acknowledges the renewal, or with Attached if it
-    knows that the session is OVER. Otherwise there is no answer."""
+    """A request to renew `session`.
+
+    The member answers with `Renewed` if the leader acknowledges the renewal, or with `Attached` if it knows that the
+    session has ended. Otherwise there is no answer.
+    """
 
     session: int
     #: A counter that the answer echoes. The lease starts at the time when that renewal was sent.
@@ -176,7 +178,7 @@ class Renew:
 
 @dataclass(slots=True)
 class Ask:
-    """A query, answered from the attached member's replica once it has applied `min_index`.
+    """A query that the attached member answers from its replica, once it has applied the log up to `min_index`.
 
     With `linearizable`, the replica must also include everything that was committed when the query arrived. The client
     chooses `number`, and the answer echoes it.
@@ -225,20 +227,24 @@ class Ask:
 
 @dataclass(slots=True)
 class LongAsk(Ask):
-    """An Ask with the value of a register, which may be longer than other arguments. Since version 2."""
+    """A query that carries a register value, which may be longer than other arguments. Requires protocol version 2."""
 
 
 @dataclass(slots=True)
 class SideAsk(Ask):
-    """An Ask on the inline-call connection of the client that has attached `session`. Since version 2."""
+    """A query that a caller's thread sends directly, on a second connection. `session` identifies the client. Requires
+    protocol version 2."""
 
     session: int = 0
 
 
 @dataclass(slots=True)
 class SideSubmit:
-    """One command on the inline-call connection of the client that has attached `session`. All of the client's earlier
-    commands must have completed. Answered by Replies. Since version 2."""
+    """A single command that a caller's thread sends directly, on a second connection. Requires protocol version 2.
+
+    `session` identifies the client. All of the client's earlier commands must have completed. The member answers with
+    `Replies`.
+    """
 
     session: int
     entry: bytes
@@ -260,7 +266,7 @@ class Watch:
 
 @dataclass(slots=True)
 class Observe:
-    """Subscribes to the current and future holders of the election lock `name`. Answered by Sighted."""
+    """Subscribes to the current and future holders of the election lock `name`. The member answers with `Sighted`."""
 
     number: int
     name: str
@@ -280,7 +286,7 @@ class Seen:
 
 @dataclass(slots=True)
 class Unwatch:
-    """Ends the watch or observation `number`."""
+    """Cancels the watch or leader subscription with the ID `number`."""
 
     number: int
 
@@ -291,7 +297,8 @@ class Unwatch:
 
 @dataclass(slots=True)
 class Welcome:
-    """The answer to Hello. The client copies the fingerprint and group number from its header into all later frames."""
+    """The response to `Hello`. The client copies the fingerprint and group number from this frame's header into all
+    later frames."""
 
     group_hash: int
     #: One of WELCOMES.
@@ -310,8 +317,12 @@ class Welcome:
 
 @dataclass(slots=True)
 class Declined:
-    """The answer to Hello from a host of an elastic group that has no data to serve: a spare, or a host that is still
-    joining. Its header may not identify any group. Since version 3."""
+    """The response to `Hello` from a host that cannot serve clients because it has no data. Requires protocol version
+    3.
+
+    The host belongs to an elastic group, and is either a spare or still joining. The frame's header may not identify
+    any group.
+    """
 
     group_hash: int
     #: A human-readable description of what the host is waiting for.
@@ -325,7 +336,8 @@ class Declined:
 
 @dataclass(slots=True)
 class Leader:
-    """The current leader ("" if unknown) and the members. Sent whenever either changes."""
+    """Reports the current leader ("" if unknown) and the members. The attached member sends it whenever either
+    changes."""
 
     name: str
     term: int
@@ -384,7 +396,7 @@ class Attached:
 
 @dataclass(slots=True)
 class LockNews:
-    """The status, as of `index`, of the lock requests of `session` that have changed since `after`.
+    """Reports the status of the session's lock requests that changed between the log indexes `after` and `index`.
 
     `after` is the log index of the previous LockNews or Attached. A client that missed that message should send Attach
     again. A client that has seen a newer index ignores this message.
@@ -398,7 +410,8 @@ class LockNews:
 
 @dataclass(slots=True)
 class Outcomes:
-    """LockNews, Replies and Taken in one frame, so that a command costs one write and one wake-up. Since version 3."""
+    """Combines `LockNews`, `Replies` and `Taken` in a single frame, so that a command costs only one socket write and
+    one wake-up. Requires protocol version 3."""
 
     session: int
     index: int
@@ -412,7 +425,7 @@ class Outcomes:
     expected: int
 
     def parts(self) -> list[LockNews | Replies | Taken]:
-        """Return the messages that this one replaces, in order."""
+        """Return the individual messages that this message combines, in order."""
         parts: list[LockNews | Replies | Taken] = [Replies(self.session, self.index, self.replies)]
         if self.locks:
             parts.insert(0, LockNews(self.session, self.after, self.index, self.locks))
@@ -437,7 +450,9 @@ class Renewed:
 
 @dataclass(slots=True)
 class RenewedWithAge(Renewed):
-    """A Renewed that replaces the client's next ping, which saves both sides a wake-up. Since version 2.
+    """A `Renewed` that also reports how stale the member's replica is. Requires protocol version 2.
+
+    This replaces the client's next ping, which saves both sides a wake-up.
 
     An age is only useful together with a revision, so the member sends this only while the config map is still at the
     revision that the client echoed in a ping."""
@@ -448,7 +463,7 @@ class RenewedWithAge(Renewed):
 
 @dataclass(slots=True)
 class Answer:
-    """The answer to the Ask with the same `number`, as of `index`."""
+    """The answer to the query with the same `number`, as of log index `index`."""
 
     number: int
     index: int
@@ -474,14 +489,17 @@ class Changes:
 
     @property
     def reset(self) -> bool:
-        """Whether the rows are the keys that exist, not changes."""
+        """Whether the rows list all existing keys instead of changes."""
         return self.after[2]
 
 
 @dataclass(slots=True)
 class Sighted:
-    """The holder of the observed lock as of `index`: (owner, token, value, nanoseconds since the grant), or None.
-    A client that has seen a newer index ignores this message."""
+    """Reports the holder of an observed election lock as of log index `index`.
+
+    `holder` is (owner, token, value, nanoseconds since the grant), or None. A client that has seen a newer index
+    ignores this message.
+    """
 
     number: int
     index: int
@@ -490,8 +508,11 @@ class Sighted:
 
 @dataclass(slots=True)
 class Busy:
-    """Reports that the member rejected a message, which had no effect. For a Submit, no entries were accepted, so any
-    entries that were being sent for the first time have definitely not been applied."""
+    """Reports that the member rejected a message without acting on it.
+
+    For a `Submit`, no entries were accepted, so any entries that were being sent for the first time have definitely not
+    been applied.
+    """
 
     what: str
     number: int
@@ -537,7 +558,8 @@ ClientMessage = FromClient | FromHome
 
 
 def pages_of(rows: Sequence[tuple[int, replies.Reply]]) -> list[list[tuple[int, replies.Reply]]]:
-    """Split replies into pages that each fit in one message. Most replies are tiny, but one can contain a value."""
+    """Split replies into pages that each fit in one message. Most replies are tiny, but a conflict reply can contain a
+    config value."""
     pages: list[list[tuple[int, replies.Reply]]] = []
     room = 0
     for row in rows:

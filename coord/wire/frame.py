@@ -64,7 +64,7 @@ REASONS = (
 
 
 class BadFrame(ValueError):
-    """A frame is invalid or not intended for this member.
+    """Raised when a frame is invalid or is not intended for this member.
 
     `reason` is one of REASONS and is used for counting. `stranger` is set if the sender belongs to another group, has
     mistaken this member for one of its own, and may be notified of that.
@@ -114,7 +114,8 @@ class Header(NamedTuple):
 
 
 def fingerprint(group: str, names: Collection[str]) -> int:
-    """Return a 64-bit hash of the names of the group and its initial members. Addresses can change, so are omitted."""
+    """Return a 64-bit hash of the group's name and the names of its initial members. Addresses are omitted because they
+    can change."""
     parts = [part.encode() for part in (group, *sorted(names))]
     framed = b"".join(len(part).to_bytes(4, "little") + part for part in parts)
     return int.from_bytes(hashlib.blake2b(framed, digest_size=8, person=b"coord group").digest(), "little")
@@ -138,7 +139,8 @@ def is_for_one(frame: bytes) -> bool:
 
 
 def same_cluster(one: Identity, other: Identity) -> bool:
-    """Return whether both identities belong to the same group. An unknown group number matches any (pitfall 48)."""
+    """Return whether both identities belong to the same group. An unknown group number matches any group number
+    (pitfall 48)."""
     return (
         one.fingerprint == other.fingerprint
         and one.slot == other.slot
@@ -161,7 +163,8 @@ def write_header(
 
 @lru_cache(HEADERS_KEPT)
 def common_header(kind: int, sender: Identity, recipient: str, recipient_incarnation: int, term: int) -> bytes:
-    """Encode the header from the kind field on. It is constant for a given kind, sender, recipient and term."""
+    """Encode the part of the header that starts at the kind field. This part is constant for a given kind, sender,
+    recipient and term."""
     fixed = _COMMON.pack(
         kind,
         len(sender.name),
@@ -181,7 +184,7 @@ def read_header(frame: bytes, speaks: int) -> Header:
     """Parse the header. Raises BadFrame for a wrong length or a version above `speaks`. Does not check the CRC."""
     size = len(frame)
     if not HEADER_BYTES <= size <= FRAME_BYTES_MAX:
-        raise BadFrame("length", f"{size} bytes is not a valid frame size")
+        raise BadFrame("length", f"invalid frame size: {size} bytes")
     preamble, length, sender_length, recipient_length = _START.unpack_from(frame)
     header = _read_common(preamble, frame[KIND_AT : HEADER_BYTES + sender_length + recipient_length], speaks)
     if length != size:
@@ -214,6 +217,6 @@ def _read_common(preamble: bytes, common: bytes, speaks: int) -> Header:
 
 def _refuse_preamble(frame: bytes, newest: int) -> None:
     if frame[: len(MAGIC)] != MAGIC:
-        raise BadFrame("magic", f"starts with {frame[: len(MAGIC)]!r}")
+        raise BadFrame("magic", f"the frame starts with {frame[: len(MAGIC)]!r} instead of the magic number")
     speaks = f"{OLDEST} to {newest}" if newest > OLDEST else f"{OLDEST}"
-    raise BadFrame("version", f"a frame of protocol version {frame[len(MAGIC)]}; this member supports {speaks}")
+    raise BadFrame("version", f"the frame uses protocol version {frame[len(MAGIC)]}, but this member supports {speaks}")

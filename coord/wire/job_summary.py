@@ -26,7 +26,8 @@ _TEXT_LENGTH_MAX = 256
 
 
 class JobSummary(NamedTuple):
-    """A job's history and its last run. Times are seconds since 1970, by the clock of the worker that ran the job."""
+    """A summary of a job's history and its last run. Times are Unix timestamps from the clock of the worker that ran
+    the job."""
 
     name: str
     #: When the last successful run ended; 0.0 if none is known.
@@ -45,12 +46,12 @@ class JobSummary(NamedTuple):
 
     @property
     def unsuccessful_tries(self) -> int:
-        """The part of `failures` that happened under `key`."""
+        """The number of failed or interrupted attempts in the current period."""
         return 0 if self.state == DONE else self.tries - (self.state == RUNNING)
 
 
 def record_path(name: str, key: str) -> str:
-    """Return the config key of the record of the job `name` under the period key `key`."""
+    """Return the config key that stores the record of job `name` for the period `key`."""
     # Job names may contain slashes, so the last path component must not.
     last = quote(key, safe="")
     if len(last) > _QUOTED_LENGTH_MAX:
@@ -59,7 +60,7 @@ def record_path(name: str, key: str) -> str:
 
 
 def job_of(path: str) -> tuple[str, str]:
-    """Return the job's name and the period key of the record at the config key `path`."""
+    """Return the job name and the period key that are encoded in the config key `path`."""
     name, _, key = path.removeprefix(RECORDS).rpartition("/")
     if key.startswith(_BASE64):
         with suppress(ValueError):  # any writer can create keys here
@@ -68,7 +69,7 @@ def job_of(path: str) -> tuple[str, str]:
 
 
 def summarize(path: str, record: object) -> JobSummary | None:
-    """Return the summary of a job as of the record at the config key `path`, or None if the value is not a record."""
+    """Summarize a job from the record at the config key `path`. Return None if the value is not a job record."""
     if not isinstance(record, dict) or not path.startswith(RECORDS):
         return None
     name, key = job_of(path)

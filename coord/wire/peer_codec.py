@@ -123,7 +123,7 @@ class _Text(_Tail):
 
     def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> str:
         if len(frame) - offset > TEXT_BYTES_MAX:
-            raise BadFrame("length", f"a string of {len(frame) - offset} bytes is too long")
+            raise BadFrame("length", f"a string is too long ({len(frame) - offset} bytes)")
         return frame[offset:].decode()
 
 
@@ -137,7 +137,7 @@ class _Change(_Tail):
     def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> Change:
         encoded = frame[offset:]
         if len(encoded) > TEXT_BYTES_MAX + NAME_BYTES_MAX:
-            raise BadFrame("length", f"a membership change of {len(encoded)} bytes is too long")
+            raise BadFrame("length", f"a membership change is too long ({len(encoded)} bytes)")
         try:
             row = msgpack.unpackb(encoded)
             kinds = [type(value) for value in row]
@@ -191,7 +191,7 @@ class _Entries(_Tail):
         while offset < end:
             stop = offset + 4 + unpack_from(frame, offset)[0] if offset + 4 <= end else end + 1
             if stop > end:
-                raise BadFrame("field", "entries run past the end of the frame")
+                raise BadFrame("field", "the entries extend past the end of the frame")
             entries.append(frame[offset:stop])
             offset = stop
         return entries
@@ -227,7 +227,7 @@ class _Meta(_Tail):
 
     def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> SnapshotMeta:
         if not self._FIXED.size < len(frame) - offset <= self._FIXED.size + MEMBERSHIP_BYTES_MAX:
-            raise BadFrame("length", f"{len(frame) - offset} bytes is not a valid size for snapshot metadata")
+            raise BadFrame("length", f"invalid size for snapshot metadata: {len(frame) - offset} bytes")
         index, made_in, time, membership_index, size, state_hash, sha256 = self._FIXED.unpack_from(frame, offset)
         if max(index, made_in, time, size) >= NUMBER_LIMIT or made_in > term or not 0 <= membership_index <= index:
             raise BadFrame(
@@ -276,7 +276,7 @@ def _kind(number: int, message: type[Any], formats: str, tail: _Tail | None = No
 
 
 def _none(fixed: tuple[Any, ...]) -> tuple[int, ...]:
-    """Return a placeholder that passes the range check, for kinds that have no limited numbers."""
+    """Return a dummy value that passes the range check, for message kinds that have no range-checked fields."""
     return (0,)
 
 
@@ -359,7 +359,8 @@ def encode(
 def _way(kind: _Kind, sender: Identity, recipient: str, recipient_incarnation: int, term: int, version: int) -> Way:
     if not kind.since <= version <= sender.speaks:
         raise ValueError(
-            f"Cannot send {kind.build.__name__} (added in version {kind.since}) in version {version} from {sender!r}"
+            f"Cannot send {kind.build.__name__} from {sender!r} using protocol version {version}. "
+            f"This message was added in version {kind.since}."
         )
     return Way(version, common_header(kind.number, sender, recipient, recipient_incarnation, term))
 
@@ -381,7 +382,7 @@ def decode(frame: bytes, receiver: Identity) -> Envelope:
 
 
 class Reader:
-    """Decodes frames that have the same `beginning_of` as one that `decode` has accepted."""
+    """A fast decoder for frames whose header matches a frame that `decode` has already accepted."""
 
     __slots__ = ("_end", "_kind", "_term", "_way", "sender")
 
@@ -393,7 +394,8 @@ class Reader:
         self._end = header.body + self._kind.fixed.size
 
     def read(self, frame: bytes) -> AnyMessage | None:
-        """Return the message, or None if the frame is damaged or has another version. On None, use `decode`."""
+        """Return the decoded message, or None if the frame is damaged or has a different version. In that case, fall
+        back to `decode`."""
         kind, size = self._kind, len(frame)
         if size < self._end or (size > self._end and kind.tail is None):
             return None
@@ -410,7 +412,9 @@ def _check_header(header: Header, receiver: Identity) -> None:
     version, number, sender, recipient, recipient_incarnation, term, _ = header
     _check_parties(_KINDS[number], sender, recipient, recipient_incarnation, receiver)
     if sender.speaks < version or term >= NUMBER_LIMIT:
-        raise BadFrame("field", f"invalid term {term} or version {version}; the sender supports up to {sender.speaks}")
+        raise BadFrame(
+            "field", f"invalid term {term} or version {version} (the sender's newest version is {sender.speaks})"
+        )
 
 
 def _check_crc(frame: bytes, kind: _Kind | None, version: int, body: int) -> None:
@@ -418,19 +422,20 @@ def _check_crc(frame: bytes, kind: _Kind | None, version: int, body: int) -> Non
     if kind is not None:
         fixed_end = body + kind.fixed.size
         if end < fixed_end or (kind.tail is None and end > fixed_end):
-            raise BadFrame("length", f"{end} bytes is not a valid size for message kind {kind.number}")
+            raise BadFrame("length", f"invalid size for a message of kind {kind.number}: {end} bytes")
         if kind.tail is not None and kind.tail.own_crc:
             end = fixed_end
     if zlib.crc32(memoryview(frame)[CRC_END:end], PREAMBLE_CRCS[version]) != CRC.unpack_from(frame, CRC_START)[0]:
-        raise BadFrame("checksum", "does not match")
+        raise BadFrame("checksum", "the checksum does not match the frame's contents")
 
 
 def _check_parties(
     kind: _Kind, sender: Identity, recipient: str, recipient_incarnation: int, receiver: Identity
 ) -> None:
-    """Check that the frame is addressed to `receiver`, and is from its group unless its kind allows other senders."""
+    """Check that the frame is addressed to `receiver` and comes from the same group. Some message kinds may come from
+    other groups."""
     if not is_name(sender.name) or sender.incarnation == ANY:
-        raise BadFrame("sender", f"invalid name {sender.name!r} or incarnation {sender.incarnation}")
+        raise BadFrame("sender", f"invalid sender name {sender.name!r} or incarnation {sender.incarnation}")
     if kind.build in (Seek, RecoveryProbe) and not recipient and recipient_incarnation == ANY:
         return  # its sender knows only an address
     if not same_cluster(sender, receiver):
@@ -442,10 +447,12 @@ def _check_parties(
             admitted = kind.build is Introduction and not receiver.group_number and sender.group_number != 0
             stranger = sender
         if not admitted:
-            raise BadFrame("cluster", f"({sender}) does not belong to the group of ({receiver})", stranger)
+            raise BadFrame("cluster", f"the sender ({sender}) is not in the receiver's group ({receiver})", stranger)
     if recipient != receiver.name or recipient_incarnation not in (ANY, receiver.incarnation):
         raise BadFrame(
-            "recipient", f"addressed to {recipient!r}, incarnation {recipient_incarnation:016x}, but this is {receiver}"
+            "recipient",
+            f"the frame is addressed to {recipient!r}, incarnation {recipient_incarnation:016x}, "
+            f"but was received by {receiver}",
         )
 
 

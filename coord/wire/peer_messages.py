@@ -29,8 +29,7 @@ class KeepaliveResponse:
     session: int
     number: int
     #: Cluster time in nanoseconds. If the receiver becomes leader, its clock continues from here. If only entries
-    #: carried
-    #: the time, it would stall whenever elections are more frequent than entries (etcd #9888).
+    #: carried the time, it would stall whenever elections are more frequent than entries (etcd #9888).
     time: int
     #: False if the session has ended.
     alive: bool
@@ -38,7 +37,7 @@ class KeepaliveResponse:
 
 @dataclass(slots=True)
 class IndexedKeepaliveResponse(KeepaliveResponse):
-    """A KeepaliveResponse that also bounds the staleness of the receiver's state. Since version 3."""
+    """A `KeepaliveResponse` that also bounds the staleness of the receiver's state. Requires protocol version 3."""
 
     #: Every entry that was committed when the Keepalive was sent has at most this log index.
     index: int
@@ -46,8 +45,8 @@ class IndexedKeepaliveResponse(KeepaliveResponse):
 
 @dataclass(slots=True)
 class Introduction:
-    """Sends the sender's address to a member whose log may not include the sender yet. A member without a log also
-    learns which group has admitted it."""
+    """Announces the sender's address to a member whose log may not list the sender yet. A member with an empty log also
+    learns from this message which group has admitted it."""
 
     #: Always 0, because the message does not belong to a term.
     term: int
@@ -103,7 +102,8 @@ class SeekResponse:
 
 @dataclass(slots=True)
 class Founding:
-    """Carries a seed's non-empty bootstrap record, after its SeekResponse. See `coord.raft.founding`."""
+    """Carries a seed's bootstrap record. It is sent after the `SeekResponse` if the record is not empty. See
+    `coord.raft.founding`."""
 
     term: int
     pledge: Pledge
@@ -111,7 +111,7 @@ class Founding:
 
 @dataclass(slots=True)
 class RecoveryProbe:
-    """Asks the process at an address for a `RecoveryReport`. Since version 3."""
+    """Requests a `RecoveryReport` from the process at an address. Requires protocol version 3."""
 
     #: Always 0, here and in the report, because these messages do not belong to a term.
     term: int
@@ -122,7 +122,7 @@ class RecoveryProbe:
 
 
 class RecoveryState(IntEnum):
-    """Whether a process can take part in the recovery of a lost majority."""
+    """Whether a process can take part in recovering a group that has lost its majority."""
 
     #: Its group has another name.
     UNRELATED = 1
@@ -155,7 +155,7 @@ class RecoveryReport:
 
 @dataclass(slots=True)
 class Leave:
-    """A member of an elastic group is stopping, and asks to be replaced and removed. Since version 3."""
+    """A request from a stopping member of an elastic group to be replaced and removed. Requires protocol version 3."""
 
     #: Always 0, because the message does not belong to a term.
     term: int
@@ -189,7 +189,7 @@ class MemberAlive:
 
 @dataclass(slots=True)
 class ChangeRequest:
-    """A member asks its leader to change the membership. The answer repeats `number`."""
+    """A member's request to the leader to change the membership. The response echoes `number`."""
 
     term: int
     number: int
@@ -198,8 +198,8 @@ class ChangeRequest:
 
 @dataclass(slots=True)
 class ChangeResponse:
-    """The response to a ChangeRequest. `index` is the log index of the change, or 0 if it was rejected. With `again`,
-    the rejection is temporary."""
+    """The response to a `ChangeRequest`. `index` is the log index of the change, or 0 if the change was rejected.
+    `again` is set if the rejection is temporary."""
 
     term: int
     number: int
@@ -210,7 +210,7 @@ class ChangeResponse:
 
 @dataclass(slots=True)
 class Keepalives:
-    """A batch of keepalives, with which a member renews its clients' sessions once per loop iteration."""
+    """A batch of keepalives. A member sends one batch per loop iteration to renew the sessions of its clients."""
 
     term: int
     #: (session, number)
@@ -219,7 +219,7 @@ class Keepalives:
 
 @dataclass(slots=True)
 class KeepaliveResponses:
-    """The response to Keepalives. It covers only the sessions whose state the leader knows."""
+    """The response to `Keepalives`. It includes only the sessions whose state is known to the leader."""
 
     term: int
     #: Cluster time, nanoseconds.

@@ -19,7 +19,7 @@ _TEXT_LENGTH_MAX = 256
 
 
 class StoredSchedule(NamedTuple):
-    """One timetable of a job. Times are seconds since 1970."""
+    """A job's schedule, as stored in the config map. Times are Unix timestamps."""
 
     name: str
     when: str | float
@@ -33,7 +33,7 @@ class StoredSchedule(NamedTuple):
 
 
 class ScheduleSummary(NamedTuple):
-    """The current timetable of a job, combined with the job's runs."""
+    """A job's current schedule, combined with the status of its runs."""
 
     name: str
     when: str | float
@@ -46,7 +46,7 @@ class ScheduleSummary(NamedTuple):
 
 
 def read_schedule(path: str, value: object) -> StoredSchedule | None:
-    """Return the timetable at the config key `path`, or None if `value` does not describe one."""
+    """Return the schedule stored at the config key `path`, or None if `value` is not a valid schedule."""
     if not isinstance(value, dict) or not path.startswith(SCHEDULES):
         return None
     name = path.removeprefix(SCHEDULES).rpartition("/")[0]
@@ -58,14 +58,15 @@ def read_schedule(path: str, value: object) -> StoredSchedule | None:
 
 
 def current_schedules(stored: Iterable[StoredSchedule | None]) -> dict[str, StoredSchedule]:
-    """Return each job's most recently renewed timetable. A replaced timetable stays stored until its key expires."""
+    """Return the most recently renewed schedule of each job. A replaced schedule remains stored until its key
+    expires."""
     return {schedule.name: schedule for schedule in sorted(filter(None, stored), key=attrgetter("renewed"))}
 
 
 def summarize_schedules(
     stored: Iterable[StoredSchedule | None], jobs: Iterable[JobSummary], now: float
 ) -> list[ScheduleSummary]:
-    """Return a summary of each job that has a timetable, ordered by name."""
+    """Return a summary of each job that has a schedule, ordered by name."""
     by_name, summaries = {job.name: job for job in jobs}, []
     for name, (_, when, tz, due, _, following) in sorted(current_schedules(stored).items()):
         job = by_name.get(name)
@@ -77,7 +78,8 @@ def summarize_schedules(
 
 
 def _is_first_attempt(job: JobSummary, due: float) -> bool:
-    """Return whether `job` is running for `due` or a later due time, and has not failed for any of them."""
+    """Return whether `job` is on its first attempt for the due time `due` or a later due time, with no failures since
+    `due`."""
     if job.state != RUNNING or job.tries > 1:
         return False
     key = period_key(due)

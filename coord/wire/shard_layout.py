@@ -1,4 +1,4 @@
-"""The keys and locks of shards, and pure readers of those keys for workers, metrics and commands.
+"""Defines the config keys and lock names of shard sets, and parses those keys for workers, metrics and commands.
 
     coord/shards/NAME/plan              {"layout": count or prefix, "excess": number of keys beyond the limit}
     coord/shards/NAME/items/CHUNK       [[item, worker], ...]; every write of a chunk also writes `plan`
@@ -61,7 +61,7 @@ def chunk_prefix(name: str) -> str:
 
 
 def worker_prefix(name: str, layout: Layout | None = None) -> str:
-    """Return the prefix of the keys of all workers, or of the workers with `layout`."""
+    """Return the key prefix for all workers of a shard set, or only for the workers that use `layout`."""
     return f"{KEYS}{name}/workers/" + ("" if layout is None else f"{_digest(encode_value(layout).hex())}/")
 
 
@@ -70,7 +70,7 @@ def lock_prefix(name: str) -> str:
 
 
 def lock_name(name: str, item: Item) -> str:
-    """Return the name of an item's lock. If a key is too long for that, a digest replaces its end."""
+    """Return the name of an item's lock. If the name would be too long, its end is replaced with a digest."""
     whole = f"{lock_prefix(name)}{item}"
     if len(whole.encode()) <= LOCK_NAME_BYTES_MAX:
         return whole
@@ -79,12 +79,12 @@ def lock_name(name: str, item: Item) -> str:
 
 
 def describe(layout: Layout) -> str:
-    """Return the layout as the argument that sets it, such as "count=64"."""
+    """Format the layout as a keyword argument, such as "count=64"."""
     return f"count={layout}" if isinstance(layout, int) else f"prefix={layout!r}"
 
 
 def names(keys: Iterable[str]) -> list[str]:
-    """Return the names of the shards that have one of `keys`, in order."""
+    """Return the sorted names of the shard sets that the config keys in `keys` belong to."""
     return sorted({key[len(KEYS) :].partition("/")[0] for key in keys if key.startswith(KEYS)})
 
 
@@ -130,7 +130,7 @@ def read_workers(name: str, rows: Rows) -> list[StoredWorker]:
 
 
 def _valid_fields(record: Record | None) -> Mapping[str, Any]:
-    """Return the fields of a record that has a valid layout, or else no fields."""
+    """Return the fields of a record, or an empty mapping if the record is missing or has no valid layout."""
     fields = None if record is None else _decode(record)
     if not isinstance(fields, dict):
         return {}

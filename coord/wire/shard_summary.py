@@ -34,7 +34,8 @@ class ShardSummary(NamedTuple):
 
 
 def is_shard_lock(lock: str) -> bool:
-    """Return whether `lock` is the lock of an item. An application's lock "shard:3" is not."""
+    """Return whether `lock` is the lock of a shard item, as opposed to an application lock with a name such as
+    "shard:3"."""
     return lock.startswith(shard_layout.LOCK) and "/" in lock
 
 

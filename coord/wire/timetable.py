@@ -42,7 +42,8 @@ _ZONE_NAME = re.compile(r"[A-Z][\w+-]{0,31}(/[\w+-]{1,32}){0,2}", re.ASCII)
 
 
 class Timetable:
-    """The due times of `when` in the time zone `tz`. Raises ConfigurationError if either is invalid.
+    """Computes the due times of the schedule `when` in the time zone `tz`. Raises ConfigurationError if either argument
+    is invalid.
 
     `when` is a cron expression with five fields, or an interval in seconds, which is counted from 1970.
     """
@@ -54,7 +55,7 @@ class Timetable:
         self._zone = _load_zone(self.tz)
         if self.after(_RECENT) is None:
             raise ConfigurationError(
-                f"when={self.when!r} is never due in the time zone {self.tz}. Check its day, month and weekday."
+                f"when={self.when!r} is never due in the time zone {self.tz}. Check the day, month and weekday fields."
             )
 
     def after(self, t: float) -> float | None:
@@ -85,13 +86,14 @@ class Timetable:
         return datetime.fromtimestamp(due, self._zone)
 
     def period(self, t: float) -> float:
-        """Return the seconds between the first two due times after `t`, or infinity if there are not two."""
+        """Return the number of seconds between the next two due times after `t`, or infinity if fewer than two
+        remain."""
         first = self.after(t)
         second = None if first is None else self.after(first)
         return math.inf if first is None or second is None else round(second - first, 3)
 
     def path(self, name: str) -> str:
-        """Return the config key that describes this timetable of the job `name`."""
+        """Return the config key that stores this schedule for the job `name`."""
         digest = hashlib.sha256(f"{self.when} {self.tz}".encode()).hexdigest()
         return f"{SCHEDULES}{name}/{digest[:12]}"
 
@@ -124,7 +126,7 @@ def _cron_after(expression: str, start: datetime) -> float | None:
 
 
 def _matches(expression: str, start: datetime) -> Iterator[float]:
-    """Yield each instant whose local time matches `expression` and is later than the local time of `start`."""
+    """Yield the timestamps that match `expression` in local time, starting after the local time of `start`."""
     # Given a zone, cronsim's results depend on `start` where clocks change at midnight or within an hour.
     for local in CronSim(expression, start.replace(tzinfo=None)):
         if local.year > start.year + _SEARCH_YEARS:

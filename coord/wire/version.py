@@ -44,7 +44,8 @@ def active(feature: str, version_in_force: int) -> bool:
 
 
 def objection(version_in_force: int, speaks: int, oldest: int = OLDEST) -> str:
-    """Return why a release that supports versions `oldest` to `speaks` cannot join a group, or "" if it can."""
+    """Return the reason why a release that supports versions `oldest` to `speaks` cannot join the group, or "" if it
+    can."""
     if speaks < version_in_force:
         return (
             f"the group uses protocol version {version_in_force}, but this member supports only up to {speaks}. "
@@ -61,7 +62,8 @@ def objection(version_in_force: int, speaks: int, oldest: int = OLDEST) -> str:
 
 
 def check(version_in_force: int, speaks: int | None = None) -> None:
-    """Raise IdentityError if this release, or one that supports up to `speaks`, cannot use `version_in_force`."""
+    """Raise IdentityError if the cluster protocol version is not supported. `speaks` overrides the newest version that
+    this release supports."""
     problem = objection(version_in_force, NEWEST if speaks is None else speaks)
     if problem:
         raise IdentityError(problem)

@@ -31,7 +31,8 @@ class Way:
         return b"".join((self._preamble, CRC.pack(zlib.crc32(summed, self._crc)), summed, tail))
 
     def is_whole(self, frame: bytes, end: int) -> bool:
-        """Return whether `frame`, which must have this template's header, is intact up to offset `end`."""
+        """Return whether the length, version and checksum of `frame` are valid. The checksum covers the frame up to
+        offset `end`. The frame must have this template's header."""
         crc, length = _CRC_AND_LENGTH.unpack_from(frame, CRC_START)
         return (
             length == len(frame) >= end
@@ -41,7 +42,8 @@ class Way:
 
 
 def beginning_of(frame: bytes) -> bytes:
-    """Return the header from the kind field on, which identifies the frame's `Way`, or b"" if it is too short."""
+    """Return the part of the frame's header that identifies its template, or b"" if the frame is too short. This part
+    starts at the kind field."""
     if len(frame) < HEADER_BYTES:
         return b""
     return frame[KIND_AT : HEADER_BYTES + frame[KIND_AT + 1] + frame[KIND_AT + 2]]

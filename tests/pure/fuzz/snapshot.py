@@ -29,7 +29,7 @@ _HEADER_BYTES = 16
 #: Where a member is that gets a snapshot.
 _BEHIND = 7
 _LENGTH = struct.Struct("<I")
-_HASHES = re.compile(r"contents hash to (0x[0-9a-f]+), its header says (0x[0-9a-f]+)")
+_HASHES = re.compile(r"contents hash to (0x[0-9a-f]+), but the header specifies (0x[0-9a-f]+)")
 
 
 def seeds() -> list[bytes]:

@@ -282,7 +282,7 @@ def test_a_hostile_command_takes_no_memory_to_speak_of(filling: bytes) -> None:
 def test_a_command_as_long_as_can_be_is_read_and_one_longer_is_not() -> None:
     frame = len(commands.put(7, 5, 4, "k", bytes(70_000))) - 70_000
     assert command_checks.decode(commands.put(7, 5, 4, "k", bytes(COMMAND_BYTES_MAX - frame)))
-    with pytest.raises(BadCommand, match="more than any command has"):
+    with pytest.raises(BadCommand, match="the command is too large"):
         command_checks.decode(commands.put(7, 5, 4, "k", bytes(COMMAND_BYTES_MAX - frame + 1)))
 
 
@@ -296,9 +296,9 @@ def test_the_largest_transaction_within_the_largest_limits_is_short_enough() -> 
 def test_a_refused_command_still_tells_who_waits() -> None:
     machine = Machine()
     bad = msgpack.packb([commands.PUT, 7, 5, 4, "", b"", False, 0, ANY])
-    assert machine.apply(1, 1, 1, bad) == (7, 5, (replies.BAD_COMMAND, "bad key"))
+    assert machine.apply(1, 1, 1, bad) == (7, 5, (replies.BAD_COMMAND, "invalid key"))
     bad = msgpack.packb([commands.OPEN_SESSION, 7, "", 1, 10, True, False])
-    assert machine.apply(2, 1, 1, bad) == (7, 0, (replies.BAD_COMMAND, "bad owner"))
+    assert machine.apply(2, 1, 1, bad) == (7, 0, (replies.BAD_COMMAND, "invalid owner"))
     assert machine.apply(3, 1, 1, msgpack.packb([commands.PUT, 7, -5, 4])) is None
     assert machine.apply(4, 1, 1, msgpack.packb([commands.PUT])) is None
 
@@ -401,5 +401,5 @@ def test_a_good_key_is_taken(key: str) -> None:
 @pytest.mark.parametrize("name", [field.name for field in fields(Limits)])
 @pytest.mark.parametrize("value", [-1, 1 << 50, 1.5, True, None])
 def test_a_limit_out_of_range_is_refused_by_name(name: str, value: Any) -> None:
-    with pytest.raises(ValueError, match=f"limit {name} is"):
+    with pytest.raises(ValueError, match=f"limit {name} must be an int"):
         Limits(**{name: value})

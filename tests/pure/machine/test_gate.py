@@ -139,7 +139,7 @@ def test_every_field_of_the_gate_is_in_the_state_hash():
 def test_a_damaged_gate_is_rejected(gate):
     machine = Machine()
     machine.locks.gate = gate
-    with pytest.raises(DamagedState, match="bad gate"):
+    with pytest.raises(DamagedState, match="invalid gate"):
         read_state(machine.cut().chunks())
 
 

@@ -393,7 +393,7 @@ def test_a_reader_with_priority_joins_before_a_waiting_writer(locks: Locks) -> N
 
 
 def test_sharing_a_lock_of_many_permits_is_no_command(locks: Locks) -> None:
-    assert locks.ask(A, shared=True, permits=2)[1] == (replies.BAD_COMMAND, "bad permits")
+    assert locks.ask(A, shared=True, permits=2)[1] == (replies.BAD_COMMAND, "invalid number of permits")
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -395,17 +395,17 @@ def test_locks_and_delays_out_of_order_or_that_nobody_needs_are_refused() -> Non
     for one, other in ((LOCK_L, LOCK_S), (DELAY_L, DELAY_S), (HOLD_7, HOLD_S)):
         wrong = list(rows)
         wrong[one], wrong[other] = wrong[other], wrong[one]
-        with pytest.raises(DamagedState, match="bad"):
+        with pytest.raises(DamagedState, match="invalid"):
             read_state([framed(*wrong)])
     # Who waits in another order is no damage by itself, but not what was hashed.
     wrong = list(rows)
     wrong[WAIT_7], wrong[WAIT_8] = wrong[WAIT_8], wrong[WAIT_7]
-    with pytest.raises(DamagedState, match="its contents hash to"):
+    with pytest.raises(DamagedState, match="the contents hash to"):
         read_state([framed(*wrong)])
     header = [*rows[0]]
     header[11] += 1
     unneeded = [header, *rows[1:LOCK_L], rows[LOCK_L], ["m", 1], *rows[LOCK_S:]]
-    with pytest.raises(DamagedState, match="bad lock: it is unused"):
+    with pytest.raises(DamagedState, match=r"invalid lock \(unused\)"):
         read_state([framed(*unneeded)])
 
 
@@ -434,9 +434,9 @@ def test_rows_too_many_too_few_or_of_the_wrong_shape(small: list[Any]) -> None:
         (b"x" * 100, "has the wrong magic number"),
         (framed([1], version=FORMAT_VERSION + 1), "format version 5; this release reads 2, 3, 4"),
         (MAGIC + bytes([FORMAT_VERSION]) + b"\xff\xff\xff\xff", "too long: 4294967295 bytes"),
-        (MAGIC + bytes([FORMAT_VERSION]) + b"\x01\x00\x00\x00\xc1", "not msgpack"),
-        (MAGIC + bytes([FORMAT_VERSION]) + b"\x01\x00\x00\x00\x05", "bad frame"),
-        (MAGIC + bytes([FORMAT_VERSION]), "bad header"),
+        (MAGIC + bytes([FORMAT_VERSION]) + b"\x01\x00\x00\x00\xc1", "not valid msgpack"),
+        (MAGIC + bytes([FORMAT_VERSION]) + b"\x01\x00\x00\x00\x05", "invalid frame"),
+        (MAGIC + bytes([FORMAT_VERSION]), "invalid header"),
     ],
 )
 def test_the_text_says_what_is_wrong(data: bytes, text: str) -> None:
@@ -446,7 +446,7 @@ def test_the_text_says_what_is_wrong(data: bytes, text: str) -> None:
 
 def test_a_hash_that_does_not_fit_is_refused(small: list[Any]) -> None:
     small[3][1] = b"w"
-    with pytest.raises(DamagedState, match="its contents hash to 0x"):
+    with pytest.raises(DamagedState, match="the contents hash to 0x"):
         read_state([framed(*small)])
 
 

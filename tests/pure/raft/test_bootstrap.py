@@ -44,7 +44,7 @@ def test_one_membership_is_chosen_however_old_the_pledges_that_seeds_see():
     [Pledge((1, 1), (2, 1), longest(1)), Pledge((1, 1), (1, 1)), Pledge((-1, 1)), Pledge((1, 1), (1, 1), longest(9))],
 )
 def test_a_pledge_that_no_seed_makes_is_refused(pledge):
-    with pytest.raises(ValueError, match="pledge"):
+    with pytest.raises(ValueError, match="bootstrap record"):
         read_pledge(pledge.encode())
 
 

@@ -123,7 +123,7 @@ def test_a_gap_a_falling_term_and_a_cut_through_a_batch_are_bugs() -> None:
     with pytest.raises(AssertionError, match="inside"):
         log.from_index(4, 100)
     for low, high in ((1, 4), (2, 5)):
-        with pytest.raises(AssertionError, match="cuts"):
+        with pytest.raises(AssertionError, match="splits"):
             log.between(low, high)
     with pytest.raises(AssertionError, match="outside"):
         log.batch_at(6)

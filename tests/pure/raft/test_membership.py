@@ -75,7 +75,7 @@ ONE = ["a", "tcp://a", 1, True]
     ],
 )
 def test_what_is_no_membership_is_refused(value: Any) -> None:
-    with pytest.raises(ValueError, match="not a membership"):
+    with pytest.raises(ValueError, match="invalid membership"):
         read_membership(msgpack.packb(value))
 
 
@@ -103,7 +103,7 @@ VOTER = ["", 1, True, False, False, 1]
 def test_members_go_by_names_that_can_be_sent_to(names: list[str], outgoing: list[str], ghosts: list[str]) -> None:
     """A leader with a bug says so, and every member writes it down; none could encode a frame to them any more."""
     payload = msgpack.packb([1, [[name, *VOTER] for name in names], outgoing, ghosts, 1])
-    with pytest.raises(ValueError, match="not a membership"):
+    with pytest.raises(ValueError, match="invalid membership"):
         read_membership(payload)
     good = msgpack.packb([1, [["a", *VOTER], ["b", *VOTER]], ["a", "c 00000000000004d2"], ["c 00000000000004d2"], 1])
     assert read_membership(good).encode() == good

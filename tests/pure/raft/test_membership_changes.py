@@ -320,7 +320,7 @@ def test_trap_22_no_change_before_an_entry_of_the_own_term_has_committed() -> No
     member.stand()
     assert member.core.role == LEADER and not member.core.leads_surely
     verdict = ask(member, ADD, "d")
-    assert verdict == Verdict(0, "leadership is changing hands", again=True)
+    assert verdict == Verdict(0, "a leader change is in progress", again=True)
     member.acknowledged_by("b")
     member.acknowledged_by("b")
     assert ask(member, ADD, "d").index
@@ -333,7 +333,7 @@ def test_trap_29_a_change_is_made_of_the_membership_it_was_decided_on() -> None:
     assert ask(leader, ADD, "d", expected=seen, learner=True).index
     cluster.run(0.5)
     again = ask(leader, ADD, "d", expected=seen, learner=True)
-    assert again.index == 0 and again.again and "changed since" in again.reason
+    assert again.index == 0 and again.again and "after this request was made" in again.reason
 
 
 def test_one_change_at_a_time() -> None:
@@ -369,7 +369,7 @@ def test_removing_one_too_many_is_refused_unless_forced() -> None:
     cluster.run(5.0)
     verdict = ask(leader, REMOVE, "b", cluster=cluster)
     assert (verdict.index, verdict.again) == (0, False)
-    assert "too few responsive voters would remain: no answer from c" in verdict.reason
+    assert "too few responsive voters would remain: there is no answer from c" in verdict.reason
     assert voters(leader) == ("a", "b", "c")
     assert ask(leader, REMOVE, "b", force=True).index
 
@@ -407,7 +407,7 @@ def test_the_last_voter_stays() -> None:
     member.wait(0.1)
     assert "the last voter" in ask(member, REMOVE, "a").reason
     two = Membership({"a": MemberRecord("x", 1), "b": MemberRecord("y", 2)}, 7)
-    assert "which is not a majority" in objection(two, Change(REPLACE, "b", 0, "y"))
+    assert "That is not a majority" in objection(two, Change(REPLACE, "b", 0, "y"))
 
 
 def test_who_listens_nowhere_cannot_be_joined() -> None:

@@ -227,7 +227,7 @@ def test_refusals_count_only_while_they_are_repeated() -> None:
         core.refused_by(now, name, incarnation_of(name), "no")
         assert not core.removed
     core.refused_by(long_after, "a", incarnation_of("a"), "no such member")
-    assert "a majority of its group refuses 'b': no such member" in core.removed
+    assert "a majority of the group has rejected 'b': no such member" in core.removed
 
 
 class World(Simulation):
@@ -469,7 +469,7 @@ def test_who_takes_this_group_for_another_is_told_but_not_each_time() -> None:
     ((route, frame),) = told
     assert route == b"0"
     answer = decode(frame, stranger).message
-    assert isinstance(answer, Unknown) and "knows no member 'zz'; members are a, b, c" in answer.reason
+    assert isinstance(answer, Unknown) and "knows no member 'zz'. The members are a, b, c" in answer.reason
     for number in range(1000):
         say(number, 6 + number)
     assert len(told) < 100

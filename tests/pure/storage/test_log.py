@@ -520,7 +520,7 @@ def test_a_membership_that_is_none_is_damage() -> None:
     disk, storage = fresh_storage()
     nonsense = make_batch(MEMBERSHIP, 1, 1, 0, [encode_entry(b"nonsense")], 1)
     put(storage, Persist(1, HardState(1), batches=[nonsense]))
-    assert "not a membership" in recovered_after_cut(disk)[2].damage
+    assert "invalid membership" in recovered_after_cut(disk)[2].damage
 
 
 @st.composite

@@ -310,10 +310,11 @@ def test_newer_software_talks_to_older_in_the_older_version(message: AnyMessage)
 def test_a_version_that_is_not_spoken_is_refused_by_that_name() -> None:
     frame = encode(NEXT_A, B.name, SAMPLES["heartbeat"], version=NEXT)
     with pytest.raises(
-        BadFrame, match=rf"^version: a frame of protocol version {NEXT}; this member supports {OLDEST} to {NEWEST}$"
+        BadFrame,
+        match=rf"^version: the frame uses protocol version {NEXT}, but this member supports {OLDEST} to {NEWEST}$",
     ):
         decode(frame, B)
-    with pytest.raises(BadFrame, match=rf"version {NEXT + 1}; this member supports {OLDEST} to {NEXT}$"):
+    with pytest.raises(BadFrame, match=rf"version {NEXT + 1}, but this member supports {OLDEST} to {NEXT}$"):
         decode(encode(A._replace(speaks=NEXT + 1), B.name, SAMPLES["heartbeat"], version=NEXT + 1), NEXT_B)
     zero = bytearray(sent(SAMPLES["heartbeat"]))
     zero[3] = 0
@@ -322,7 +323,7 @@ def test_a_version_that_is_not_spoken_is_refused_by_that_name() -> None:
 
 @pytest.mark.parametrize(("version", "speaks"), [(NEXT, NEWEST), (0, NEWEST), (1, 0)])
 def test_nothing_is_said_in_a_version_the_sender_does_not_speak(version: int, speaks: int) -> None:
-    with pytest.raises(ValueError, match="in version"):
+    with pytest.raises(ValueError, match="using protocol version"):
         encode(A._replace(speaks=speaks), "b", SAMPLES["heartbeat"], version=version)
 
 
@@ -349,7 +350,7 @@ def test_a_message_of_a_later_version_is_neither_said_nor_heard_before(monkeypat
     kinds: dict[Any, Any] = {Novelty: kind}
     monkeypatch.setattr(peer_codec, "_KIND_OF", peer_codec._KIND_OF | kinds)
     novelty: AnyMessage = Novelty(5, 7)
-    with pytest.raises(ValueError, match=rf"Novelty \(added in version {NEXT}\) in version {NEWEST}"):
+    with pytest.raises(ValueError, match=rf"Novelty from .* protocol version {NEWEST}\. .* added in version {NEXT}"):
         encode(NEXT_A, B.name, novelty, version=NEWEST)
     frame = encode(NEXT_A, B.name, novelty, version=NEXT)
     assert decode(frame, NEXT_B) == (NEXT_A, novelty)

@@ -310,7 +310,9 @@ def test_two_processes_with_one_name(durable: Group, directory: str, name: str, 
     durable.leader().cluster.add("d", address(directory, "d"))
     newcomer(durable, directory, "d")
     until(lambda: "d" in voters(durable.leader()), "d votes")
-    assert re.search(f"knows '{name}' as incarnation .*stop this process", refused(durable, name, directory, join=join))
+    assert re.search(
+        f"expects '{name}' to have incarnation .*stop this process", refused(durable, name, directory, join=join)
+    )
     logged = durable.nodes[name]._caller.running_loop().engine.refusals._logged.copy().values()
     # While d was joining, the others may have refused it.
     assert not [text for text in logged if "waits for 'd' to join" not in text], "the member itself is not meant"

@@ -136,7 +136,9 @@ def test_a_newer_state_is_refused_by_its_version() -> None:
     assert chunks[0] == state.MAGIC + bytes([state.PLAIN_FORMAT])
     newer = [state.MAGIC + bytes([state.FORMAT_VERSION + 1]), *chunks[1:]]
     machine = Machine()
-    with pytest.raises(state.DamagedState, match=f"^format version {state.FORMAT_VERSION + 1}; this release reads"):
+    with pytest.raises(
+        state.DamagedState, match=f"^unsupported format version {state.FORMAT_VERSION + 1}; this release reads"
+    ):
         machine.restore(newer)
     assert machine.applied_index == 0
 

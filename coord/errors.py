@@ -112,7 +112,10 @@ class AlreadyHeld(CoordError, RuntimeError):
 
 
 class SessionExpired(CoordError):
-    """Never raised, but kept for programs that catch it. An expired session causes `LockLost` or `LeadershipLost`."""
+    """Deprecated and never raised. An expired session raises `LockLost` or `LeadershipLost` instead.
+
+    The class remains so that programs that catch it keep working.
+    """
 
 
 class QuotaExceeded(CoordError):
@@ -148,7 +151,7 @@ class TooStale(CoordError):
 
 
 class ConfigurationError(CoordError, ValueError):
-    """A setting was rejected at construction or startup, so nothing started. The message names the field and a fix."""
+    """A setting is invalid, so nothing was started. The message names the setting and suggests a fix."""
 
 
 class IdentityError(CoordError):
@@ -166,7 +169,10 @@ class StorageError(CoordError, OSError):
 
 
 class AuthenticationError(CoordError):
-    """A CURVE key is not trusted by this process or by the members, or lacks permission. The call had no effect."""
+    """Authentication failed because one side does not trust the other's CURVE key, or the key lacks permission.
+
+    The call had no effect.
+    """
 
 
 class ForkedError(CoordError, RuntimeError):
@@ -208,7 +214,7 @@ class TransactionAborted(CoordError):
         self.retryable = retryable
 
     def __str__(self) -> str:
-        advice = "run it again" if self.retryable else "remove the cause before you run it again"
+        advice = "run it again" if self.retryable else "fix the cause before you run it again"
         return f"{self.reason}; nothing was committed; {advice}"
 
 
@@ -218,14 +224,14 @@ class TransactionInDoubt(OutcomeUnknown):
     Do not retry until `transactions.resolve(id)` has returned the outcome.
     """
 
-    def __init__(self, id: str = "", *, why: str = "no answer came in time") -> None:
+    def __init__(self, id: str = "", *, why: str = "the request timed out") -> None:
         super().__init__(id)
         self.id = id
         self.why = why
 
     def __str__(self) -> str:
         return (
-            f"transaction {self.id} may have committed atomically ({self.why}). "
+            f"transaction {self.id} may have committed ({self.why}). "
             f"Call transactions.resolve({self.id!r}) before you run it again."
         )
 
@@ -238,13 +244,15 @@ class RegisterUnknown(OutcomeUnknown):
         self._resolve = resolve
 
     def resolve(self, timeout: float | None = None) -> Any:
-        """Wait for the outcome, then return or raise what the original call would have.
+        """Wait for the outcome of the write. Return the original call's result, or raise its error.
 
         Raises RegisterUnknown if there is still no response. Raises a plain OutcomeUnknown if the outcome can no longer
         be determined, for example because the client's member died. In that case, read the register.
         """
         if self._resolve is None:
-            raise OutcomeUnknown("only the process that made the call can resolve it. Read the register instead.")
+            raise OutcomeUnknown(
+                "only the process that made the call can resolve its outcome. Read the register instead."
+            )
         return self._resolve(timeout)
 
     def __reduce__(self) -> tuple[Any, ...]:

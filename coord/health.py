@@ -32,8 +32,10 @@ _REPORT_SECONDS = 0.5
 
 
 class Health(ABC):
-    """The health checks of one coordinator. Each check returns within about a second: "" on success, or the reason for
-    the failure."""
+    """The health checks of one coordinator.
+
+    Each check returns within about a second. The result is "" on success, and otherwise the reason for the failure.
+    """
 
     def __init__(self, caller: Caller, group: str) -> None:
         self._caller = caller
@@ -84,8 +86,10 @@ class Health(ABC):
         return json.dumps({"group": self._group, **self._report, "age": age, "problem": problem})
 
     def _started(self) -> Loop:
-        """Return the loop, or raise Unavailable. Unlike `Caller.running_loop`, do not block to start a lazy
-        coordinator."""
+        """Return the event loop, or raise Unavailable if it has not started.
+
+        Unlike `Caller.running_loop`, this never blocks to start a lazy coordinator.
+        """
         loop = self._caller.loop
         if loop is None:
             if self._caller.starter is not None:
@@ -125,7 +129,7 @@ class MemberHealth(Health):
         replica = member_of(loop)
         if replica.core.role == LEADER:
             return "" if replica.status.quorum_ok() else "there is no quorum"
-        return f"{replica.core.leader} leads" if replica.core.leader else "no leader is known"
+        return f"{replica.core.leader} leads" if replica.core.leader else "this member knows of no leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
         report: dict[str, Any] = loop.call(lambda: report_of(member_of(loop)), _PATIENCE)
@@ -153,7 +157,7 @@ class ClientHealth(Health):
         leader = self._view().remote.connection.leader
         if leader and leader == self._member():
             return ""
-        return f"{leader} leads" if leader else "no leader is known"
+        return f"{leader} leads" if leader else "this client knows of no leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
         report: dict[str, Any] = json.loads(self._view().ask("report", timeout=_PATIENCE).value)
@@ -161,7 +165,10 @@ class ClientHealth(Health):
 
 
 class ElasticHostHealth(ClientHealth):
-    """The health of a worker in an elastic group. It is ready only if its host's member is, or the host is a spare."""
+    """The health checks of a worker in an elastic group.
+
+    The worker is ready only if its host's member is ready, or if the host is a spare.
+    """
 
     def ready(self) -> str:
         try:
@@ -175,7 +182,10 @@ class ElasticHostHealth(ClientHealth):
 
 
 def why_not_ready(replica: Replica) -> str:
-    """Return why a member is not ready, or "". A spare is ready, because its workers use the members."""
+    """Return the reason why a member is not ready, or "" if it is ready.
+
+    A spare is always ready, because its workers use the group's members.
+    """
     if replica.elastic is not None:
         if replica.seeking.spare:
             return ""
@@ -185,9 +195,15 @@ def why_not_ready(replica: Replica) -> str:
         if replica.core.role == LEADER:
             return "there is no quorum"
         refusal = replica.refusals.reason or next(iter(replica.refusals.elsewhere.values()), "")
-        return f"no leader is known; {refusal}" if refusal else "no leader is known"
+        return f"this member knows of no leader; {refusal}" if refusal else "this member knows of no leader"
     age = replica.status.age(replica.now)
-    return "" if age <= _OLD_SECONDS else f"its state is {age:.0f} s old" if age < float("inf") else "it is catching up"
+    return (
+        ""
+        if age <= _OLD_SECONDS
+        else f"the member's state is {age:.0f} s old"
+        if age < float("inf")
+        else "the member is catching up"
+    )
 
 
 def _nothing() -> None:

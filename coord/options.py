@@ -175,7 +175,7 @@ class Options:
 
     @property
     def jeopardy(self) -> float:
-        """Seconds without an acknowledged renewal after which a session is in jeopardy.
+        """The number of seconds without an acknowledged renewal after which a session enters the JEOPARDY state.
 
         This is 0.6 times `session_ttl`, which is at least `keepalive` plus the maximum `election_timeout`.
         """
@@ -183,7 +183,7 @@ class Options:
 
     @property
     def lease(self) -> float:
-        """Seconds for which a session's owner may rely on its locks after sending the last acknowledged renewal.
+        """How many seconds a process may rely on its locks, counted from when it sent its last acknowledged renewal.
 
         This is `session_ttl` minus the drift of both clocks and a margin of 250 ms. If `session_ttl` is below 10 s, the
         margin is a fortieth of it.
@@ -278,11 +278,13 @@ def _number(name: str, value: object, like: object, shown: str) -> float:
     low, high = _RANGES[name]
     if isinstance(like, int):
         if not isinstance(value, int) or isinstance(value, bool):
-            raise ConfigurationError(f"{shown}: expected a whole number from {low} to {high}, not a {_kind(value)}")
+            raise ConfigurationError(f"{shown}: expected a whole number from {low} to {high}, got {_kind(value)}")
     elif not isinstance(value, (int, float)) or isinstance(value, bool) or not math.isfinite(value):
-        raise ConfigurationError(f"{shown}: expected a finite number from {low} to {high}, not a {_kind(value)}")
+        raise ConfigurationError(f"{shown}: expected a finite number from {low} to {high}, got {_kind(value)}")
     if not low <= value <= high:
-        raise ConfigurationError(f"{shown}: expected {low} to {high}. Try {name}={min(max(value, low), high)}")
+        raise ConfigurationError(
+            f"{shown}: expected a value from {low} to {high}. Try {name}={min(max(value, low), high)}"
+        )
     return value if isinstance(like, int) else float(value)
 
 
@@ -307,7 +309,7 @@ def _check_times(options: Options) -> None:
     if longest < (shortest + options.heartbeat) * _EXACTLY:
         base = min(shortest, _RANGES["election_timeout"][1] / 2)
         raise ConfigurationError(
-            f"election_timeout={options.election_timeout} is a narrower range than heartbeat={options.heartbeat}, so "
+            f"election_timeout={options.election_timeout} spans less than one heartbeat={options.heartbeat}, so "
             f"members would campaign simultaneously and split the vote; use election_timeout=({base}, {2 * base})"
         )
     if options.disk_stall_timeout < options.heartbeat:
@@ -342,10 +344,10 @@ def _member_ttl(options: Options) -> float:
 
 def _check_sizes(options: Options) -> None:
     pair = KEY_BYTES_MAX + options.max_value_bytes
-    _at_least(options, "max_transaction_bytes", pair, "max_value_bytes", "a transaction must hold one value")
+    _at_least(options, "max_transaction_bytes", pair, "max_value_bytes", "one value must fit in a transaction")
     command = options.max_transaction_bytes + COMMAND_MARGIN_BYTES
     _at_least(options, "max_batch_bytes", command, "max_transaction_bytes", "one command must fit in a batch")
-    _at_least(options, "max_state_bytes", pair + KIB, "max_value_bytes", "the state must hold one value")
+    _at_least(options, "max_state_bytes", pair + KIB, "max_value_bytes", "one value must fit in the replicated state")
     for name in ("max_inflight_bytes", "max_uncommitted_bytes"):
         _at_least(options, name, options.max_batch_bytes, "max_batch_bytes", "one batch must fit within the limit")
     for name in ("max_batch_bytes", "max_append_bytes", "snapshot_chunk_bytes"):

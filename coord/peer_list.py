@@ -40,7 +40,7 @@ LookUp = Callable[[str], list[str]]
 
 
 class Peers(Mapping[str, str]):
-    """The members' addresses by name, as a read-only mapping, and the source of the list."""
+    """A read-only mapping from member names to addresses, which also records where the list came from."""
 
     def __init__(self, addresses: Mapping[str, str], source: str) -> None:
         self._addresses = dict(addresses)
@@ -72,7 +72,9 @@ class DnsName:
 
 
 def read(text: str, field: str = "peers", environment: Mapping[str, str] | None = None) -> Peers | DnsName:
-    """Parse `text` without querying DNS. Raises ConfigurationError with `field`, the problem and a valid example.
+    """Parse a member list without querying DNS.
+
+    Raises ConfigurationError if `text` is invalid. The message names `field` and gives a valid example.
 
     - `a=tcp://10.0.0.1:7400,b=...`: names and addresses, separated by commas or line breaks.
     - `app-{0..2}.app:7400`: the hosts `app-0.app`, `app-1.app` and `app-2.app`. The first label of a host name is the
@@ -86,7 +88,7 @@ def read(text: str, field: str = "peers", environment: Mapping[str, str] | None 
         value = variable(name, os.environ if environment is None else environment)
         if not value or value.startswith("env:"):
             what = "is not set" if not value else f"is {value!r}, which refers to another variable"
-            raise ConfigurationError(f"{field}: the environment variable {name} {what}. As its value, {_EXAMPLES}")
+            raise ConfigurationError(f"{field}: the environment variable {name} {what}. To set it, {_EXAMPLES}")
         return read(value, f"{field}, from the environment variable {name}")
     if text.startswith("dns+"):
         return _read_dns(text, field)
@@ -124,7 +126,9 @@ def _expand(part: str, field: str) -> Iterator[tuple[str, str]]:
         raise ConfigurationError(f"{field}: {part!r} is not NAME=ADDRESS; {_EXAMPLES}")
     if not separator:
         if _RANGE.search(part) is None:
-            raise ConfigurationError(f"{field}: {part!r} is not NAME=ADDRESS, nor a pattern with {{0..2}}; {_EXAMPLES}")
+            raise ConfigurationError(
+                f"{field}: {part!r} is not NAME=ADDRESS or a pattern with a range such as {{0..2}}; {_EXAMPLES}"
+            )
         for expanded in _numbered(part, field):
             host = expanded.removeprefix("tcp://")
             yield _checked(host.partition(":")[0].partition(".")[0], f"tcp://{host}", field)
@@ -133,7 +137,7 @@ def _expand(part: str, field: str) -> Iterator[tuple[str, str]]:
     if len(names) != len(addresses):
         raise ConfigurationError(
             f"{field}: {part!r} gives {len(names)} names and {len(addresses)} addresses. The ranges on both "
-            "sides of = must have the same length."
+            "sides of '=' must have the same length."
         )
     for pair in zip(names, addresses, strict=True):
         # The node checks a plain list itself, with its other settings.

@@ -1,4 +1,4 @@
-"""Tracks how fresh a copy of the replicated state is, for members and for clients' caches.
+"""Tracks how stale a member's state or a client's cache may be.
 
 The arrival of a message proves nothing about the present, because it may have waited in a socket for any length of
 time. Only a round trip does: if a request was sent at time `t` on this process's clock, and the answer names a log
@@ -15,7 +15,7 @@ _PENDING_MAX = 64
 
 
 class Age:
-    """An upper bound on the staleness of one copy."""
+    """An upper bound on the staleness of one copy of the replicated state."""
 
     def __init__(self) -> None:
         #: The copy includes every write that was committed before this time. Any thread may read it.
@@ -24,12 +24,17 @@ class Age:
         self.pending: deque[tuple[int, float]] = deque(maxlen=_PENDING_MAX)
 
     def confirm(self, time: float) -> None:
-        """Record that the copy is up to date as of `time`. Any thread may call this: a lost update keeps a valid, older
-        time."""
+        """Record that the copy is up to date as of `time`.
+
+        Any thread may call this method. If a race loses the update, the older time that remains is still valid.
+        """
         self.fresh_at = max(self.fresh_at, time)
 
     def expect(self, index: int, time: float, reached: int) -> None:
-        """Record that the copy, which is at `reached`, is up to date as of `time` once it includes `index`."""
+        """Record that the copy will be up to date as of `time` once it has applied the log index `index`.
+
+        `reached` is the log index that the copy has applied so far.
+        """
         if index <= reached:
             self.confirm(time)
         else:

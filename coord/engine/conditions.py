@@ -17,7 +17,7 @@ Condition = tuple[Callable[[], Any], Waiter]
 
 
 class Call:
-    """A function for the loop's thread to run, unless its caller has stopped waiting by then."""
+    """A function call for the loop thread to run. The call is skipped if its caller has already timed out."""
 
     def __init__(self, function: Callable[[], Any], waiter: Waiter) -> None:
         #: Whichever thread pops the function decides: the loop's thread runs it, the caller cancels it.
@@ -32,7 +32,7 @@ class Call:
                 self._waiter.done((None, error))
 
     def wait(self, timeout: float) -> bool:
-        """Return whether the function has run. On a timeout, it is cancelled unless it is already running."""
+        """Wait for the function to run, and return whether it did. A timeout cancels the call unless it has started."""
         if self._waiter.wait(max(timeout, RESPONSE_SECONDS)):
             return True
         return self._claim() is None and self._waiter.wait(RESPONSE_SECONDS)
@@ -63,7 +63,7 @@ class Conditions:
         self.awaited = [entry for entry in self.awaited if entry is not condition]
 
     def look(self) -> None:
-        """Wake the callers whose condition has come true."""
+        """Wake each caller whose condition is now true."""
         waiting = []
         for entry in self.awaited:
             value = entry[0]()
@@ -74,7 +74,7 @@ class Conditions:
         self.awaited = waiting
 
     def end(self, error: CoordError) -> None:
-        """Wake all callers, with `error`."""
+        """Wake all waiting callers and pass them `error`."""
         awaited, self.awaited = self.awaited, []
         for _, waiter in awaited:
             waiter.done(error)

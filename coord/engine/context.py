@@ -14,7 +14,7 @@ from coord.wire.frame import Identity
 
 
 class Granted(Protocol):
-    """The lock hold that was granted to a request."""
+    """A granted lock request."""
 
     @property
     def token(self) -> int: ...
@@ -48,7 +48,7 @@ class State(Protocol):
 
 
 class InSession(Protocol):
-    """The requests made in a session, which are notified when the session changes state."""
+    """The lock requests of a session. They are notified when the session changes state."""
 
     def lease_state(self, state: str) -> None: ...
 
@@ -76,12 +76,12 @@ class Context(Protocol):
 
     @property
     def can_send(self) -> bool:
-        """Whether commands and renewals have a recipient: a member knows its leader, or a client is attached."""
+        """Whether commands and renewals can be sent. A member needs a known leader, and a client must be attached."""
         ...
 
     @property
     def is_lone(self) -> bool:
-        """Whether this is a member and the group's only voter."""
+        """Whether this engine is a member that is the only voter in its group."""
         ...
 
     @property

@@ -154,13 +154,16 @@ class Counters:
         self.recent = (*self.recent[1 - NOTES_MAX :], Note(at, kind, text))
 
     def dropped(self, reason: str) -> bool:
-        """Count a rejected frame. Return True if it is the first with this reason, because only the first is logged."""
+        """Count a rejected frame. Return True for the first rejection with this reason, so the caller can log it."""
         count = self.frames_dropped.get(reason, 0) + 1
         self.frames_dropped[reason] = count
         return count == 1
 
     def changed(self, *, urgent: bool = False) -> None:
-        """Report a change in caller activity, from any thread. Set `urgent` if the process may be about to exit."""
+        """Notify the metrics publisher that a counter changed. Set `urgent` if the process may be about to exit.
+
+        Any thread may call this method.
+        """
         if (self.published or urgent) and self.listener is not None:
             self.published = False
             self.listener(urgent)
@@ -187,7 +190,7 @@ class Counters:
         self.changed()
 
     def job_ran(self, lock: str, seconds: float, *, failed: bool) -> None:
-        """Count a run of the job whose lock is `lock`. From any thread."""
+        """Count a job run. `lock` is the name of the job's lock. Any thread may call this method."""
         self.events.append((FAILED if failed else SUCCEEDED, lock, seconds))
         # A pool may end its process right after the task, without stopping the coordinator.
         self.changed(urgent=True)
@@ -208,7 +211,7 @@ class Counters:
         self.changed()
 
     def late(self, seconds: float) -> None:
-        """Count a timer at which the loop was late by `seconds`."""
+        """Record that a loop timer fired `seconds` late."""
         self.loop_lag.add(seconds)
         self.loop_lag_max = max(self.loop_lag_max, seconds)
 

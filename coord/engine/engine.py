@@ -15,7 +15,7 @@ from coord.transports.base import Arrival, PeerEvent
 
 
 class Engine(Context, Protocol):
-    """A member or client, as used by the `Loop` that drives it and by API handles."""
+    """The interface that a member or client provides to its event loop and to the API handles."""
 
     #: The error that stopped the engine permanently, or None.
     failure: CoordError | None
@@ -60,7 +60,7 @@ class Engine(Context, Protocol):
         ...
 
     def disk_progressed(self) -> bool:
-        """Return whether disk progress requires a loop iteration. Any thread may call this."""
+        """Return whether a completed disk write needs processing by the loop. Any thread may call this method."""
         ...
 
     def may_decide(self) -> bool:
@@ -68,8 +68,10 @@ class Engine(Context, Protocol):
         ...
 
     def close_session(self) -> bool:
-        """Close the session without opening another. Return True while the close is in progress, in which case the
-        caller must run `turn` and call this again."""
+        """Close the session without opening a new one, and return True while it is still closing.
+
+        As long as the result is True, the caller must run a loop iteration and call this method again.
+        """
         ...
 
     def hand_over(self) -> bool:
@@ -81,9 +83,12 @@ class Engine(Context, Protocol):
         ...
 
     def end(self, error: CoordError) -> None:
-        """Stop permanently. Waiting callers get `error`, or OutcomeUnknown if their command was sent."""
+        """Stop the engine permanently. Waiting callers get `error`, or OutcomeUnknown if their command was sent."""
         ...
 
     def close(self, patience: float = 0.0) -> None:
-        """Release the remaining resources after `end`. Spend up to `patience` seconds on speeding up the next start."""
+        """Release the resources that remain after `end`.
+
+        Spend up to `patience` seconds on work that speeds up the next start.
+        """
         ...

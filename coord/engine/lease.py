@@ -30,7 +30,7 @@ _FRESH = 0.75
 
 
 class Lease:
-    """The lease of one session. The loop's thread writes, any thread reads."""
+    """The lease of one session. Only the loop thread modifies the lease, but any thread may read it."""
 
     __slots__ = ("_grace", "_heard_at", "_jeopardy", "_length", "confirmed_at", "ended", "late", "session")
 
@@ -49,7 +49,7 @@ class Lease:
         self._grace = options.session_grace
 
     def begin(self, asked_at: float, now: float) -> None:
-        """Start the lease of a session that was first requested at `asked_at` and is now open."""
+        """Start the lease when its session opens. `asked_at` is the time when the session was first requested."""
         self.confirmed_at = asked_at
         self._heard_at = now
         self.late = False  # replaying a long log at startup causes lag before the lease exists
@@ -61,7 +61,7 @@ class Lease:
         self.late = False
 
     def remaining(self, now: float) -> float:
-        """Return the seconds for which this session's locks cannot be granted to another session, or 0 if uncertain."""
+        """Return how many more seconds this session's locks are guaranteed to be valid, or 0 if they may be lost."""
         return 0.0 if self.ended else max(0.0, self.confirmed_at + self._length - now)
 
     def stands(self, now: float) -> bool:
@@ -80,7 +80,10 @@ class Lease:
         return JEOPARDY if age < self._length else SUSPENDED
 
     def changes_at(self, now: float) -> float:
-        """Return when the lease will next change state or lapse if no renewal is acknowledged, or infinity if never."""
+        """Return the time of the lease's next state change or lapse, assuming that no renewal is acknowledged.
+
+        Return infinity if the lease will not change again.
+        """
         if self.ended:
             return float("inf")
         # The times come in this order, because the session was found open after it was requested.
@@ -93,7 +96,7 @@ class Lease:
 
 
 class Renewal(NamedTuple):
-    """The TTL requested when a hold is acquired or renewed."""
+    """The TTL that was requested when a lock was acquired or renewed."""
 
     number: int
     #: Seconds.
@@ -103,7 +106,9 @@ class Renewal(NamedTuple):
 
 
 class HoldLease:
-    """The lease of a hold with a TTL, separate from the session lease. The loop thread writes, any thread reads.
+    """The lease of a lock that was acquired with its own TTL. It is separate from the session lease.
+
+    Only the loop thread modifies the lease, but any thread may read it.
 
     The group measures a TTL in cluster time, from the log entry of the grant or renewal. The holder measures it from
     before it sent the command, so the TTL expires at the holder first.
@@ -116,7 +121,7 @@ class HoldLease:
     __slots__ = ("_acknowledged", "_count", "_drift", "unanswered", "until")
 
     def __init__(self, ttl: float, now: float, options: Options) -> None:
-        """Create the lease for an acquire that is sent at `now` or later. An infinite `ttl` means no TTL."""
+        """Create the lease for an acquire command that will be sent at `now` or later. `ttl` may be infinite."""
         self._drift, self._count = options.clock_drift, 0
         self._acknowledged = self._next(ttl, now)
         self.unanswered: list[Renewal] = []

@@ -1,4 +1,4 @@
-"""Tracks this process's lock requests from `acquire` to the end of the hold, on the loop thread.
+"""Tracks this process's lock requests on the loop thread, from `acquire` until the lock is released or lost.
 
 A request represents one acquire call. Its state (waiting or held) is always read from the replicated lock table and
 never taken from a reply, because a grant may arrive in the same loop iteration as a WAITING reply. Commands are
@@ -146,7 +146,7 @@ class Request:
 
     @property
     def until(self) -> float:
-        """The time when the hold's TTL expires, by this process's clock."""
+        """The time when the lock's TTL expires, according to this process's clock."""
         return float("inf") if self.own_lease is None else self.own_lease.until
 
     def give_up(self) -> bool:
@@ -192,7 +192,10 @@ class Requests:
         return sum(request.state == HELD and request.told for request in list(self._named.values()))
 
     def snapshot(self, now: float) -> tuple[list[tuple[str, float, bool]], list[str]]:
-        """Return each hold as (lock, grant time, lease is valid), and the lock of each waiter. From any thread."""
+        """Return the held locks as (name, grant time, whether the lease is valid), and the names of awaited locks.
+
+        Any thread may call this method.
+        """
         holds, waiting = [], []
         for request in list(self._live):
             if request.state == HELD and request.told:
@@ -218,7 +221,7 @@ class Requests:
         self._acquire(request)
 
     def abandon(self, request: Request) -> None:
-        """Cancel the request or end its hold, because the caller no longer wants the lock. Idempotent."""
+        """Cancel the request, or release the lock if it was granted. This method is idempotent."""
         if request.state in (LEAVING, OVER):
             return
         if request.state == NEW or not request.id:
@@ -230,8 +233,11 @@ class Requests:
             self._cancel(request)
 
     def release(self, request: Request, done: Done, successor: str = "") -> None:
-        """Release the lock. `done` receives (OK, ...), (NOT_HELD,) if the session ended first, or an exception.
-        `successor` names the member whose first waiter is served next."""
+        """Release the lock, and call `done` with the result.
+
+        The result is (OK, ...), an exception, or (NOT_HELD,) if the session ended first. `successor` names the member
+        whose first waiter is served next.
+        """
         if request.state != HELD:
             done(_NOT_HELD if self._error is None else self._error)
             return
@@ -242,15 +248,18 @@ class Requests:
         self._submit(request, commands.release, arguments, partial(self._released, request))
 
     def downgrade(self, request: Request, done: Done) -> None:
-        """Downgrade the hold to shared. `done` receives (GRANTED, token, slot), (NOT_HELD,), or an exception."""
+        """Downgrade an exclusive lock to a shared lock.
+
+        `done` is called with (GRANTED, token, slot), (NOT_HELD,), or an exception.
+        """
         self._while_held(request, commands.downgrade, (request.name, request.id, request.token), done)
 
     def set_value(self, request: Request, value: bytes, done: Done) -> None:
-        """Replace the value kept with the hold. `done` is called with (OK, ...), (NOT_HELD,), or an exception."""
+        """Replace the value stored with the held lock. `done` is called with (OK, ...), (NOT_HELD,) or an exception."""
         self._while_held(request, commands.set_value, (request.name, request.id, request.token, value), done)
 
     def renew(self, request: Request, ttl: float, now: float, done: Done) -> None:
-        """Set the hold to expire `ttl` seconds from `now`. `done` is called with the reply, or an exception."""
+        """Set the held lock to expire `ttl` seconds from `now`. `done` is called with the reply or an exception."""
         lease = request.own_lease = request.own_lease or HoldLease(float("inf"), now, self._context.options)
         renewed = partial(self._renewed, request, lease, lease.send(ttl, now), done)
         self._while_held(request, commands.renew_hold, (request.name, request.id, int(ttl * NANOSECONDS)), renewed)
@@ -262,7 +271,7 @@ class Requests:
         done(reply)
 
     def end_if_run_out(self, request: Request, now: float) -> None:
-        """Mark the hold as lost if its TTL has expired. A later acknowledgement does not restore it."""
+        """Mark the lock as lost if its TTL has expired. A renewal that is acknowledged later does not restore it."""
         if request.state == HELD and request.told and now >= request.until:
             self._lose(request, TTL)
 
@@ -288,7 +297,7 @@ class Requests:
     # Session and lock events. The engine and the session call these methods on the loop thread.
 
     def publish(self, events: Sequence[LockEvent]) -> None:
-        """Notify callers and observers of the lock changes from one step of the replicated state."""
+        """Notify callers and observers of the lock changes caused by the latest state update."""
         if self._backlog:
             self._drain()
         if not events:
@@ -320,7 +329,7 @@ class Requests:
         self._tell_observers(list(self._observers))
 
     def session_over(self, lease: Lease) -> None:
-        """Handle the end of the session of `lease`: mark its holds as lost, and resubmit its waiting requests.
+        """Handle the end of a session: mark its held locks as lost, and resubmit its waiting requests.
 
         An unanswered acquire needs no handling here. It is either renumbered and resent, or it receives a reply or an
         error at the end of this loop iteration.
@@ -340,7 +349,7 @@ class Requests:
                     self._context.defer(done, _NOT_HELD)
 
     def lease_state(self, state: str) -> None:
-        """Update the holds after the lease has run out, become valid again, or been replaced."""
+        """Update the held locks after the lease has expired, become valid again, or been replaced."""
         self._context.counters.changed()
         for request in list(self._named.values()):
             lease = request.lease
@@ -360,8 +369,10 @@ class Requests:
                 self._tell_later(request)
 
     def end(self, error: CoordError) -> None:
-        """Fail all requests because the engine has stopped. In-flight releases and cancellations are answered like any
-        other proposal."""
+        """Fail all requests because the engine has stopped.
+
+        In-flight releases and cancellations are answered like any other proposal.
+        """
         self._error = error
         for request in list(self._live):
             if request.state == HELD and request.told:
@@ -386,7 +397,10 @@ class Requests:
             self._acquire(request)
 
     def _answered(self, request: Request, reply: Any) -> None:
-        """Handle the reply to an acquire. Callers are already being answered, so notify this caller immediately."""
+        """Handle the reply to an acquire command.
+
+        This runs while results are being delivered to callers, so the caller is notified immediately.
+        """
         if request.state != ASKED:
             return
         if not isinstance(reply, CoordError):
@@ -437,8 +451,10 @@ class Requests:
         self._context.defer(self._tell, request)
 
     def _tell(self, request: Request, renewed: bool = False) -> None:
-        """Notify the caller of the grant if the lease is valid. Otherwise, `lease_state` retries when it becomes
-        valid."""
+        """Notify the caller of the grant if the lease is valid.
+
+        Otherwise, `lease_state` retries the notification when the lease becomes valid.
+        """
         if request.state != HELD or request.told or request.lease is None:
             return
         if self._in_present_session(request):
@@ -467,7 +483,10 @@ class Requests:
         self._announce(request, REFUSED)
 
     def _announce(self, request: Request, outcome: str) -> None:
-        """Notify the caller of the outcome, unless it gave up, in which case its `abandon` call is pending."""
+        """Notify the caller of the outcome, unless the caller has stopped waiting.
+
+        A caller that has stopped waiting cleans up by calling `abandon`.
+        """
         request.outcome = outcome
         if request.give_up():
             request.granted_at = self._context.now
@@ -480,7 +499,7 @@ class Requests:
     # Ending a request.
 
     def _withdrawn(self, request: Request) -> bool:
-        """Stop waiting for the reply to the acquire. Return True if it was never sent and never will be."""
+        """Stop waiting for the acquire command's reply. Return True if the command was never sent and never will be."""
         proposal = self._context.numbering.end(request.id)
         return proposal is not None and proposal.give_up()
 
@@ -562,7 +581,7 @@ class Requests:
         return request.session == self._context.lease.session
 
     def _submit(self, request: Request, maker: Maker, arguments: tuple[Any, ...], done: Done) -> None:
-        """Submit commands in order. A command for which there is no room waits in the backlog."""
+        """Submit a command, preserving order. If the proposal queue is full, add the command to the backlog."""
         if self._backlog or not self._context.submit(maker, arguments, done):
             self._backlog.append((request, maker, arguments, done))
 
@@ -578,7 +597,7 @@ class Requests:
 
 
 def refusal(request: Request, reply: replies.Reply) -> CoordError:
-    """Return the exception for a reply that rejects an acquire."""
+    """Return the exception to raise when the group rejects a lock request."""
     status, name = reply[0], request.name
     if status == replies.PERMITS_DIFFER:
         return ConfigurationError(

@@ -70,7 +70,7 @@ _LATE_SECONDS = 0.5
 
 
 class Loop:
-    """Owns a transport and an engine. Other threads hand it work through three small queues."""
+    """The event loop that drives a transport and an engine. Other threads submit work through three queues."""
 
     def __init__(
         self,
@@ -139,7 +139,7 @@ class Loop:
     wait_for: WaitFor = staticmethod(wait_for)
 
     def wall_clock(self) -> float:
-        """Return the seconds since 1970, for schedules. Unlike `clock`, this may jump in either direction."""
+        """Return the Unix time in seconds, for schedules. Unlike `clock`, this time may jump in either direction."""
         return time.time()
 
     def waiter(self) -> Waiter:
@@ -147,7 +147,7 @@ class Loop:
         if is_awaited():
             raise Unavailable(
                 f"{self.name!r} was called on a thread of coord itself, for example by a garbage collector finalizer. "
-                "That thread must not block, so nothing was sent. Call it from another thread, or use put_async."
+                "That thread must not block, so nothing was sent. Make the call from another thread, or use put_async."
             )
         return Waiter()
 
@@ -174,7 +174,8 @@ class Loop:
         if not self._ready.wait(max(0.0, deadline - self.clock())):
             self.stop(0.0)
             raise Unavailable(
-                f"Member {self.name!r} was not ready within {timeout:g} s. Its disk may be slow, or its log long."
+                f"Member {self.name!r} was not ready within {timeout:g} s. Its disk may be slow, or it may be "
+                "replaying a long log."
             )
         if self._problem is not None:
             self._thread.join()
@@ -190,7 +191,7 @@ class Loop:
         return self._ready.is_set() and not self._closed and self._problem is None
 
     def check(self) -> None:
-        """Raise the reason if this member or client has stopped."""
+        """Raise an error if this member or client has stopped. The error gives the reason."""
         engine = self._engine
         if engine is not None and engine.failure is not None:
             raise fresh(engine.failure)
@@ -198,8 +199,10 @@ class Loop:
             raise ClosedError(f"member {self.name!r} has been stopped. Start a new one.")
 
     def disown(self, error: CoordError) -> None:
-        """Release the sockets in a forked child, where the loop thread does not exist, and fail all calls with
-        `error`."""
+        """Release the sockets in a forked child, and make all calls fail with `error`.
+
+        The loop thread does not exist in the child.
+        """
         if self._engine is not None:
             self._engine.failure = error
         self._closed = True
@@ -231,7 +234,7 @@ class Loop:
         patience: float,
         expires_at: float = float("inf"),
     ) -> Proposal | None:
-        """Create a proposal as `propose` does, without queuing it. The caller must `send`, end or abandon it."""
+        """Create a proposal without queuing it. The caller must then send, end or abandon the proposal."""
         engine = self._engine
         if engine is None or engine.failure is not None or self._closed:
             self.check()
@@ -267,7 +270,7 @@ class Loop:
             self._sweep()
 
     def disk_progressed(self) -> None:
-        """Wake the loop if disk progress requires it. Called by the thread that syncs the disk."""
+        """Wake the loop if a completed disk write needs processing. Called by the thread that syncs the disk."""
         if self._engine is None or self._engine.disk_progressed():
             self.transport.wake()
 
@@ -354,7 +357,7 @@ class Loop:
         self._gone.set()
 
     def _join(self, deadline: float) -> bool:
-        """Wait for the last loop iteration, and for the thread to exit unless other clients still use it."""
+        """Wait for the last loop iteration to finish. Also join the thread, unless other clients still use it."""
         if not self._thread.is_alive() and not self._shares:
             return True
         if not self._bell.wait_for(lambda: self._left, deadline - clock()):
@@ -380,8 +383,10 @@ class Loop:
         return asyncio is not None and asyncio._get_running_loop() is not None
 
     def outlast(self, timeout: float | None = None) -> bool:
-        """Wait until the thread has ended or `stop` has abandoned it. A `timeout` of None waits forever. Afterwards,
-        `check` raises the reason for the stop."""
+        """Block until the thread has ended or `stop` has abandoned it.
+
+        A `timeout` of None waits forever. Afterwards, `check` raises an error that gives the reason for the stop.
+        """
         return self._gone.wait(timeout)
 
     def background(self, task: Callable[[], Callable[[], None]]) -> None:
@@ -508,7 +513,7 @@ class Loop:
         if lag > _LATE_SECONDS:
             cause = "the application holds the GIL or the CPU is overloaded"
             if self._worked > lag / 2:
-                cause = f"the last iteration took {self._worked:.2f} s, for example to replay a long log, or {cause}"
+                cause = f"the last iteration took {self._worked:.2f} s (for example to replay a long log), or {cause}"
             _log.warning("%s: the background thread woke %.2f s late. Likely cause: %s.", self.name, lag, cause)
 
     def _do_chores(self, now: float) -> None:
@@ -587,7 +592,10 @@ class Loop:
         self._gone.set()
 
     def _sweep(self) -> None:
-        """Fail the requests that arrived after the loop ended. None of them was sent, except as an inline call."""
+        """Fail the requests that arrived after the loop ended.
+
+        The loop has not sent them, but a caller may already have sent one as an inline call.
+        """
         error = (self._engine and self._engine.failure) or ClosedError(f"member {self.name!r} has been stopped")
         # The loop's thread and late callers may come here at the same time.
         with self._sweeping:

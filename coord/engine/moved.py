@@ -6,4 +6,4 @@ from coord.errors import Moved
 
 
 def moved(to: str) -> Moved:
-    return Moved(f"The group is closed for its move to {to}. Nothing was changed. Connect to that address.", to=to)
+    return Moved(f"The group is moving or has moved to {to}. Nothing was changed. Connect to that address.", to=to)

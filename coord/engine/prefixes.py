@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class PrefixIndex(Generic[T]):
-    """Items by their prefix. One thread changes it, and any thread may search it."""
+    """An index of items by key prefix. Only one thread modifies the index, but any thread may search it."""
 
     def __init__(self) -> None:
         self._items: dict[str, dict[T, None]] = {}
@@ -38,7 +38,7 @@ class PrefixIndex(Generic[T]):
         self._lengths = tuple(sorted(+self._counts))
 
     def matching(self, key: str) -> list[T]:
-        """Return the items whose prefix `key` starts with, shortest prefix first."""
+        """Return the items registered under any prefix of `key`, shortest prefix first."""
         found: list[T] = []
         for length in self._lengths:
             if length > len(key):
@@ -51,7 +51,7 @@ class PrefixIndex(Generic[T]):
         return bool(self.matching(prefix)) or any(other.startswith(prefix) for other in tuple(self._items))
 
     def is_written_by(self, proposal: Proposal) -> bool:
-        """Return whether `proposal` is a write of the config map that may change a key that matches an item."""
+        """Return whether `proposal` is a config write that may change a key under one of the indexed prefixes."""
         kind, arguments = proposal.kind, proposal.arguments
         if kind == TRANSACTION:
             return any(self.matching(operation[1]) for operation in arguments[1])

@@ -95,7 +95,7 @@ class Proposal:
         return True
 
     def error_at_end(self, error: CoordError) -> CoordError:
-        """Give the proposal up because the engine stopped with `error`, and return the error for its caller."""
+        """Abandon the proposal because the engine stopped with `error`. Return the error to raise in the caller."""
         # Checking `sent` would race with etcd's writer thread, which may be about to send the proposal.
         if self.give_up():
             return error
@@ -215,22 +215,25 @@ class Numbering:
         return proposal
 
     def is_oldest(self, proposal: Proposal) -> bool:
-        """Return whether all earlier proposals have ended. From any thread."""
+        """Return whether all earlier proposals have ended. Any thread may call this method."""
         return proposal.sequence == self._low_water + 1
 
     def end_oldest(self, proposal: Proposal) -> None:
-        """End a proposal that `is_oldest` and was never passed to the loop thread. This is safe on the caller's thread,
-        because no other thread can raise the low-water mark now. If `lags` is true afterwards, schedule `advance`."""
+        """End the oldest open proposal, which must not have been passed to the loop thread.
+
+        This is safe on the caller's thread, because no other thread can raise the low-water mark while the proposal is
+        open. If `lags` is true afterwards, schedule `advance`.
+        """
         self._low_water = proposal.sequence
         del self._open[proposal.sequence]
 
     @property
     def lags(self) -> bool:
-        """Whether `advance` has something to do."""
+        """Whether the low-water mark can be raised, or callers are waiting to be woken by `advance`."""
         return self._low_water + 1 in self._ended or bool(self._crowd)
 
     def advance(self) -> None:
-        """Raise the low-water mark to the oldest open number, and wake the callers that are waiting for space."""
+        """Raise the low-water mark past all finished proposals, and wake the callers that are waiting for space."""
         while (following := self._low_water + 1) in self._ended:
             self._low_water = following
             self._ended.discard(following)
@@ -256,11 +259,11 @@ class Numbering:
         return queued
 
     def encode_again(self, proposal: Proposal) -> None:
-        """Encode a proposal that reached the loop only after the session it was encoded for had ended."""
+        """Re-encode a proposal for the current session, because its original session ended before it was queued."""
         proposal.encode(self.session, self._low_water)
 
     def unanswered(self) -> list[Proposal]:
-        """Return the open proposals that the loop has seen, oldest first."""
+        """Return the open proposals that the loop thread has received, oldest first."""
         if not self._open:
             return []
         return sorted((proposal for proposal in list(self._open.values()) if proposal.queued), key=_sequence)
@@ -312,11 +315,11 @@ class Outbox:
         self._waiting.append(proposal)
 
     def encoded_bytes(self) -> int:
-        """Return the size of the entries that were added as bytes or sent, and that the leader has yet to take."""
+        """Return the total size of the sent or pre-encoded entries that the leader has not accepted yet."""
         return sum(len(item) for item in (*self._waiting, *self._sent) if isinstance(item, bytes))
 
     def prune(self) -> None:
-        """Forget the proposals whose callers gave up. Needed while there is no leader to take the rest."""
+        """Drop abandoned proposals, which would otherwise accumulate while there is no leader."""
         self._waiting = deque(item for item in self._waiting if isinstance(item, bytes) or not item.abandoned)
 
     def restart(self, first: list[bytes], proposals: list[Proposal]) -> None:
@@ -328,7 +331,7 @@ class Outbox:
         self._retry_at = float("inf")
 
     def local(self, propose: Callable[[list[bytes]], int]) -> None:
-        """Propose all entries to the local Raft core, on the leader. Rejected entries stay queued in order."""
+        """Propose all queued entries to the local Raft core when this member leads. Rejected entries stay queued."""
         assert not self._sent
         entries = self._take(len(self._waiting))
         if entries and not propose(entries):
@@ -357,8 +360,10 @@ class Outbox:
         return self._stream, number, fresh
 
     def taken(self, stream: int, expected: int, now: float) -> bool:
-        """Record that the leader has all entries of `stream` below `expected`. Return False if the leader has lost
-        entries, in which case the stream must be restarted."""
+        """Record that the leader has all entries of `stream` numbered below `expected`.
+
+        Return False if the leader has lost entries, in which case the stream must be restarted.
+        """
         if stream != self._stream:
             return True
         if expected < self._taken:
@@ -376,8 +381,10 @@ class Outbox:
         return self._retry_at
 
     def _take(self, most: int) -> list[bytes]:
-        """Dequeue up to `most` entries for sending, skipping abandoned ones. From now on, the entries may take
-        effect."""
+        """Dequeue up to `most` entries for sending, skipping abandoned proposals.
+
+        A dequeued entry may take effect, so its caller can no longer withdraw it.
+        """
         taken: list[bytes] = []
         waiting = self._waiting
         while waiting and len(taken) < most:

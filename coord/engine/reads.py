@@ -22,8 +22,11 @@ class Read:
 
 
 class Confirmation(Read):
-    """A leader's check that a quorum still follows it. The answer is delivered immediately, within the loop iteration.
-    The check is never retried: if the core cannot confirm leadership, the answer is REFUSED."""
+    """A leader's check that a quorum still follows it.
+
+    The result is delivered immediately instead of at the end of the loop iteration. The check is never retried: if the
+    Raft core cannot confirm leadership, the result is REFUSED.
+    """
 
     __slots__ = ()
 
@@ -66,13 +69,15 @@ class Reads:
         return self._not_before if self.gathered else float("inf")
 
     def answered(self, numbers: Sequence[int], index: int) -> None:
-        """Record that the reads of these requests can be served once log index `index` is applied."""
+        """Record that the reads in the given ReadIndex requests can be served once log index `index` is applied."""
         for number in numbers:
             self.ready.append((index, self._asked.pop(number, [])))
 
     def refused(self, numbers: Sequence[int], again_at: float) -> list[Confirmation]:
-        """Requeue the reads of requests that the core refused, for a retry at `again_at` or later. Return the
-        confirmations among them, which are not retried."""
+        """Requeue the reads of rejected ReadIndex requests, to be retried at `again_at` or later.
+
+        Leadership checks are not retried, and are returned instead.
+        """
         confirmations = []
         for number in numbers:
             for read in self._asked.pop(number, []):
@@ -84,14 +89,14 @@ class Reads:
         return confirmations
 
     def applied(self, index: int) -> list[Read]:
-        """Remove and return the reads for which the state at log index `index` is new enough."""
+        """Remove and return the reads that can be served now that log index `index` has been applied."""
         taken: list[Read] = []
         while self.ready and self.ready[0][0] <= index:
             taken += self.ready.popleft()[1]
         return taken
 
     def prune(self) -> None:
-        """Forget the reads whose callers gave up. Needed while there is no leader to ask."""
+        """Drop abandoned reads, which would otherwise accumulate while there is no leader."""
         self.gathered = [read for read in self.gathered if not read.abandoned]
 
     def drop(self) -> list[Read]:

@@ -44,11 +44,11 @@ _UNANSWERED = "no renewal was acknowledged for %.1f s"
 _STOOD_STILL = "this process was paused, and no renewal was acknowledged for %.1f s"
 #: For log messages: what a state means, or why the session's last lease ended.
 _MEANINGS = {
-    VALID: "it can hold locks",
+    VALID: "this process can hold locks",
     JEOPARDY: f"{_UNANSWERED}. This process will lose its locks in %.1f s unless a renewal succeeds",
     SUSPENDED: f"{_UNANSWERED}. This process's locks are not valid until a renewal succeeds",
-    EXPIRED: "its locks are lost",
-    "closed": "this process has closed it",
+    EXPIRED: "this process has lost its locks",
+    "closed": "this process closed the session",
     "superseded": "another process with the same name opened a session, so this process has lost its locks",
 }
 
@@ -56,10 +56,13 @@ _log = Log("coord.session")
 
 
 class OwnSession:
-    """This process's session. Invariant: proposals are numbered in `lease.session`."""
+    """This process's session. Every proposal is numbered within the session of the current lease."""
 
     def __init__(self, context: Context, rng: random.Random, *, alone: bool) -> None:
-        """Set `alone` if no older process of this member can be alive, so that its locks need no lock-delay."""
+        """Initialize the session without opening it.
+
+        Set `alone` if no earlier process of this member can still be alive, so that its locks need no lock-delay.
+        """
         self._context = context
         self._options = context.options
         self._rng = rng
@@ -99,8 +102,7 @@ class OwnSession:
     # -- opening
 
     def wait_until(self, time: float) -> None:
-        """Delay opening a session until `time`, because programs may rely on the previous session's locks until
-        then."""
+        """Delay opening a session until `time`, while programs may still rely on the previous session's locks."""
         if time > self._context.now:
             self._not_before = self._ask_again_at = time
 
@@ -144,7 +146,7 @@ class OwnSession:
             _log.warning("%s", self.refusal)
 
     def applied(self) -> None:
-        """Check whether the last step of the replicated state opened the session, ended it, or both."""
+        """Check whether the latest state update opened or ended the session."""
         machine, session = self._context.machine, self.lease.session
         events = machine.take_session_events()
         if self.is_open and not events and machine.has_session(session):
@@ -181,7 +183,7 @@ class OwnSession:
         self._renew_at = self._context.now
 
     def renew_every(self, seconds: float) -> None:
-        """Set the interval between renewals, which is `Options.keepalive` at first."""
+        """Set the interval between renewals. The default is `Options.keepalive`."""
         self._interval = seconds
         self._renew_at = min(self._renew_at, self._context.now + seconds)
 
@@ -260,8 +262,11 @@ class OwnSession:
         context.restart_outbox()
 
     def jumped(self) -> None:
-        """Handle a snapshot that skipped entries, which may have included our proposals. If the session is still open,
-        it stores their replies, which were collected before this call. If it has ended, the replies are lost."""
+        """Handle a snapshot that skipped log entries, which may have included this process's proposals.
+
+        If the session is still open, it stores their replies, which were collected before this call. If the session has
+        ended, the replies are lost.
+        """
         context, session = self._context, self.lease.session
         if not context.machine.has_session(session):
             if self.is_open:
@@ -283,8 +288,11 @@ class OwnSession:
         self._context.defer(proposal.done, OutcomeUnknown(_LOST))
 
     def close(self) -> bool:
-        """Close the session without waiting for its TTL, and do not open another. Return True while the close is in
-        progress, in which case the caller must run a loop iteration and call this again."""
+        """Close the session without waiting for its TTL, and return True while it is still closing.
+
+        No new session is opened. As long as the result is True, the caller must run a loop iteration and call this
+        method again.
+        """
         context = self._context
         if not self.leaving:
             self.leaving = True
@@ -333,7 +341,7 @@ class OwnSession:
         say(f"%s: its session is %s: {meaning}", self._context.identity.name, state, *times, **fields)
 
     def deadline(self) -> float:
-        """Return when `when_due` or `tell` next needs to run."""
+        """Return the time of the next renewal, retry or lease state change."""
         now = self._context.now
         due = min(self.lease.changes_at(now), self._ask_again_at)
         if self._renews and self._context.can_send and now < self.beat_by:

@@ -30,7 +30,7 @@ Turns = Generator[float, float, None]
 
 @dataclass(slots=True, eq=False, repr=False)
 class Guest:
-    """A loop that has completed its first iteration and runs on the shared thread."""
+    """A client's event loop that has completed its first iteration and now runs on the shared thread."""
 
     turns: Turns
     transport: Dialer
@@ -58,7 +58,10 @@ class _Shared:
         self._numbers = itertools.count()
 
     def admit(self, guest: Guest) -> Poller | None:
-        """Add a guest, from its own thread. Return a poller if that thread must call `serve`. May raise OSError."""
+        """Add a client's loop to the shared thread. Call this from the loop's own thread.
+
+        Return a poller if the calling thread must become the shared thread by calling `serve`. May raise OSError.
+        """
         with self.lock:
             first = self.poller is None
             poller, fd = self.poller or Poller(), guest.transport.fileno()
@@ -72,7 +75,7 @@ class _Shared:
             return poller if first else None
 
     def serve(self, poller: Poller) -> None:
-        """Run the guests' loops until none is left."""
+        """Run the clients' loops until all of them have ended."""
         while self.poller is poller:
             while self.arrivals:
                 guest = self.arrivals.popleft()
@@ -112,7 +115,7 @@ class _Shared:
             self._ready[guest] = None
 
     def _run(self, poller: Poller, guest: Guest, seconds: float) -> bool:
-        """Let the guest sleep for up to `seconds`, then run one iteration. Return False if its loop has ended."""
+        """Let a client's loop sleep for up to `seconds`, then run one iteration. Return False if the loop has ended."""
         with suppress(StopIteration):
             guest.due = guest.turns.send(seconds) + clock()
             return True
@@ -137,8 +140,11 @@ _shared: dict[int, _Shared] = {}
 
 
 def share(guest: Guest) -> bool:
-    """Run the loop on the shared thread. If there is none, the current thread takes that role, and returns when all
-    loops have ended. Return False if the loop needs a dedicated thread, for example on systems without epoll."""
+    """Run a client's loop on the shared thread.
+
+    If there is no shared thread yet, the current thread takes that role and returns when all loops have ended. Return
+    False if the loop needs a dedicated thread, for example on systems without epoll.
+    """
     if guest.transport.fileno() < 0:
         return False
     shared = _shared.setdefault(os.getpid(), _Shared())

@@ -1,4 +1,4 @@
-"""The life cycle of a proposal, shared by the member, client and etcd engines: enqueue, submit, expire, answer, end.
+"""The base class of the member, client and etcd engines, which queues, expires and answers proposals.
 
 Each engine handles its own messages and timers: `coord.member.replica`, `coord.remote.engine`, `coord.etcd.engine`.
 """
@@ -31,7 +31,7 @@ class SendQueue(Protocol):
 
 
 class Turn(ABC):
-    """Base class of the engines. Everything here runs on the loop's thread."""
+    """The base class of the member, client and etcd engines. All methods run on the loop thread."""
 
     options: Options
     numbering: Numbering
@@ -89,12 +89,15 @@ class Turn(ABC):
         self._answers.append((lambda _: function(*arguments), None))
 
     def close_session(self) -> bool:
-        """Close the session without waiting for its TTL, and do not open another. Return True while the close is in
-        progress, in which case the caller must run `turn` and call this again."""
+        """Close the session without waiting for its TTL, and return True while it is still closing.
+
+        No new session is opened. As long as the result is True, the caller must run a loop iteration and call this
+        method again.
+        """
         return self.own.close()
 
     def disk_progressed(self) -> bool:
-        """Return whether disk progress requires a loop iteration. Only a member has a disk."""
+        """Return whether a completed disk write needs processing by the loop. Only members write to disk."""
         return False
 
     def hand_over(self) -> bool:
@@ -106,7 +109,7 @@ class Turn(ABC):
         return ""
 
     def end(self, error: CoordError) -> None:
-        """Stop permanently. Waiting callers get `error`, or OutcomeUnknown if their proposal was sent."""
+        """Stop the engine permanently. Waiting callers get `error`, or OutcomeUnknown if their proposal was sent."""
         if self.failure is not None:
             return
         self.failure = error
@@ -118,7 +121,7 @@ class Turn(ABC):
 
     @abstractmethod
     def _end_parts(self, error: CoordError) -> None:
-        """Stop the session, and fail everything other than proposals that callers wait for."""
+        """Stop the session, and fail all pending operations other than proposals."""
 
     def _expire_proposals(self) -> None:
         """Answer the proposals whose deadline has passed."""
@@ -129,7 +132,7 @@ class Turn(ABC):
                 self._answers.append((proposal.done, answer))
 
     def _answer_and_send(self, send: Callable[[], None]) -> None:
-        """Answer callers. If their callbacks submit more commands, `send` those in this loop iteration too."""
+        """Deliver results to callers. If their callbacks submit more commands, send these in the same iteration."""
         self._submitted = False
         self._answer()
         while self._submitted and self.failure is None:

@@ -72,8 +72,10 @@ class LockFacts(NamedTuple):
     unlisted: int = 0
 
     def delays_left(self, shared: bool) -> dict[int, float]:
-        """Return the seconds of lock-delay that remain for a shared or exclusive request, for each free slot that is
-        still delayed."""
+        """Return the remaining lock-delay in seconds for each free slot that is still delayed.
+
+        `shared` selects the delay that applies to shared requests instead of exclusive requests.
+        """
         taken = {hold.slot for hold in self.holders}
         ends = {slot: delay[1] if shared else delay[0] for slot, delay in self.delays.items() if slot not in taken}
         return {slot: (end - self.time) / NANOSECONDS for slot, end in ends.items() if end > self.time}
@@ -91,7 +93,7 @@ class Sighting(NamedTuple):
 
 
 def sighting_of(row: LeaderRow | None) -> Sighting | None:
-    """Decode a member's answer about the leader of an election."""
+    """Decode a member's response to a query for an election's leader."""
     if row is None:
         return None
     owner, token, value, since = row
@@ -99,19 +101,19 @@ def sighting_of(row: LeaderRow | None) -> Sighting | None:
 
 
 class Following(Protocol):
-    """The keys under one prefix, kept up to date. On the loop's thread."""
+    """A continuously updated copy of the keys under one prefix. Use it only on the loop thread."""
 
     @property
     def store(self) -> Reader | None:
-        """The copy; None until it is complete."""
+        """The local copy of the keys, or None until the initial load is complete."""
         ...
 
     def includes(self, revision: int) -> bool:
-        """Return whether `store` includes the change at that revision."""
+        """Return whether the local copy includes the change at `revision`."""
         ...
 
     def close(self) -> None:
-        """Stop following. Idempotent."""
+        """Stop updating the local copy. This method is idempotent."""
         ...
 
 
@@ -126,7 +128,7 @@ class View(Protocol):
     def config_as_of(
         self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
     ) -> Reader:
-        """Return a reader that satisfies these already validated arguments of `ConfigMap.get`."""
+        """Return a reader with the consistency requested from `ConfigMap.get`. The arguments are already validated."""
         ...
 
     def is_ready(self) -> bool:
@@ -138,7 +140,7 @@ class View(Protocol):
         ...
 
     def age(self) -> float:
-        """Return an upper bound on the staleness of reads of `config` that start now, in seconds."""
+        """Return the maximum staleness, in seconds, of a config read that starts now."""
         ...
 
     def group_time(self) -> int:
@@ -159,7 +161,7 @@ class View(Protocol):
         ...
 
     def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> Following:
-        """Keep a copy of the keys with `prefix`. Runs on the loop thread, as do the callbacks.
+        """Maintain a local copy of the keys with `prefix`. This method and its callbacks run on the loop thread.
 
         `changed` is called when the copy is complete and after each change, but never while a state update is partly
         applied. `ended` is called with the reason when this coordinator stops.
@@ -169,11 +171,11 @@ class View(Protocol):
     def lock(self, name: str, timeout: float | None = None) -> LockFacts: ...
 
     def lock_names(self, prefix: str) -> list[str]:
-        """Return the names of the locks in use that start with `prefix`, in order."""
+        """Return the sorted names of the locks that are in use and start with `prefix`."""
         ...
 
     def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
-        """Return the name and the state of each of these locks. `timeout` covers all of them."""
+        """Return the name and state of each lock in `names`. `timeout` applies to the whole call."""
         ...
 
     def sighting(self, name: str) -> Sighting | None:
@@ -192,12 +194,11 @@ class View(Protocol):
         ...
 
     def stands(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
-        """Return whether exactly this hold exists in the group."""
+        """Return whether the lock grant identified by `hold` is still valid in the group."""
         ...
 
     def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
-        """Return (transaction, slot, shared) for each hold of the lock `name` that an unfinished transaction has
-        required."""
+        """Return (transaction, slot, shared) for each grant of lock `name` that an unfinished transaction requires."""
         ...
 
     def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
@@ -213,16 +214,18 @@ class View(Protocol):
         ...
 
     def await_decision(self, id: str, deadline: float) -> bool:
-        """Wait until the transaction is no longer an intent, and so locks no keys. Return False at `deadline`."""
+        """Block until the transaction is decided and no longer locks any keys. Return False if `deadline` passes."""
         ...
 
     def operate(self, kind: int, key: str, value: bytes, number: int, deadline: float) -> tuple[Answered | None, Later]:
-        """Run a register operation. The answer is None if the operation is an unanswered write that may have been
-        sent."""
+        """Run a register operation. Return its result and a function that waits for a late result.
+
+        The result is None if the operation is a write that may have been sent but got no response.
+        """
         ...
 
     def saw(self, revision: int) -> None:
-        """Record that a caller was shown a change at `revision`, which later plain reads must include."""
+        """Record that a caller has seen the change at `revision`, so that later reads include that change."""
         ...
 
     def leader(self) -> str | None:
@@ -248,7 +251,7 @@ class View(Protocol):
 
 
 class HoldName(NamedTuple):
-    """A globally and permanently unique identifier of a hold."""
+    """Identifies one grant of a lock. The identifier is globally unique and is never reused."""
 
     #: 32 hexadecimal digits.
     cluster: str
@@ -274,6 +277,6 @@ def late(unsent: bool, seconds: float, why: str, leader: str | None) -> CoordErr
 
 def too_stale(age: float, max_age: float) -> TooStale:
     return TooStale(
-        f"The local copy may be {age:.3f} s old, more than max_age={max_age:g}, and no leader confirmed it in time. "
-        "Nothing was read. Retry, or allow a higher max_age."
+        f"The local copy may be {age:.3f} s old, more than max_age={max_age:g}, and no leader confirmed in time that "
+        "it is current. Nothing was read. Retry, or allow a higher max_age."
     )

@@ -121,13 +121,16 @@ class Watch:
 
     @property
     def conflates(self) -> bool:
-        """Whether a slow reader gets the latest change of each key only."""
+        """Whether a slow reader receives only the latest change to each key."""
         return self._conflate
 
     # For coord itself, not for users.
 
     def when_over(self, tell: Callable[[CoordError | None], None]) -> None:
-        """Call `tell` once, on any thread, when the watch ends or if it has already ended. Pass the error, or None."""
+        """Register a callback that runs once when the watch ends, or immediately if the watch has already ended.
+
+        The callback may run on any thread. It receives the error that ended the watch, or None.
+        """
         self._when_over.append(tell)
         if self._over:
             self._finish(self._over[0])
@@ -146,13 +149,15 @@ class Watch:
         self.first_revision = revision
 
     def begin_with(self, changes: Iterator[Any]) -> None:
-        """Set the initial keys, when there are too many to `put` in one call. Call this before the first `put`.
-        `changes` must be thread-safe."""
+        """Supply the initial keys as an iterator, for key sets that are too large to add in one call.
+
+        Call this before the first `put`. `changes` must be thread-safe.
+        """
         self._first = changes
         self._tell()
 
     def would_miss(self, before: int) -> bool:
-        """Return whether the difference from revision `before` to a later one would hide changes from this watch."""
+        """Return whether this watch would miss changes if the state skipped ahead from revision `before`."""
         return not self._conflate or before + 1 < self.first_revision
 
     def put(self, changes: Iterable[Any], *, bounded: bool = True) -> None:
@@ -184,13 +189,13 @@ class Watch:
         self._tell()
 
     def abort(self, error: CoordError) -> None:
-        """Like `end`, but drop the events that were not read."""
+        """End the watch with `error`, and discard any unread events."""
         self._drop_events()
         self._notified = False
         self.end(error)
 
     def notify_again(self) -> None:
-        """Call `notify` in a forked child, where the task that was to take the events does not exist."""
+        """Schedule the callback again in a forked child, which does not inherit the pending callback task."""
         self._notified = False
         self._tell()
 
@@ -201,7 +206,7 @@ class Watch:
 
     @property
     def is_over(self) -> bool:
-        """Whether the watch was closed, or its end was reported."""
+        """Whether the watch has been closed or has reported the error that ended it."""
         return bool(self._over)
 
     @property
@@ -266,7 +271,7 @@ class Watch:
 
 
 class Watches:
-    """All watches of one member. Only the loop's thread touches them, except for `discard`.
+    """All watches of one member. Only the loop thread may use this class, but any thread may call `discard`.
 
     A watch without a callback is held by a weak reference, so `for event in cfg.watch(): break` does not leak it.
     """
@@ -304,7 +309,7 @@ class Watches:
             self._index.discard(*self._discarded.popleft())
 
     def publish(self, changes: list[Any]) -> None:
-        """Give each watch the changes of keys with its prefix."""
+        """Deliver each change to the watches whose prefix matches its key."""
         self._sweep()
         wanted: dict[int, list[Any]] = {}
         for change in changes:
@@ -316,7 +321,7 @@ class Watches:
                 watch.put(some)
 
     def jumped(self, before: int, after: int) -> None:
-        """End the watches that cannot follow a snapshot's jump from revision `before` to `after`.
+        """End the watches that would miss changes because a snapshot skipped from revision `before` to `after`.
 
         Watches receive only the difference between the two states. That is not enough for a watch that needs every
         change. It is also not enough for a watch that starts after `before`, whose reader may know keys that this

@@ -1,4 +1,4 @@
-"""A client's caches: copies of the keys with some prefixes, when they may be read, and how stale they may be.
+"""A client's local caches of key prefixes. Tracks when each cache may be read and how stale it may be.
 
 Each copy receives its changes separately from the other copies and from the answers to calls, so it may lag behind
 them. A plain read must not return an older state than an earlier read did, whichever keys the two read. So no copy is
@@ -26,7 +26,7 @@ from coord.wire.client_messages import OK, Answer
 
 
 class Cache:
-    """The copy of one prefix. It changes on the loop's thread only."""
+    """The cached copy of the keys under one prefix. Only the loop thread modifies it."""
 
     def __init__(self, prefix: str) -> None:
         self.prefix = prefix
@@ -38,7 +38,10 @@ class Cache:
 
     @property
     def is_blank(self) -> bool:
-        """Whether the copy may be that of a member without data, which must decide itself whether to answer."""
+        """Whether the cache may have been loaded from a member that has no data yet.
+
+        Reads then go to that member, which decides whether it can answer them.
+        """
         return self._loaded_at <= 0 and self.age.fresh_at == -math.inf
 
     def _changed(self) -> None:
@@ -47,7 +50,10 @@ class Cache:
         self.age.advance(self.mirror.told)
 
     def _ended(self, error: CoordError) -> None:
-        """Exclude the ended copy from the age. Later reads query the attached member, or raise an error."""
+        """Exclude this cache from the staleness bound, because its subscription has ended.
+
+        Later reads query the attached member, or raise an error.
+        """
         self.age.confirm(math.inf)
 
 
@@ -57,7 +63,7 @@ class Caches:
     _remote: Remote
 
     def __init__(self, prefixes: Sequence[str], post: Callable[[Callable[[], None]], None]) -> None:
-        """post: runs a function on the loop's thread."""
+        """Create a cache for each prefix. `post` schedules a function on the loop thread."""
         self._caches = [Cache(prefix) for prefix in dict.fromkeys(prefixes)]
         self._index: PrefixIndex[Cache] = PrefixIndex()
         for cache in self._caches:
@@ -72,7 +78,7 @@ class Caches:
         self._is_asking = False
 
     def begin(self, remote: Remote) -> None:
-        """Start maintaining the copies. Called once, on the loop's thread."""
+        """Start keeping the caches up to date. Called once, on the loop thread."""
         if not self._caches:
             return
         self._remote, self._has_begun = remote, True
@@ -83,7 +89,7 @@ class Caches:
             cache.subscription = remote.subscriptions.watch(cache.prefix, BEGINNING, cache.mirror)
 
     def _forget_revisions(self) -> None:
-        """Drop the revisions and ages of a group that this client has left."""
+        """Discard the revisions and staleness bounds recorded for a group that this client has left."""
         self._floor.reset()
         self._answered_at.reset()
         self._dated_to = 0
@@ -91,8 +97,10 @@ class Caches:
             cache.age = Age()
 
     def copy_of(self, text: str, revision: int) -> Mirror | None:
-        """Return a copy that has all keys that start with `text`, if it may be read and includes `revision`. After
-        reading it, the caller must pass its `changed_at` to `saw`."""
+        """Return a readable cache that covers the prefix `text` and includes `revision`, or None.
+
+        After reading from the cache, the caller must pass its `changed_at` to `saw`.
+        """
         for cache in self._index.matching(text):
             mirror = cache.mirror
             # In this order, because the floor rises before a doubt ends.
@@ -105,11 +113,11 @@ class Caches:
         return None
 
     def fresh_at(self) -> float:
-        """Return a time before which every committed write is included in every copy."""
+        """Return a time such that every cache includes all writes committed before it."""
         return min([cache.age.fresh_at for cache in self._caches], default=math.inf)
 
     def saw(self, revision: int) -> None:
-        """Record that a caller was shown the state at `revision`."""
+        """Record that a caller has seen the state at `revision`."""
         if revision > self._floor.value:
             self._floor.raise_to(revision)
             # Not left to the next read, which may come when no member can be reached.
@@ -118,7 +126,7 @@ class Caches:
                     self._post(partial(self._catch_up, cache, revision))
 
     def doubt(self) -> None:
-        """Record that a caller was just shown the state at a revision that is not known."""
+        """Record that a caller has just seen the state at an unknown revision."""
         if not self._has_begun:
             return  # a copy that starts later includes the answer
         self._answered_at.raise_to(self._remote.seen.value)
@@ -130,7 +138,10 @@ class Caches:
         return index > self._dated_to and any(cache.mirror.told < index for cache in self._caches)
 
     def _ask_revision(self) -> None:
-        """Query the revision that resolves a doubt. Only one such query is in flight at a time."""
+        """Query the current config revision, so that the caches can be read again.
+
+        Only one such query is in flight at a time.
+        """
         if self._is_in_doubt() and not self._is_asking:
             self._is_asking = True
             self._remote.queries.add(Query("revision", (), self._on_revision, min_index=self._answered_at.value))
@@ -152,8 +163,10 @@ class Caches:
             self._catch_up(cache, revision)
 
     def _may_lag_silently(self, cache: Cache, revision: int) -> bool:
-        """Return whether the copy lacks `revision` and may never receive it, because changes of other keys are not
-        sent."""
+        """Return whether the cache is behind `revision` and may never catch up without a new request.
+
+        This can happen because the member does not send changes to keys outside the cache's prefix.
+        """
         subscription = cache.subscription
         is_idle = subscription is not None and subscription.is_answered
         return is_idle and bool(cache.prefix) and 0 <= cache.mirror.told < revision
@@ -172,7 +185,7 @@ class Caches:
             self._succeeded(proposal, reply)
 
     def _succeeded(self, proposal: Proposal, reply: replies.Reply) -> None:
-        """Record a successful write. If it involves no cached key, the copies stay readable."""
+        """Record a successful write. The caches stay readable if the write involves no cached key."""
         kind, arguments, index = proposal.kind, proposal.arguments, self._index
         compares = arguments[0] if kind == commands.TRANSACTION else ()
         if kind == commands.RENEW_KEY:

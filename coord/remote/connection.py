@@ -1,4 +1,4 @@
-"""A client's connection to its attached member (`home` in the code): the handshake, health checks and messages.
+"""A client's connection to its attached member: the handshake, health checks and messages.
 
 `coord.remote.member_selector` decides which addresses to try, and `coord.remote.engine` decides what to send.
 """
@@ -57,7 +57,7 @@ NEVER = 1 << 62
 
 
 class Owner(Protocol):
-    """The part of a `Remote` that its connection uses."""
+    """The interface that the client engine provides to its connection."""
 
     now: float
     options: Options
@@ -74,11 +74,11 @@ class Owner(Protocol):
         ...
 
     def on_group_changed(self, index: int) -> None:
-        """Drop all state of the previous group. The member that this client attaches to next has applied `index`."""
+        """Drop all state of the previous group. `index` is the applied index of the member in the new group."""
         ...
 
     def may_move(self, index: int) -> bool:
-        """Return whether the client can move to a member that has applied `index` without harming pending requests."""
+        """Return whether the client can safely switch to a member whose applied index is `index`."""
         ...
 
 
@@ -137,7 +137,7 @@ class HomeConnection:
         self._home_revision = self._pinged_revision = 0
 
     def age(self, now: float) -> float:
-        """Return an upper bound on the staleness of the answers to new queries, in seconds. From any thread."""
+        """Return the maximum staleness, in seconds, of the response to a new query. Any thread may call this method."""
         return max(0.0, now - self._fresh_at)
 
     def confirm(self, revision: int, time: float) -> None:
@@ -160,7 +160,7 @@ class HomeConnection:
                 self._send_to(address, Hello(self._group_hash, CLIENT))
 
     def deadline(self) -> float:
-        """Return when `run_timers` next has something to do."""
+        """Return the time when the next connection timer is due."""
         return min(self.selector.deadline(), self._ping_at)
 
     def _look_after_home(self) -> None:
@@ -177,11 +177,14 @@ class HomeConnection:
         self._owner.own.renew_now()
 
     def _home_is_behind(self) -> bool:
-        """Return whether the attached member is lagging. It may still renew sessions, but it cannot answer commands."""
+        """Return whether the attached member is lagging behind the group.
+
+        A lagging member may still renew sessions, but it cannot answer commands.
+        """
         return self._home_age > _TIMEOUTS_BEHIND * self._owner.options.election_timeout[1] * NANOSECONDS
 
     def _ping(self, now: float) -> None:
-        """Query the age of the attached member's state."""
+        """Ping the attached member to find out how stale its state is."""
         self._ping_at = now + self._owner.options.keepalive
         self._unheard += 1
         if self._spares_ping:
@@ -222,7 +225,7 @@ class HomeConnection:
             self._lose_home(f"the request must be sent to {name!r}", first=address)
 
     def _lose_home(self, why: str, *, first: str | None = None) -> None:
-        """Leave the attached member and search for another, starting at the address `first`."""
+        """Detach from the current member and search for another, starting at the address `first`."""
         _log.info("%s: detached from the member at %s: %s", self.identity.name, self.selector.home, why)
         self.send(Bye())
         self.selector.lost(why, self._owner.now, first=first)
@@ -231,7 +234,7 @@ class HomeConnection:
         self._owner.on_disconnected()
 
     def receive(self, address: str, frame: bytes) -> Any:
-        """Decode a frame and return its message. Return None if it was dropped, or only concerned the connection."""
+        """Decode a frame and return its message. Return None if the frame was dropped or needs no further handling."""
         self._owner.counters.frames_received += 1
         selector = self.selector
         if address != selector.home and address not in selector.dialled:
@@ -263,8 +266,10 @@ class HomeConnection:
         return None
 
     def _change_group(self, address: str, frame: bytes) -> bool:
-        """Attach to the sender of a frame from another group, if the frame is a Welcome and the selector follows that
-        group. Return whether this client has changed its group."""
+        """Switch to the group that sent `frame`, and return whether the switch happened.
+
+        The client switches only if the frame is a Welcome and the member selector accepts the new group.
+        """
         selector, unbound = self.selector, self.identity._replace(fingerprint=0, group_number=0)
         number = read_header(frame, unbound.speaks).sender.group_number
         if address == selector.home or not number or not selector.may_change_group(address, number):
@@ -276,12 +281,12 @@ class HomeConnection:
         if type(message) is not Welcome or (message.group_hash, message.state) != (self._group_hash, ATTACHED):
             return False
         _log.warning(
-            "%s: the group was recovered or created again, and %r is a member of the new one. This process has lost "
-            "its session and locks, and continues in the new group. Config keys may be older or missing.",
+            "%s: the group was recovered or created again, and %r is a member of the new group. This process has lost "
+            "its session and locks, and continues in the new group. Config keys may be outdated or missing.",
             *(self.identity.name, sender.name),
         )
         if selector.home is not None:
-            self._lose_home("its group was replaced")
+            self._lose_home("the member's group was replaced")
         self._fresh_at, self._pinged_revision = float("-inf"), 0
         self._owner.on_group_changed(message.index)
         self._on_welcome(address, sender, message)
@@ -297,13 +302,15 @@ class HomeConnection:
             _log.warning("%s: dropped a frame: %s (only the first occurrence is logged)", self.identity.name, error)
         if error.reason == "cluster":
             self.strangers.add(address)
-            self.selector.failed(address, "a member of another group, or the group was recreated", self._owner.now)
+            self.selector.failed(
+                address, "the member belongs to another group, or the group was recreated", self._owner.now
+            )
 
     def _on_welcome(self, address: str, sender: Identity, message: Welcome) -> None:
         selector, now = self.selector, self._owner.now
         if message.group_hash != self._group_hash or message.state not in (ATTACHED, FULL):
             self.strangers.add(address)
-            selector.failed(address, "a member of another group", now)
+            selector.failed(address, "the member belongs to another group", now)
             return
         if message.state == FULL:
             selector.failed(address, f"{sender.name!r} has reached its limit on clients (max_clients)", now)
@@ -312,7 +319,7 @@ class HomeConnection:
             return
         if selector.home is not None:
             if not message.leader:
-                selector.failed(address, f"{sender.name!r} has no leader either", now)
+                selector.failed(address, f"{sender.name!r} does not know of a leader either", now)
                 return
             if selector.restless:
                 behind = f"{self.home_name!r} is lagging behind the group"
@@ -349,13 +356,13 @@ class HomeConnection:
         self.denied.intersection_update(self.selector.addresses())
 
     def renew(self, session: int, number: int) -> None:
-        """Send a renewal of the session."""
+        """Send a session renewal to the attached member."""
         self._renewals_sent += 1
         self._last_renewal = number, self._owner.now
         self.send(Renew(session, number))
 
     def on_renewed(self, message: Renewed) -> None:
-        """Record that the attached member reaches the leader."""
+        """Handle a renewal response, which shows that the attached member can reach the leader."""
         number, sent_at = self._last_renewal
         if isinstance(message, RenewedWithAge) and message.number == number:
             self._note_age(sent_at, message.age)
@@ -375,8 +382,11 @@ class HomeConnection:
         return message.number > PINGS
 
     def _note_age(self, asked_at: float, age: int) -> None:
-        """Record that the attached member's copy was `age` nanoseconds old at some time after `asked_at`, and not past
-        the revision in the response to a ping. See `RenewedWithAge`."""
+        """Record the staleness that the attached member reported.
+
+        At some time after `asked_at`, the member's state was `age` nanoseconds old, and was not past the revision in
+        the latest ping response. See `RenewedWithAge`.
+        """
         self._home_age = age
         if age < NEVER:
             self.confirm(self._pinged_revision, asked_at - age / NANOSECONDS)

@@ -1,8 +1,8 @@
 """The sans-I/O client engine, which is the counterpart of `coord.member.replica`.
 
-A client stores only the state of its own session. For everything else, it queries the one member that it is attached to
-(`home` in the code). Unanswered requests are kept here and resent to the next member after a failure. The session
-ensures that each command is still applied exactly once, so losing the attached member only causes a delay.
+A client stores only the state of its own session. For everything else, it queries the one member that it is attached
+to. Unanswered requests are kept here and resent to the next member after a failure. The session ensures that each
+command is still applied exactly once, so losing the attached member only causes a delay.
 
 This module must not block, use threads or sockets, or read a clock.
 """
@@ -86,7 +86,10 @@ class Remote(Turn):
         rng: random.Random,
         now: float,
     ) -> None:
-        """Create the engine. The fingerprint and group number of `identity` are 0, and its name owns the sessions."""
+        """Create the client engine.
+
+        The fingerprint and group number of `identity` must be 0. Its name identifies the owner of the sessions.
+        """
         self.options = options
         self.counters = Counters()
         self.now = now
@@ -415,8 +418,11 @@ class Remote(Turn):
                 self.restart_outbox()
 
     def _settle(self, sequence: int, reply: replies.Reply, *, sure: bool) -> None:
-        """Handle the reply to a command. `sure` means that the member has already reported all holds and waiters as of
-        this reply, so the reply contains no new lock state."""
+        """Handle the reply to a command.
+
+        `sure` is true if the member has already reported all held and awaited locks as of this reply, so that the reply
+        contains no new lock state.
+        """
         known, locks = self.machine, self.machine.locks
         if sequence == 0:
             if reply[0] == replies.OK:
@@ -495,7 +501,7 @@ class Remote(Turn):
         self.subscriptions.to_send(self.now)
 
     def _confirm(self, read: Read) -> None:
-        """Send an empty linearizable query as a read barrier. Every later answer is at least as recent."""
+        """Send an empty linearizable query as a read barrier. Later responses are at least as recent as the barrier."""
 
         def done(answer: Any) -> None:
             if not read.abandoned:

@@ -1,4 +1,4 @@
-"""Selects the member that a client attaches to (`home` in the code).
+"""Selects the member that a client attaches to.
 
 Each client picks one of its configured addresses at random as its *preferred* address, so that clients spread across
 the members. It picks an address on the same machine if there is one. The client tries the preferred address first, then
@@ -38,7 +38,7 @@ _REPORTED_MAX = 10
 
 
 class MemberSelector:
-    """Chooses the addresses to dial. Invariant: none is dialled while the preferred member is attached and healthy."""
+    """Chooses which addresses a client dials. Nothing is dialled while it is attached to a healthy preferred member."""
 
     #: The delay range for returning to the preferred address. See BACK_MIN and BACK_MAX.
     back = BACK_MIN, BACK_MAX
@@ -53,7 +53,7 @@ class MemberSelector:
         prefer_leader: bool = False,
         dns: Callable[[bool], Answer] | None = None,
     ) -> None:
-        """Create the selector. `dns` is described in `Seeds.dns`. If it is set, `addresses` may be empty."""
+        """Create the selector. `addresses` may be empty if the resolver `dns` is set (see `Seeds.dns`)."""
         self._dns = dns
         #: The addresses of the last successful lookup, and why there is no newer one.
         self._listed: tuple[str, ...] = ()
@@ -97,7 +97,7 @@ class MemberSelector:
         return list(dict.fromkeys((*self._given, *self._members.values(), *self._referred, *self._listed)))
 
     def look(self, now: float) -> bool:
-        """Dial further addresses if they are due. Return whether `dialled` has changed since the last call."""
+        """Start any connection attempts that are due. Return whether the set of dialled addresses has changed."""
         if self.settled and not self._looked_at:
             return False
         late = [address for address, (_, until) in self.dialled.items() if now >= until]
@@ -122,7 +122,7 @@ class MemberSelector:
             self._wait(now)
 
     def _follow(self, answer: Answer) -> None:
-        """Record a DNS answer. New addresses join the current round at its front, ahead of those that may be gone."""
+        """Record a DNS response. New addresses are tried first, because the older addresses may no longer exist."""
         if answer.error:
             self._dns_error = answer.error
         elif answer.addresses:
@@ -145,7 +145,10 @@ class MemberSelector:
             self._wait(now)
 
     def declined(self, address: str, message: Declined, now: float) -> None:
-        """Record that the host at `address` serves no clients. During a search, try the members that it lists next."""
+        """Record that the host at `address` declined this client.
+
+        If a search is in progress, the members that the host suggested are tried next.
+        """
         if address in self.dialled and message.addresses:
             new = [other for other in message.addresses if other not in self.addresses()]
             self._referred = tuple(message.addresses)
@@ -155,16 +158,19 @@ class MemberSelector:
         self.failed(address, message.reason, now)
 
     def may_change_group(self, address: str, number: int) -> bool:
-        """Return whether the client may leave its group for the group `number` of the same name, whose member is at
-        `address`. A DNS name stands for the group that it lists, once no member of the previous one answers."""
+        """Return whether the client may switch to another group of the same name, found at `address`.
+
+        `number` is the other group's number. A client with a DNS name switches to the group that the name resolves to,
+        but only after all members of the previous group have failed to respond.
+        """
         return address in self._listed and self.home is None and self.round_failed
 
     def why_not_ready(self) -> str:
-        """Return a reason why this process is not ready even if it is attached to a member, or ""."""
+        """Return a reason why this process is not ready despite being attached to a member, or "" if there is none."""
         return ""
 
     def _wait(self, now: float) -> None:
-        """Schedule the next round, with exponential backoff and jitter."""
+        """Schedule the next round of connection attempts, with exponential backoff and jitter."""
         if self.away and not self.restless:
             shortest, longest = self.back
             wait = self._back = min(longest, 2 * self._back or shortest)
@@ -221,7 +227,7 @@ class MemberSelector:
         return self._members.get(name)
 
     def deadline(self) -> float:
-        """Return when `look` next needs to run, or when the next Hello is due."""
+        """Return the time of the next connection attempt, timeout or Hello message."""
         if self.settled:
             return float("inf")
         due = min((min(times) for times in self.dialled.values()), default=float("inf"))

@@ -20,7 +20,7 @@ WINDOW = 64
 
 
 class Query:
-    """One query, from the call until its answer arrives."""
+    """A query that is waiting for a member's response."""
 
     __slots__ = ("abandoned", "arguments", "done", "expires_at", "linearizable", "min_index", "number", "once", "sent")
 
@@ -80,12 +80,12 @@ class Queries:
 
     @property
     def full(self) -> bool:
-        """Whether new queries are refused until others are answered."""
+        """Whether the limit on pending queries has been reached."""
         return len(self) >= self._most
 
     @property
     def cannot_move(self) -> bool:
-        """Whether a query is in flight that must not be retried on another member."""
+        """Whether any in-flight query cannot safely be retried on another member."""
         return any(question.once for question in self._asked.values())
 
     def to_send(self, now: float) -> list[Query]:
@@ -145,7 +145,7 @@ class Queries:
                 self._waiting.appendleft(question)
 
     def forget_indexes(self) -> None:
-        """Stop waiting for log indexes of a group that this client has left. Call it after `home_lost`."""
+        """Clear the minimum log index of queued queries after a change of group. Call this after `home_lost`."""
         for question in self._waiting:
             question.min_index = 0
 

@@ -18,7 +18,7 @@ from coord.wire.client_messages import GONE, HELD, LockRow
 
 
 class Holding(NamedTuple):
-    """A lock hold that belongs to this client."""
+    """A lock that this client holds."""
 
     token: int
     slot: int
@@ -26,7 +26,7 @@ class Holding(NamedTuple):
 
 
 class Locks:
-    """This client's part of `coord.machine.lock_table.LockTable`."""
+    """This client's held and awaited locks, a subset of `coord.machine.lock_table.LockTable`."""
 
     def __init__(self) -> None:
         self._session = 0
@@ -51,7 +51,7 @@ class Locks:
         self._held, self._waiting, self._gone = {}, set(), set()
 
     def become(self, rows: Sequence[LockRow], open_sequences: Iterable[int]) -> None:
-        """Replace all holds and waiters with `rows`. `open_sequences` lists the commands that have no reply yet."""
+        """Replace all held and awaited locks with `rows`. `open_sequences` lists the commands with no reply yet."""
         self._held = {row[0]: Holding(row[2], row[3], row[4]) for row in rows if row[1] == HELD}
         self._waiting = {row[0] for row in rows if row[1] != HELD}
         self._gone.intersection_update(open_sequences)
@@ -72,12 +72,12 @@ class Locks:
         return events
 
     def waits(self, request: int) -> None:
-        """Record a WAITING reply to an acquire, unless the state of the request is already known."""
+        """Record a WAITING reply to a lock request, unless the state of the request is already known."""
         if not self.is_known(request):
             self._waiting.add(request)
 
     def answered(self, request: int) -> None:
-        """Forget that the request has ended, now that the reply to its acquire has arrived."""
+        """Drop the record of a finished request, now that the reply to its acquire command has arrived."""
         self._gone.discard(request)
 
 
@@ -104,7 +104,7 @@ class SessionState:
         self.newest = max(self.newest, index)
 
     def told_all(self, rows: Sequence[LockRow], index: int, open_sequences: Iterable[int]) -> bool:
-        """Apply a full list of holds and waiters. Return False and ignore the list if a newer update has arrived."""
+        """Apply a full list of held and awaited locks. Return False and ignore it if a newer update has arrived."""
         if index < self.newest:
             return False
         self.news = self.complete = self.newest = index

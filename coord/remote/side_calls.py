@@ -64,7 +64,10 @@ def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:
 
 
 def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
-    """Complete `call` and return the write's reply or the query's `Answer`. Return None to use the general path."""
+    """Complete `call` from the response in `frame`, and return the result.
+
+    The result is the reply to a write or the `Answer` to a query. None means that the caller must use the general path.
+    """
     try:
         message = decode_from_home(frame, remote.identity).message
     except BadFrame:
@@ -78,8 +81,10 @@ def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
 
 
 def needs_sending(remote: Remote, proposal: Proposal) -> bool:
-    """Return whether the caller must pass an unanswered write to the loop thread. Return False if the loop thread has
-    already taken it over."""
+    """Return whether the caller must pass an unanswered write to the loop thread.
+
+    The result is False if the loop thread has already taken over the write.
+    """
     return not proposal.sent or remote.take_back(proposal)
 
 

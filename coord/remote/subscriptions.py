@@ -48,18 +48,24 @@ class Sink(Protocol):
         ...
 
     def begin(self, changes: list[Change], revision: int | None) -> None:
-        """Receive the initial keys at `revision`. If the subscription starts in the past, the arguments are [] and
-        None."""
+        """Receive the initial keys as of `revision`.
+
+        If the subscription starts at a past revision, `changes` is empty and `revision` is None.
+        """
         ...
 
     def changed(self, changes: list[Change], revision: int | None) -> None:
-        """Receive the next batch of changes, complete up to `revision`. It is None if the batch ends within a
-        revision."""
+        """Receive the next batch of changes, which is complete up to `revision`.
+
+        `revision` is None if the batch ends partway through a revision.
+        """
         ...
 
     def jumped(self, changes: list[Change], revision: int) -> bool:
-        """Receive the net difference up to `revision`, without the intermediate changes. Return False if the sink
-        cannot use it, which ends the subscription."""
+        """Receive the net difference up to `revision`, without the intermediate changes.
+
+        Return False to end the subscription if the sink needs every change.
+        """
         ...
 
     def end(self, error: CoordError) -> None: ...
@@ -90,12 +96,14 @@ class Subscription:
         return self.asked_at == float("inf")
 
     def continue_from(self, previous: Subscription) -> None:
-        """Resume from the state of `previous`, which must have started and then ended at this subscription's
-        position."""
+        """Take over the state of an earlier subscription.
+
+        `previous` must have started, and must have ended at this subscription's position.
+        """
         self.ready, self.known, self._found = True, previous.known, previous._found
 
     def start_over(self) -> None:
-        """Ask for all keys again, and report each as changed: revisions of two groups cannot be compared."""
+        """Request all keys again and report each as changed, because revisions are not comparable across groups."""
         self.place, self._found = BEGINNING, {}
         if self.known is not None:
             self.known = dict.fromkeys(self.known, -1)
@@ -153,7 +161,7 @@ class Subscription:
 
 
 class WatchSink:
-    """Feeds a `Watch`. A watch without a callback is held by a weak reference, so that it can be garbage collected."""
+    """Delivers changes to a `Watch`. A watch with no callback is weakly referenced, so it can be garbage collected."""
 
     def __init__(
         self, watch: Watch, initial: bool, conflates: bool, begun: Callable[[Any], None] | None, lost: Any
@@ -207,11 +215,10 @@ class WatchSink:
 
 
 class Mirror:
-    """A copy of the keys under one prefix. Any thread may read `copy` once `told` is not below 0."""
+    """A local copy of the keys under one prefix. Any thread may read the copy once it has been fully loaded."""
 
     def __init__(self, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> None:
-        """Create an empty copy. `changed` is called on the loop thread when it is first complete and after each
-        change."""
+        """Create an empty copy. `changed` is called on the loop thread after the initial load and after each change."""
         self.copy = ConfigStore()
         #: `copy` includes everything up to this revision; below 0: it is not complete, or no longer kept up to date.
         self.told = -1
@@ -301,8 +308,10 @@ class Subscriptions:
     """All subscriptions of one client."""
 
     def __init__(self, say: Callable[[Any], bool], note: Callable[[int], None], retry_after: float) -> None:
-        """Create an empty set. `say` sends a message to the attached member, and `note` receives each reported log
-        index."""
+        """Start with no subscriptions.
+
+        `say` sends a message to the attached member. `note` is called with each log index that the member reports.
+        """
         self._say = say
         self._note = note
         self._retry_after = retry_after
@@ -374,14 +383,17 @@ class Subscriptions:
             self.ask_again(observed)
 
     def start_over(self, goes_back: bool) -> None:
-        """Resume in another group, after `home_lost`. Set `goes_back` if that group's revisions are lower than those
-        seen so far, which ends the application's watches."""
+        """Resume all subscriptions in another group. Call this after `home_lost`.
+
+        Set `goes_back` if the new group's revisions are lower than those seen so far, which ends the application's
+        watches.
+        """
         for stream in list(self._streams.values()):
             if isinstance(stream.sink, Mirror):
                 stream.sink.told = -1
             elif goes_back and stream.ready:
                 self._remove(stream.number)
-                stream.sink.end(IdentityError("The group was created again, with new revisions. Open a new watch."))
+                stream.sink.end(IdentityError("The group was recreated, so its revisions restarted. Open a new watch."))
             stream.start_over()
         for observed in self._observed.values():
             observed.index = 0
@@ -473,7 +485,7 @@ def _change(row: KeyRow) -> Change:
 
 def _compacted(prefix: str, revision: int) -> Compacted:
     return Compacted(
-        f"Some changes of {prefix!r} up to revision {revision} are no longer available, because they are too old or "
-        "too many. Read the current state, then watch from its revision.",
+        f"Some changes under {prefix!r} up to revision {revision} are no longer available, because they are too old or "
+        "too numerous. Read the current state, then watch from its revision.",
         revision=revision,
     )

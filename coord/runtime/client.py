@@ -90,7 +90,7 @@ class ClientBackend:
         self._caller.rename(own, owner_of(own, self._instance))
 
     def make_restartable(self, *, lazy: bool, attach: bool) -> None:
-        """Give the coordinator the life cycle of `coord.open`. The arguments are those of `Lifecycle`."""
+        """Make the coordinator restartable, as `coord.open` requires. See `Lifecycle` for the arguments."""
         self._lifecycle = Lifecycle(self._caller, self, lazy=lazy, attach=attach)
 
     def start(self, timeout: float) -> None:
@@ -101,7 +101,9 @@ class ClientBackend:
             self.begin_run(timeout)
         else:
             self._caller.running_loop().check()
-            raise ConfigurationError(f"{self._caller.name!r} is started already. Create another one if you need two.")
+            raise ConfigurationError(
+                f"{self._caller.name!r} is already started. Create a new client if you need a second one."
+            )
 
     def stop(self, timeout: float = 5.0) -> None:
         if self._lifecycle is not None:
@@ -238,7 +240,7 @@ class ClientBackend:
 
 
 def _stop_forgotten(find: Callable[[], Loop | None]) -> None:
-    """Stop a client that was garbage collected. It has no remaining handles, and its session holds nothing."""
+    """Stop a client that was garbage collected. It has no remaining handles, and its session holds no locks."""
     loop = find()
     if loop is not None and loop.running:
         loop.stop_soon(_FORGOTTEN_SECONDS)  # first, because the warning may be raised as an error
@@ -283,7 +285,7 @@ def check_addresses(addresses: object) -> tuple[str, ...]:
         addresses = tuple(addresses.values())
     if not isinstance(addresses, Sequence) or not addresses:
         raise ConfigurationError(
-            f"addresses={addresses!r}: expected addresses of members, such as ['tcp://10.0.0.1:7400']"
+            f"addresses={addresses!r}: expected a list of member addresses, such as ['tcp://10.0.0.1:7400']"
         )
     if (dns := parse_dns(addresses, "addresses")) is not None:
         return (str(dns),)
@@ -297,7 +299,7 @@ def check_addresses(addresses: object) -> tuple[str, ...]:
 
 def _check_cache(cache: object) -> tuple[str, ...]:
     if isinstance(cache, str) or not isinstance(cache, Sequence):
-        raise ConfigurationError(f"cache={cache!r}: expected prefixes, such as ['db/']")
+        raise ConfigurationError(f"cache={cache!r}: expected a list of key prefixes, such as ['db/']")
     for prefix in cache:
         if not isinstance(prefix, str) or len(prefix.encode(errors="replace")) > KEY_BYTES_MAX:
             raise ConfigurationError(

@@ -31,7 +31,7 @@ _SIOCGIFADDR, _IPV6_ADDRESSES = 0x8915, "/proc/net/if_inet6"
 
 
 def with_name(config: MemberConfig) -> MemberConfig:
-    """Return `config` with the default name, if it has DNS seeds and no name.
+    """Return `config` with a default member name filled in, if it uses DNS seeds and does not set a name.
 
     The name is stored in the data directory, which is created if necessary. Processes that call this at the same time
     get the same name. Raises ConfigurationError if the directory is not usable.
@@ -67,7 +67,7 @@ def _name_in_identity(directory: str) -> str | None:
 
 
 def _create_once(path: str, name: str) -> None:
-    """Create the file atomically with its full content, unless another process does so first."""
+    """Atomically create the file that stores the member's name, unless another process creates it first."""
     descriptor, temporary = tempfile.mkstemp(prefix=f"{NAME_FILE}.", dir=os.path.dirname(path))
     try:
         with open(descriptor, "w", encoding="ascii") as file:
@@ -82,11 +82,12 @@ def _create_once(path: str, name: str) -> None:
 
 
 def locate(config: MemberConfig, timeout: float) -> tuple[MemberConfig, DnsResolver | None]:
-    """Return `config` with `bind` and `advertise` filled in, and the resolver for its seeds. Without DNS seeds, return
-    `config` unchanged and None. `config` must have passed `check_seeding`.
+    """Return `config` with `bind` and `advertise` filled in, and the resolver for its DNS seeds.
 
-    Blocks for up to `timeout` seconds if neither argument has an IP address. Raises Unavailable if the address is still
-    unknown then: the name does not resolve, and the machine has several addresses or none.
+    Without DNS seeds, return `(config, None)`. `config` must have passed `check_seeding`.
+
+    Blocks for up to `timeout` seconds if neither `bind` nor `advertise` has an IP address. Raises Unavailable if the
+    address is still unknown by then, because the name does not resolve and the machine has several addresses or none.
     """
     seeds = parse_dns(config.seeds, "seeds")
     if seeds is None:
@@ -104,7 +105,7 @@ def _family(host: str) -> socket.AddressFamily:
 
 
 def family_of(config: MemberConfig) -> socket.AddressFamily:
-    """Return the address family that `advertise` or `bind` requires, or AF_UNSPEC if the DNS answer decides."""
+    """Return the address family that `advertise` or `bind` requires, or AF_UNSPEC if either family works."""
     if (host := own_address(config)) is not None:
         return _family(host)
     # A listener on [::] accepts both families.
@@ -126,15 +127,18 @@ def _discover(resolver: DnsResolver, timeout: float) -> str:
             why = "there is no route to any listed address" if answer.addresses else "the name server did not respond"
             raise Unavailable(
                 f"seeds={str(resolver.seeds)!r}: cannot determine this member's address within {timeout:.3g} s: "
-                f"{answer.error or why}. Nothing was started. Check the name, or pass "
-                f"advertise='tcp://ADDRESS:{resolver.seeds.port}' to start without it."
+                f"{answer.error or why}. Nothing was started. Check the DNS name, or pass "
+                f"advertise='tcp://ADDRESS:{resolver.seeds.port}' to start without waiting for DNS."
             )
         time.sleep(max(0.0, retry_at - clock()))
 
 
 def local_address(listed: Sequence[str]) -> str | None:
-    """Return the IP address of this machine among the `listed` addresses. If there is none, return the address from
-    which this machine would connect to them, because DNS may list a new pod late. None if there is no route."""
+    """Return this machine's IP address from the `listed` addresses.
+
+    DNS may list a new pod late. If this machine is not listed, return the source address that it would use to connect
+    to the listed addresses, or None if there is no route.
+    """
     addresses = [parse_peer(address) for address in listed]
     sources = {address.host: _source_for(address) for address in addresses}
     own = [host for host, source in sources.items() if source == host]
@@ -144,7 +148,7 @@ def local_address(listed: Sequence[str]) -> str | None:
 
 
 def _source_for(address: Address, *, bound: bool = False) -> str | None:
-    """Return the source IP of a connection to `address`, or None if there is no route. Sends nothing.
+    """Return the source IP address for connections to `address`, or None if there is no route. No packet is sent.
 
     bound: require that the source is `address` itself.
     """
@@ -159,7 +163,10 @@ def _source_for(address: Address, *, bound: bool = False) -> str | None:
 
 
 def interface_addresses() -> list[str]:
-    """Return the addresses of this machine's interfaces, except loopback and link-local ones. Empty except on Linux."""
+    """Return the addresses of this machine's network interfaces, excluding loopback and link-local addresses.
+
+    The list is empty on systems other than Linux.
+    """
     if sys.platform != "linux":
         return []
     packed = []

@@ -1,4 +1,4 @@
-"""Seeds behind a DNS name, written `dns+tcp://HOST:PORT`: parsing, and lookups that never block the caller.
+"""Parses DNS seeds of the form `dns+tcp://HOST:PORT`, and resolves them without blocking the caller.
 
 Unlike `peers="dns+tcp://...?members=3"` (`coord.peer_list`), the addresses have no names and change over time.
 """
@@ -43,7 +43,7 @@ class DnsSeeds(NamedTuple):
 
 
 def parse_dns(given: object, field: str) -> DnsSeeds | None:
-    """Return the DNS name in `given`, a string or a list of strings, or None if it has no `dns+` address.
+    """Parse the `dns+` address in `given`, which is a string or a list of strings. Return None if there is none.
 
     Raises ConfigurationError, naming `field`, if the address is malformed or is not the only one.
     """
@@ -52,18 +52,20 @@ def parse_dns(given: object, field: str) -> DnsSeeds | None:
     if text is None:
         return None
     if len(items) > 1:
-        raise ConfigurationError(f"{field}: {text!r} cannot be combined with other addresses. Pass it alone.")
+        raise ConfigurationError(
+            f"{field}: {text!r} cannot be combined with other addresses. Pass it as the only address."
+        )
     if text.startswith("dns+srv://"):
-        raise ConfigurationError(f"{field}: SRV records are not supported. Use address records, as in {_EXAMPLE}.")
+        raise ConfigurationError(f"{field}: SRV records are not supported. Use A or AAAA records, as in {_EXAMPLE}.")
     if "?" in text:
         raise ConfigurationError(
-            f"{field}: {text!r} takes no parameters. '?members=' is for peers. Write it as in {_EXAMPLE}."
+            f"{field}: {text!r} takes no parameters. '?members=' applies only to peers=. Use the form {_EXAMPLE}."
         )
     match = _FORMAT.fullmatch(text)
     if match is None or len(match["host"]) > HOST_BYTES_MAX or not 0 < int(match["port"]) < 1 << 16:
         raise ConfigurationError(
             f"{field}: {text[:300]!r} is not dns+tcp://HOST:PORT with a valid host name and a port from 1 to 65535. "
-            f"Write it as in {_EXAMPLE}."
+            f"A valid example is {_EXAMPLE}."
         )
     if match["host"].replace(".", "").isdigit():
         raise ConfigurationError(
@@ -96,7 +98,7 @@ def look_up_seeds(seeds: DnsSeeds, family: int = socket.AF_UNSPEC) -> Answer:
 
 
 class DnsResolver:
-    """Implements `Seeds.dns`, for one calling thread at a time.
+    """Resolves DNS seeds in the background, for use as `Seeds.dns`. Only one thread may call it at a time.
 
     Each lookup runs on a daemon thread that ends with it, and at most one is in flight. There is no lock and no idle
     thread, so there is nothing to close, and a forked child can keep using the object.
@@ -114,7 +116,7 @@ class DnsResolver:
         return str(self.seeds)
 
     def __call__(self, urgent: bool) -> Answer:
-        """Return the latest answer, and start a lookup if one is due. Never waits for a name server."""
+        """Return the latest DNS result, and start a lookup if one is due. This never waits for a name server."""
         idle = self._thread is None or not self._thread.is_alive()
         answer = self._answer
         if idle and clock() >= answer.resolved_at + (URGENT_SECONDS if urgent else REST_SECONDS):
@@ -127,7 +129,7 @@ class DnsResolver:
         return answer
 
     def wait(self, timeout: float) -> Answer:
-        """Start a lookup if one is due, wait up to `timeout` seconds for it, and return the latest answer."""
+        """Start a lookup if one is due, wait up to `timeout` seconds for it, and return the latest DNS result."""
         self(True)
         if self._thread is not None:
             self._thread.join(max(0.0, timeout))

@@ -1,4 +1,4 @@
-"""A host of an elastic group (`voters=`), as seen by each of its processes.
+"""Runs a host's member in an elastic group, which is a group configured with `voters=`.
 
 The host always runs a member process, but that process may still be joining, or may be a spare. In those cases, it
 declines the host's workers and refers them to the members. When the host's last process stops, the member leaves the
@@ -34,7 +34,10 @@ _LINGER_SECONDS = 1.0
 
 
 class ElasticHost(Host):
-    """A `Host` that restarts a removed member as a new member, and leaves the group when its last process stops."""
+    """A host in an elastic group.
+
+    The host restarts a removed member as a new member, and leaves the group when its last process stops.
+    """
 
     _disposable = True
     _presence: presence.Presence | None = None
@@ -48,7 +51,7 @@ class ElasticHost(Host):
         self._presence = presence.Presence(self._path, deadline - clock())
 
     def _forget_group_if_first(self) -> None:
-        """Let a host that has been restarted as a whole take part in a bootstrap again."""
+        """Forget the previous group if all of the host's processes have restarted, so the host can bootstrap again."""
         files, path = OsFiles(), self._path
         with suppress(OSError):  # the host then keeps waiting for the group, which is safe
             if has_seen_group(files, path) and not is_locked(path) and not presence.is_in_use(path):
@@ -70,7 +73,7 @@ class ElasticHost(Host):
             super().stop(max(0.0, deadline - clock()))
 
     def _await_departure(self, deadline: float, linger_until: float) -> None:
-        """Wait until the member runs here, has left, or is the responsibility of a process that keeps running."""
+        """Block until this process runs the member, the member has left, or another process is responsible for it."""
         while clock() < deadline:
             in_use = presence.is_in_use(self._path)
             if self.member is not None:
@@ -94,8 +97,8 @@ class ElasticHost(Host):
             if isinstance(error, CoordError) and self._will_pass(error):
                 return False
             _log.warning(
-                "%s: cannot start the member to leave its group: %s. The group will replace it after a timeout. "
-                "Call stop() before the interpreter exits.",
+                "%s: cannot start the member to leave its group: %s. The group will replace the member after a "
+                "timeout. Call stop() before the interpreter exits.",
                 *(helper.name, error),
             )
         return True
@@ -106,7 +109,7 @@ class ElasticHost(Host):
         return super().expects_member and not self._is_finished() and (not self._stopping or _can_start_threads())
 
     def _is_finished(self) -> bool:
-        """Return whether this process is stopping and has no reason left to start the member."""
+        """Return whether this process is stopping and no longer needs to start the member."""
         if self._client_stopped:
             return presence.has_left(self._path)
         return self._stopping and not presence.has_member(self._path)
@@ -124,7 +127,11 @@ class ElasticHost(Host):
 
 
 class ElasticSelector(HostSelector):
-    """A `HostSelector` that follows the referrals of the host's member process, and that process's choice of group."""
+    """Selects the member for a `coord.open` client in an elastic group.
+
+    If the host's member process declines the client, the client tries the members that the process suggests. The
+    client also switches groups when that process does.
+    """
 
     def __init__(self, attach: str, rng: random.Random, host: Host) -> None:
         super().__init__(attach, rng, host)

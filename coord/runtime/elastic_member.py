@@ -1,4 +1,4 @@
-"""Connects the member of an elastic group to its host: which clients it accepts, its removal, and its departure."""
+"""Integrates an elastic group's member with its host: declines clients, handles removal, and leaves the group."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _CLOSE_SECONDS = 1.0
 
 
 def serve_host(replica: Replica, loop: Loop, directory: DataDirectory, group: str) -> None:
-    """Set up a member that has just been built."""
+    """Install the elastic group hooks on a newly created member."""
     replica.service.declined = partial(_declined, replica, group_hash(group))
     replica.service.readiness = partial(why_not_ready, replica)
     loop.at_end.append(partial(_retire_if_removed, replica, directory, os.getpid()))
@@ -34,8 +34,11 @@ def serve_host(replica: Replica, loop: Loop, directory: DataDirectory, group: st
 
 
 def leave_if_unused(loop: Loop, directory: str, timeout: float, end_session: bool) -> None:
-    """Leave the group unless a process of this host keeps running, and will take the member over. Blocks for less than
-    `timeout` seconds. end_session: also close the member's own session, which a removed member could not do."""
+    """Leave the group, unless another process on this host is still running and will take over the member.
+
+    Blocks for less than `timeout` seconds. If `end_session` is true, the member first closes its own session, which it
+    could not do after its removal.
+    """
     if timeout <= 0 or not loop.running or presence.is_in_use(directory):
         return
     seconds = timeout - min(_CLOSE_SECONDS, timeout / 5)
@@ -58,11 +61,11 @@ def leave_if_unused(loop: Loop, directory: str, timeout: float, end_session: boo
 
 
 def _declined(replica: Replica, hashed_group: int) -> Declined | None:
-    """Return the answer to a client's Hello if this process has none of the group's data."""
+    """Return the message that declines a client, or None if this member has the group's data and can serve clients."""
     if replica.identity.group_number and not replica.freshness.is_blank:
         return None
     seeking = replica.seeking
-    reason = "it is a spare" if seeking.spare else why_not_ready(replica) or "it catches up"
+    reason = "it is a spare" if seeking.spare else why_not_ready(replica) or "it is catching up"
     known = (*replica.peers().values(), *seeking.member_addresses())
     addresses = [address for address in dict.fromkeys(known) if 0 < len(address.encode()) <= ADDRESS_BYTES_MAX]
     return Declined(
@@ -75,8 +78,11 @@ def _declined(replica: Replica, hashed_group: int) -> Declined | None:
 
 
 def _retire_if_removed(replica: Replica, directory: DataDirectory, pid: int) -> None:
-    """Retire the data directory of a removed member. This runs when the member ends, while it still holds the lock. It
-    also runs in a forked child, which must not write."""
+    """Mark the data directory as retired if its member was removed from the group.
+
+    This runs when the member ends, while it still holds the directory lock. It also runs in a forked child, which must
+    not write.
+    """
     if os.getpid() != pid or not replica.core.removed or directory.lost():
         return
     try:

@@ -17,8 +17,11 @@ _checked = False
 
 @contextmanager
 def loading_etcd() -> Iterator[None]:
-    """Wrap an import from `coord.etcd`. Raises ConfigurationError without the extra, and ImportError if the installed
-    release is not the one that this process has imported."""
+    """Guard an import from `coord.etcd`.
+
+    Raises ConfigurationError if the `etcd` extra is not installed. Raises ImportError if the installed release of coord
+    differs from the release that this process imported.
+    """
     global _checked
     forks.set_hooks()
     with _importing.lock:

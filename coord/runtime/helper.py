@@ -1,5 +1,6 @@
-"""The helper process, as seen by the worker that starts it. It runs the member with `mode="process"`, under gevent, and
-after an automatic move.
+"""Starts and controls the helper process, which runs the member on behalf of a worker.
+
+A helper is used with `mode="process"`, under gevent, and after the member has moved out of a CPU-bound worker.
 
 The helper has its own interpreter, so the application's threads cannot delay the member. The helper exits when the
 worker does, even if the worker is killed. The worker attaches to the member like any other process on the machine.
@@ -99,7 +100,7 @@ class Helper:
     """A handle to the member's helper process. `coord.runtime.host` uses it like a `HostMember`."""
 
     def __init__(self, name: str, attach: str, config: MemberConfig) -> None:
-        """Create the handle. The arguments are those of `HostMember`, and must already be validated."""
+        """Create the handle. It takes the same arguments as `HostMember`, which must already be validated."""
         self.name = name
         self.group = config.group
         self._registry = config.registry
@@ -127,7 +128,9 @@ class Helper:
         except BaseException as error:
             process.close(kill=not isinstance(error, SpawnError))
             if isinstance(error, TimeoutError):
-                raise Unavailable(f"the process of member {self.name!r} did not start within {timeout:g} s") from None
+                raise Unavailable(
+                    f"the helper process for member {self.name!r} did not start within {timeout:g} s"
+                ) from None
             raise
         self._process = process
 
@@ -136,7 +139,7 @@ class Helper:
         try:
             self._tell(START, tuple(this_process() or ()), timeout, self._row)
             if not self._answered.wait(timeout):
-                raise Unavailable(f"the process of member {self.name!r} was not ready within {timeout:g} s")
+                raise Unavailable(f"the helper process for member {self.name!r} was not ready within {timeout:g} s")
             if self._error is not None:
                 raise self._error
             self._unexpose = expose(self._source, self._registry)
@@ -145,8 +148,11 @@ class Helper:
             raise
 
     def start_and_stop(self, timeout: float) -> None:
-        """Start the member in a new process and stop it again, without a thread in this process. Use it instead of
-        `load`. Blocks for about `timeout` seconds at most. Raises SpawnError, or the errors of `start`."""
+        """Start the member in a new process and then stop it, without starting a thread in this process.
+
+        Use this method instead of `load`. It blocks for about `timeout` seconds at most. Raises SpawnError, or the same
+        errors as `start`.
+        """
         deadline = clock() + timeout
         process = self._process = PythonProcess("coord.runtime.helper_main", detached=False)
 
@@ -179,7 +185,7 @@ class Helper:
                 answer = self._reports.get(timeout=_PATIENCE)
             except Empty:
                 raise Unavailable(
-                    f"the process of member {self.name!r} did not respond within {_PATIENCE:g} s"
+                    f"the helper process for member {self.name!r} did not respond within {_PATIENCE:g} s"
                 ) from None
             self._asked = False
             if not answer:
@@ -200,9 +206,9 @@ class Helper:
         logs.flush(_FLUSH_SECONDS)
 
     def outlast(self) -> None:
-        """Block until the process has ended, then raise the reason."""
+        """Block until the helper process has ended, then raise an error that gives the reason."""
         self._over.wait()
-        raise self._error or CoordError(f"the process of member {self.name!r} has died")
+        raise self._error or CoordError(f"the helper process for member {self.name!r} has died")
 
     def _tell(self, *message: Any) -> None:
         assert self._process is not None, "load() must be called first"
@@ -221,13 +227,16 @@ class Helper:
                 if kind in (READY, FAILED):
                     self._answered.set()
         finally:
-            self._error = self._error or CoordError(f"the process of member {self.name!r} died")
+            self._error = self._error or CoordError(f"the helper process for member {self.name!r} died")
             self._over.set()
             self._answered.set()
 
 
 def _forward(name: str, level: int, text: str) -> None:
-    """Log a record of the helper. The application's handlers run on another thread, since they may block or raise."""
+    """Log a record received from the helper process.
+
+    The application's handlers run on another thread, because they may block or raise.
+    """
     log = logs.Log(name)
     write = log.error if level >= logging.ERROR else log.warning if level >= logging.WARNING else log.info
     write("%s", text)

@@ -1,4 +1,4 @@
-"""The program of the helper process. `coord.runtime.helper` starts it.
+"""The entry point of the helper process, which `coord.runtime.helper` starts.
 
 It ends when it is asked to, when its member ends, or when the worker that started it ends.
 """
@@ -58,7 +58,7 @@ def main(channel: int) -> int:
 
 
 def serve(incoming: int, sender: Sender, reporter: Reporter) -> int:
-    """Run the member as the messages on the file descriptor `incoming` request, and return the exit status."""
+    """Run the member, controlled by messages read from the file descriptor `incoming`. Return the exit status."""
     for number in _IGNORED:
         signal.signal(number, signal.SIG_IGN)
     logger = logging.getLogger("coord")
@@ -101,7 +101,7 @@ def serve(incoming: int, sender: Sender, reporter: Reporter) -> int:
 
 
 def _answer_until_stop(requests: Iterator[Any], sender: Sender, read: Callable[[], tuple[Any, ...]]) -> float:
-    """Answer each REPORT. Returns the timeout for stopping the member."""
+    """Answer status requests until the worker asks to stop. Return the timeout for stopping the member."""
     for kind, *rest in requests:
         if kind == STOP:
             return float(rest[0])
@@ -123,5 +123,5 @@ def _wait(fd: int, worker: Process | None) -> None:
         except ProcessLookupError:
             return
         except OSError as error:
-            logging.getLogger("coord.host").info("the worker that started this process cannot be watched: %s", error)
+            logging.getLogger("coord.host").info("cannot watch the worker that started this process: %s", error)
     poll.poll()

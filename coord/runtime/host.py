@@ -77,7 +77,7 @@ _LOAD_SECONDS = 15.0
 
 
 class HostMember(MemberBackend):
-    """The member, in the process that runs it. It also serves the other processes of its host."""
+    """The member that the processes of a host share, as seen by the process that runs it."""
 
     def __init__(self, attach: str, config: MemberConfig, *, publish: bool = False) -> None:
         """Create the member without starting it.
@@ -119,8 +119,10 @@ class HostMember(MemberBackend):
             super()._leave(loop, timeout, end_session)
 
     def prepare(self) -> bool:
-        """Import the modules that `start` needs, so that another thread can call it at any time. Return whether metrics
-        are enabled."""
+        """Import the modules that `start` needs, and return whether metrics are enabled.
+
+        After this call, another thread can call `start` at any time.
+        """
         return load(self.config.registry, self._site)
 
     @property
@@ -157,12 +159,12 @@ class HostMember(MemberBackend):
         return close
 
     def compare(self, path: str, found: StoredIdentity) -> None:
-        """Raise IdentityError, as `start` would, if the identity `found` at `path` is not this member's."""
+        """Raise IdentityError if the identity stored at `path` does not belong to this member, as `start` would."""
         known = found.fingerprint if self._unresolved is not None else self._fingerprint
         compare(path, found, self.group, self.name, known)
 
     def outlast(self, timeout: float | None = None) -> None:
-        """Block until the member ends, then raise the reason. Return after `timeout` seconds, if given."""
+        """Block until the member stops, then raise an error that gives the reason. Return if `timeout` passes first."""
         assert self._caller.loop is not None, "the member has not been started"
         if self._caller.loop.outlast(timeout):
             self._caller.loop.check()
@@ -253,7 +255,10 @@ class Host:
 
     @property
     def running(self) -> HostMember | None:
-        """The member that this process is running or starting on a thread, or None. It may serve before it is ready."""
+        """The member that this process is running or starting on a thread, or None.
+
+        The member may serve clients before it is ready.
+        """
         member = self.member or self._candidate
         return member if isinstance(member, HostMember) and member.begun else None
 
@@ -263,10 +268,10 @@ class Host:
         return self.problem is None
 
     def begin_stop(self) -> None:
-        """Record that this process is about to stop its client, and to call `stop` after that."""
+        """Record that this process is about to stop its client and then call `stop`."""
 
     def hand_over(self, timeout: float) -> None:
-        """If the member runs here and leads, hand its leadership over to another member of the group."""
+        """Transfer leadership to another member if this process runs the group's leader."""
         member = self.member
         if not isinstance(member, HostMember) or timeout <= 0:
             return  # a member in a helper process transfers leadership when it stops
@@ -278,7 +283,9 @@ class Host:
             _log.info("%s: %s", member.name, error)
 
     def stop(self, timeout: float) -> None:
-        """Stop the member if it runs here, and never run it again. Idempotent, and returns within about `timeout`.
+        """Stop the member if this process runs it, and prevent restarts.
+
+        This method is idempotent, and returns within about `timeout` seconds.
 
         Stop the client first, because this process can take the member over only until this call. If all processes on a
         machine stop together, each needs the member to end its session.
@@ -351,8 +358,11 @@ class Host:
         self._failed(error, "stopped unexpectedly")
 
     def _move(self, member: HostMember, apart: Callable[[], Helper]) -> None:
-        """Move the member to a helper process, unless the application could notice. For attached processes this is a
-        takeover, and they lose nothing. If the helper ends, the member starts on a thread again."""
+        """Move the member to a helper process, unless the extra process could interfere with the application.
+
+        Attached processes see an ordinary takeover and lose nothing. If the helper ends, the member starts on a thread
+        again.
+        """
         if obstacle := member.obstacle_to_move():
             self._stay(member, obstacle)
             return
@@ -368,7 +378,7 @@ class Host:
             helper.stop(0.0)
             self._stay(member, obstacle)
             return
-        _log.info("%s: threads of this process are CPU-bound, so the member moves to a helper process", member.name)
+        _log.info("%s: threads of this process are CPU-bound, so the member is moving to a helper process", member.name)
         self.hand_over(_MOVE_SECONDS)
         with self._changing:
             if self._leaving.is_set():
@@ -388,10 +398,10 @@ class Host:
             )
 
     def _try(self, made: Helper | None = None) -> None:
-        """Take the lock, if it is free, and run the member."""
+        """Run the member in this process if the directory lock is free. Log any failure."""
         try:
             if self._attempt(_START_SECONDS, made):
-                _log.info("the member of %s now runs in this process (pid %d)", self._path, os.getpid())
+                _log.info("the member for data_dir %s is now running in this process (pid %d)", self._path, os.getpid())
         except Exception as error:
             # Whatever the error is, another process may succeed, and the group may live on other hosts.
             self._failed(error, "failed to start in this process")
@@ -400,8 +410,11 @@ class Host:
                 made.stop(0.0)
 
     def _attempt(self, timeout: float, made: Helper | None = None) -> bool:
-        """Try to run the member here, and return whether it runs. False means that another process holds the lock or is
-        just releasing it. `made` is an already loaded helper process to use, if any."""
+        """Try to run the member in this process, and return whether it is running.
+
+        False means that another process holds the directory lock or is just releasing it. `made` is an already loaded
+        helper process to use, if any.
+        """
         if self._tell_if_lost():
             # Starting from an empty directory would create a different member, possibly of another group.
             raise directory_lost(self._path)
@@ -431,7 +444,7 @@ class Host:
         return False
 
     def _new_member(self, timeout: float) -> HostMember | Helper:
-        """Return a member that is ready to start: on a thread if it needs a helper process and none can run."""
+        """Return a member that is ready to start. Fall back to a thread if a helper process cannot be started."""
         member = self._make()
         if isinstance(member, HostMember):
             return member
@@ -477,7 +490,7 @@ class Host:
         self._failures = self._failures + 1 if now < self._not_before + 2 * _REST_MAX else 1
         rest = min(_REST_MAX, _REST_MIN * (1 << min(self._failures - 1, 10))) * _jitter()
         self._not_before = now + rest
-        _log.warning("the member of %s %s: %s. Retrying in %.1f s.", self._path, what, error, rest)
+        _log.warning("the member for data_dir %s %s: %s. Retrying in %.1f s.", self._path, what, error, rest)
 
     def _pause(self) -> float:
         """Return the seconds to wait before the next attempt to take the lock."""
@@ -528,8 +541,10 @@ class HostSelector(MemberSelector):
 
 
 def attach_address(path: str) -> str:
-    """Return the address at which the member with the absolute data directory `path` serves local processes. Raise
-    ConfigurationError if there is no usable location for the socket."""
+    """Return the socket address at which the member in the data directory `path` serves local processes.
+
+    `path` must be absolute. Raises ConfigurationError if there is no usable location for the socket.
+    """
     return f"ipc://{place_of(path, ATTACH)}"
 
 

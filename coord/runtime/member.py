@@ -78,7 +78,7 @@ class MemberBackend:
     def __init__(
         self, coordinator: Coordinator, config: MemberConfig, healthcheck: Callable[[], object] | None = None
     ) -> None:
-        """Check `config`, and start nothing. `coordinator` also serves the `coord` commands that reach the member."""
+        """Validate `config` without starting the member. `coordinator` also serves `coord` CLI commands."""
         self.coordinator, self.config, self._healthcheck = coordinator, config, healthcheck
         self.name, self.group, self.options = config.name or ALONE, config.group, check_member(config.options)
         self._caller = caller_of(coordinator)
@@ -101,7 +101,7 @@ class MemberBackend:
         if self._caller.loop is not None:
             # Raises if the node was stopped, or if it was started by the parent of this forked child.
             self._caller.running_loop().check()
-            raise ConfigurationError(f"node {self.name!r} is started already. Create another Node for a second member.")
+            raise ConfigurationError(f"node {self.name!r} is already started. Create another Node for a second member.")
         # A node may be made before a fork, and started in the child.
         self._caller.pid = os.getpid()
         if self._unresolved is not None:
@@ -182,7 +182,7 @@ class MemberBackend:
         forgotten.let_go(self, self._place())
 
     def _leave(self, loop: Loop, timeout: float, end_session: bool) -> None:
-        """Change the membership as the settings require before a stop, for which `timeout` seconds are left."""
+        """Apply any membership change that the settings require before stopping, within `timeout` seconds."""
         if self.config.leave_on_stop:
             _give_up_vote(loop, timeout * _LEAVING)
 
@@ -244,7 +244,7 @@ class MemberBackend:
     # -- starting
 
     def _locate(self, timeout: float) -> None:
-        """With DNS seeds, determine this member's addresses and give the seeds their resolver."""
+        """Determine this member's addresses and set up the resolver, if the member uses DNS seeds."""
         config, resolver = locate(self.config, timeout)
         if self._seeds is not None and resolver is not None:
             self.config, self._seeds = config, self._seeds._replace(dns=resolver)
@@ -269,8 +269,8 @@ class MemberBackend:
         try:
             if self.config.voters and set_aside_if_retired(directory, self._fingerprint, _mint):
                 _log.warning(
-                    "%s: this member was removed from its group, and joins again as a new member. Its previous data is "
-                    "in %s/%s*.",
+                    "%s: this member was removed from its group, and is rejoining as a new member. Its previous data "
+                    "is in %s/%s*.",
                     *(self.name, directory.path, PREVIOUS),
                 )
         except BaseException:
@@ -374,7 +374,7 @@ class MemberBackend:
         owners.watch(deaths, loop.background, path, session)
 
     def _is_alone(self, directory: DataDirectory | None) -> bool:
-        """Return whether no running code can still rely on the locks of an earlier process of this member.
+        """Return True if it is certain that nothing still relies on the locks of this member's previous process.
 
         Holding the directory lock proves that the earlier process is dead, if the directory was last used since this
         machine booted. However, a leader's work may continue after its node was stopped, and programs of `coord lock
@@ -412,12 +412,12 @@ _left_at_work: set[str] = set()
 
 
 def _is_exposed(config: MemberConfig) -> bool:
-    """Return whether other machines can connect without a key. Raises ConfigurationError unless that is allowed."""
+    """Return whether other machines can connect without a key. Raise ConfigurationError if that is not allowed."""
     return check_exposure(config.bind, config.insecure or config.keys is not None) and config.keys is None
 
 
 def _status_of(find: Callable[[], MemberBackend | None], loop: Loop) -> Status:
-    """Return the status without the state hash, on any thread and without involving the loop."""
+    """Return the member's status without the state hash. This works on any thread and does not wait for the loop."""
     member = find()
     if member is None:
         raise ClosedError(f"member {loop.name!r} has been stopped")
@@ -425,7 +425,7 @@ def _status_of(find: Callable[[], MemberBackend | None], loop: Loop) -> Status:
 
 
 def _give_up_vote(loop: Loop, timeout: float) -> None:
-    """Demote the member to a learner. If that times out, or the member has already ended, it stops as a voter."""
+    """Demote the member to a learner. The member remains a voter if this times out or the member has already ended."""
     deadline = loop.clock() + timeout
     with suppress(CoordError):
         loop.call(lambda: member_of(loop).absence.leave(), max(0.0, timeout))
@@ -434,7 +434,7 @@ def _give_up_vote(loop: Loop, timeout: float) -> None:
 
 
 def _stop_forgotten(loop: Loop, control: Control, unexpose: Callable[[], None] | None, life: LifeLock | None) -> None:
-    """Stop a node that was garbage collected. Unlike in `Node.stop`, no leader work can still be running."""
+    """Stop a node that was garbage collected. No leader-only tasks can still be running at this point."""
     control.wind_up()
     if unexpose is not None:
         unexpose()
@@ -445,8 +445,10 @@ def _stop_forgotten(loop: Loop, control: Control, unexpose: Callable[[], None] |
 
 
 def _check_files(replica: Replica, directory: DataDirectory | None, transport: Transport) -> None:
-    """Stop the member if its directory was deleted or moved, because the lock there no longer excludes other processes.
-    Otherwise create deleted socket files again."""
+    """Stop the member if its data directory was deleted or moved. Otherwise, recreate any deleted socket files.
+
+    The lock in a deleted or moved directory no longer excludes other processes.
+    """
     if directory is not None and directory.lost():
         replica.fail(directory_lost(directory.path))
     else:

@@ -37,7 +37,7 @@ _HOST_NAME_MAX, _SUFFIX_BYTES = 54, 4
 
 @dataclass(frozen=True, kw_only=True)
 class MemberConfig:
-    """The arguments of `coord.Node` that describe the member, as given. `MemberBackend` checks them."""
+    """The unvalidated arguments of `coord.Node` that describe the member. `MemberBackend` validates them."""
 
     name: str | None = None
     bind: str | None = None
@@ -64,7 +64,7 @@ def check_group(group: str) -> None:
 
 
 def sort_peers(peers: Mapping[str, str] | DnsName | None) -> tuple[DnsName | None, Mapping[str, str] | None]:
-    """Split `peers` into a DNS name still to be resolved, and addresses already known; one of them is None."""
+    """Return `(dns_name, None)` if `peers` is a DNS name that must be resolved, and `(None, peers)` otherwise."""
     return (peers, None) if isinstance(peers, DnsName) else (None, peers)
 
 
@@ -100,7 +100,9 @@ def check_members(
         )
     if len(set(peers.values())) != len(peers):
         twice = sorted({address for address in peers.values() if list(peers.values()).count(address) > 1})
-        raise ConfigurationError(f"peers= gives {twice[0]!r} to more than one member. Each needs its own address.")
+        raise ConfigurationError(
+            f"peers= assigns {twice[0]!r} to more than one member. Each member needs its own address."
+        )
     if any(map(is_long, peers)) and not fits(membership_of(peers)):
         raise ConfigurationError(
             f"peers: the names and addresses of {len(peers)} members do not fit in a message. Shorten them."
@@ -122,7 +124,7 @@ def check_expect(expect: int | None, peers: int | None) -> None:
         raise ConfigurationError(f"expect={expect!r}: expected the number of initial members, or None")
     if peers is not None and not peers // 2 < expect <= peers:
         raise ConfigurationError(
-            f"expect={expect} of {peers} peers: expected a majority, from {peers // 2 + 1} to {peers}"
+            f"expect={expect} of {peers} peers is invalid. It must be a majority, from {peers // 2 + 1} to {peers}."
         )
 
 
@@ -147,8 +149,8 @@ def check_seeding(config: MemberConfig) -> Seeds | None:
         seeds = Seeds((), 0 if config.join else config.expect or config.voters or 0)
     elif config.voters and (config.name is None or config.bind is None):
         raise ConfigurationError(
-            f"seeds={config.seeds!r} is a fixed list of addresses: expected name and bind with it. Pass both, or use "
-            "seeds='dns+tcp://HOST:PORT' for all addresses of a DNS name."
+            f"seeds={config.seeds!r} is a fixed list of addresses, which requires name= and bind=. Pass both, or use "
+            "seeds='dns+tcp://HOST:PORT' to discover the addresses through DNS."
         )
     elif config.peers or config.name is None or config.bind is None:
         raise ConfigurationError("seeds= requires name= and bind=, and cannot be combined with peers=.")
@@ -187,19 +189,19 @@ def _check_voters(config: MemberConfig, dns: DnsSeeds | None) -> None:
         raise ConfigurationError("voters= needs data_dir=. The directory does not have to outlive the machine.")
     if config.leave_on_stop:
         raise ConfigurationError(
-            "voters= cannot be combined with leave_on_stop=True. With voters=, a member always leaves at a clean "
-            "stop. Remove leave_on_stop."
+            "voters= cannot be combined with leave_on_stop=True. With voters=, a member always leaves the group on a "
+            "clean shutdown. Remove leave_on_stop."
         )
 
 
 def _check_dns_addresses(config: MemberConfig, dns: DnsSeeds) -> None:
-    """Reject addresses that DNS could never list, and a public port without keys."""
+    """Reject addresses that DNS could never return. Also reject listening on all interfaces without CURVE keys."""
     if config.advertise is not None:
         advertise = parse_peer(config.advertise, "advertise")
         if advertise.port != dns.port or not advertise.fixed:
             raise ConfigurationError(
-                f"advertise={config.advertise!r} can never be listed by {dns}. Pass an IP address with that port, as "
-                f"in 'tcp://10.0.0.1:{dns.port}', or omit advertise."
+                f"advertise={config.advertise!r} can never be listed by {dns}. Pass an IP address with the same port, "
+                f"as in 'tcp://10.0.0.1:{dns.port}', or omit advertise."
             )
     if config.bind is not None:
         bind = parse_bind(config.bind)
@@ -210,7 +212,7 @@ def _check_dns_addresses(config: MemberConfig, dns: DnsSeeds) -> None:
             )
         if config.advertise is None and not bind.numeric and bind.host != "*":
             raise ConfigurationError(
-                f"bind={config.bind!r} has a name, but {dns} lists IP addresses. Omit bind, use an IP address in it, "
+                f"bind={config.bind!r} uses a name, but {dns} lists IP addresses. Omit bind, bind to an IP address, "
                 "or also pass advertise."
             )
     elif config.keys is None and not config.insecure:
@@ -222,8 +224,11 @@ def _check_dns_addresses(config: MemberConfig, dns: DnsSeeds) -> None:
 
 
 def own_address(config: MemberConfig) -> str | None:
-    """Return the IP address in `advertise` or else `bind`, in the form that a DNS answer has. Return None if they are
-    absent or mean every interface. For a `config` with DNS seeds that has passed `check_seeding`."""
+    """Return the normalized IP address from `advertise`, or from `bind` if `advertise` is not set.
+
+    Return None if neither is set, or if the address is a wildcard. `config` must have DNS seeds, and must have passed
+    `check_seeding`.
+    """
     given = config.advertise or config.bind
     host = "*" if given is None else parse_bind(given).host
     if host == "*" or (address := ipaddress.ip_address(host)).is_unspecified:
@@ -239,7 +244,7 @@ def generate_name() -> str:
 
 
 def check_member_keys(config: MemberConfig) -> Keys | None:
-    """Check and return `config.keys`. A name that is still to be generated is checked by example."""
+    """Validate and return `config.keys`. If the member's name has not been generated yet, a sample name is used."""
     generated = config.name is None and config.voters is not None
     return check_keys(config.keys, generate_name() if generated else config.name or ALONE, generated=generated)
 
@@ -253,15 +258,15 @@ def check_seeds(seeds: Sequence[str] | str, own: str, expect: int | None, join: 
         )
     for address in given:
         parse_peer(address, "seeds")
-    parse_peer(own, "advertise (or else bind)")
+    parse_peer(own, "advertise (which defaults to bind)")
     check_expect(expect, None)
     addresses = tuple(dict.fromkeys(given))
     if expect == len(addresses) + 1 and own not in addresses:
         addresses += (own,)
     if expect is not None and not join and expect <= len(addresses) // 2:
         raise ConfigurationError(
-            f"expect={expect} of {len(addresses)} seeds: the others could bootstrap a second group. Set expect to at "
-            f"least {len(addresses) // 2 + 1}, or list fewer seeds."
+            f"expect={expect} of {len(addresses)} seeds is not a majority, so the remaining seeds could bootstrap a "
+            f"second group. Set expect to at least {len(addresses) // 2 + 1}, or list fewer seeds."
         )
     return Seeds(addresses, 0 if join else expect or len(addresses))
 
@@ -291,7 +296,7 @@ def warn_of_even(name: str, members: int) -> None:
 
 
 def _check_dialled(name: str, bind: str, dialled: str) -> None:
-    """Warn if the others dial another port, or path, than the member listens on."""
+    """Warn if the other members dial a different port or socket path from the one that this member listens on."""
     if not leads_to(dialled, bind):
         _log.warning(
             "%s: this member listens on %s, but peers lists it at %s. Correct one of the addresses, or pass "
@@ -313,7 +318,7 @@ def _check_descriptors(name: str, clients: int) -> None:
 
 
 def check_exposure(bind: str | None, allowed: bool) -> bool:
-    """Return whether other machines can reach the member. Raise ConfigurationError if so, unless it is `allowed`."""
+    """Return whether other machines can reach the member. Raise ConfigurationError if that is not `allowed`."""
     exposed = bind is not None and not is_local(bind)
     if exposed and not allowed:
         raise ConfigurationError(

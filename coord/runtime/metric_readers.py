@@ -37,7 +37,10 @@ _SESSIONS_MAX = 5000
 
 
 class WorkerReader:
-    """Implements `coord.metrics.by_name.Reader` for a worker of `coord.open`. Its member reports everything else."""
+    """Reads the metrics of a `coord.open` worker. The host's member reports the group's metrics separately.
+
+    This class implements `coord.metrics.by_name.Reader`.
+    """
 
     def __init__(self, caller: Caller, loop: Loop) -> None:
         # The metrics must not keep a coordinator alive that the application has dropped.
@@ -50,7 +53,7 @@ class WorkerReader:
         return self._loop.engine.counters
 
     def notice_changes(self) -> None:
-        """Report changes in the values that are polled instead of counted. Call this about once a second."""
+        """Notify the metrics publisher if a polled value has changed. Call this about once a second."""
         engine = self._loop.engine
         numbers = engine.unanswered, len(engine.watches), engine.numbering.given_up
         if numbers != self._noticed:
@@ -79,8 +82,10 @@ class WorkerReader:
 
 
 class ClientReader(WorkerReader):
-    """Reads a client of `coord.connect`. It has no copy of the state, so it shows the job records and the
-    timetables that it has read."""
+    """Reads the metrics of a `coord.connect` client.
+
+    A client has no copy of the replicated state, so it reports only the job records and schedules that it has read.
+    """
 
     def __init__(self, caller: Caller, loop: Loop) -> None:
         super().__init__(caller, loop)
@@ -92,7 +97,7 @@ class ClientReader(WorkerReader):
         self._executor: Dispatcher | None = None
 
     def load_job_records(self) -> None:
-        """Read the record of each newly defined job in the background: its next call may be hours away."""
+        """Load the record of each newly defined job in the background, because the job may not run for hours."""
         caller = self._caller()
         if caller is None or len(self._loaded) == len(caller.job_names):
             return
@@ -113,7 +118,7 @@ class ClientReader(WorkerReader):
         except (Unavailable, QueueFull):
             self._loaded.discard(name)
         except (CoordError, ValueError) as error:
-            _log.info("Job %r: its record cannot be read for the metrics: %s", name, error)
+            _log.info("Cannot read the record of job %r for the metrics: %s", name, error)
 
     def _on_record(self, path: str, value: object) -> None:
         if (summary := summarize(path, value)) is not None:
@@ -134,7 +139,7 @@ class ClientReader(WorkerReader):
 
 
 class MemberReader(WorkerReader):
-    """Reads a member, with the group's replicated state."""
+    """Reads the metrics of a member, including those derived from the replicated state."""
 
     def __init__(self, caller: Caller, loop: Loop, status: Callable[[], Status]) -> None:
         """Create the reader. `status` must return the member's status without involving the loop."""

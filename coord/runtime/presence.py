@@ -1,4 +1,4 @@
-"""Tracks whether any process still uses a data directory, so that only the last one makes its member leave the group.
+"""Tracks which processes use a data directory, so that the member leaves its group only when the last process stops.
 
 Each process holds a shared lock on one file until it begins to stop, and checks for other holders only after that. So
 if several processes stop together, at least one finds none. The kernel releases the lock of a process that is killed.
@@ -38,7 +38,7 @@ class Presence:
             while not _try_lock(self._descriptor, fcntl.LOCK_SH):
                 if clock() >= deadline:
                     self.release()
-                    raise Unavailable(f"A paused process has locked {directory}/{_FILE}. Resume it or end it.")
+                    raise Unavailable(f"A paused process has locked {directory}/{_FILE}. Resume or kill that process.")
                 time.sleep(POLL_SECONDS)
         except OSError as error:
             self.release()
@@ -47,15 +47,19 @@ class Presence:
             ) from error
 
     def release(self) -> None:
-        """Remove the mark. Idempotent."""
+        """Stop marking this process as a user of the data directory. This method is idempotent."""
         descriptor, self._descriptor = self._descriptor, -1
         with suppress(OSError):
             self._files.close(descriptor)
 
 
 def is_in_use(directory: str) -> bool:
-    """Return whether a process has a `Presence`, or is making this same check and will find none. If that cannot be
-    determined, return True: a member that stops without leaving is replaced like one that was killed."""
+    """Return whether any process is still using the data directory.
+
+    The result is also True while another process is making the same check, because that process will find the directory
+    unused. If the check fails, the result is True too. That is safe, because a member that stops without leaving is
+    replaced as if it had been killed.
+    """
     try:
         with _opened(directory) as descriptor:
             return not _try_lock(descriptor, fcntl.LOCK_EX)
@@ -79,7 +83,7 @@ def has_left(directory: str) -> bool:
 
 
 def has_member(directory: str) -> bool:
-    """Return whether the directory belongs to a member of a group, as far as the directory shows."""
+    """Return whether the directory's files show that it belongs to a current member of a group."""
     try:
         identity = read_identity(OsFiles(), directory)
     except (OSError, ValueError, IdentityError):

@@ -58,14 +58,14 @@ class SharedBackend(ClientBackend):
         cache: Sequence[str],
         process: str | None = None,
     ) -> None:
-        """Create the backend. The arguments are those of `coord.open`."""
+        """Create the backend. See `coord.open` for the arguments."""
         data_dir = config.data_dir
         if mode not in ("auto", "thread", "process"):
             raise ConfigurationError(f'mode={mode!r}: expected "auto", "thread" or "process"')
         path = os.fspath(data_dir) if isinstance(data_dir, str | os.PathLike) else None
         if not isinstance(path, str) or not path or "\0" in path:
             raise ConfigurationError(
-                f"data_dir={data_dir!r}: expected the directory that the processes of a host share"
+                f"data_dir={data_dir!r}: expected the path of a directory that this host's processes share"
             )
         # Other processes may have another working directory.
         self._data_dir = os.path.realpath(expand_path(path))
@@ -89,7 +89,7 @@ class SharedBackend(ClientBackend):
             self._caller.at_each_start(lambda loop: watch_health(coordinator.session, loop, healthcheck))
 
     def _configure(self, config: MemberConfig) -> None:
-        """Check the member's settings, and use them from now on."""
+        """Validate the member's settings, and use them for all later starts."""
         attach, mode = self._attach, self._mode
         made = self._wanted = HostMember(attach, config)
         self.config, self._member_name = config, made.name
@@ -120,7 +120,7 @@ class SharedBackend(ClientBackend):
                 return replace(member.status(), name=self._caller.name)
             except CoordError as error:
                 # The member has just ended; the status of another one will do.
-                _log.info("%s: its member does not answer: %s", self._caller.name, error)
+                _log.info("%s: the local member did not respond: %s", self._caller.name, error)
         apart = self._host.member
         status = super().status()
         return replace(status, role=apart.status().role) if isinstance(apart, Helper) else status

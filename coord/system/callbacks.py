@@ -43,15 +43,17 @@ def check_callable(fn: object, what: str) -> None:
 
 
 def check_sync(fn: Any, what: str) -> None:
-    """Like `check_callable`, and also reject a coroutine function."""
+    """Raise TypeError unless `fn` is a regular callable. Coroutine and generator functions are rejected."""
     check_callable(fn, what)
     if is_async(fn):
         raise _would_not_run(fn, what, _REMEDY)
 
 
 def check_result(result: T, what: str) -> T:
-    """Return the `result` of a function whose value or completion matters. Raise TypeError if it is an awaitable or a
-    generator. A coroutine is closed, so that it cannot run later."""
+    """Return a callback's `result`, or raise TypeError if the result is an awaitable or a generator.
+
+    Use this where the callback's value or completion matters. A coroutine is closed, so that it cannot run later.
+    """
     if isawaitable(result) or isinstance(result, Generator | AsyncGenerator):
         if isinstance(result, Coroutine):
             result.close()
@@ -63,8 +65,10 @@ def check_result(result: T, what: str) -> T:
 
 
 def check_ignored(result: object, what: str) -> None:
-    """Like `check_result`, for a callback whose result is ignored. It may return a task or a future, which runs without
-    being awaited."""
+    """Validate the result of a callback whose return value is ignored.
+
+    This works like `check_result`, but allows a task or a future, which runs without being awaited.
+    """
     if result is not None and not hasattr(result, "add_done_callback"):
         check_result(result, what)
 

@@ -13,7 +13,7 @@ _PR_GET_CHILD_SUBREAPER = 37
 
 
 def why_noticeable() -> str:
-    """Return why the application could notice a detached process that starts now, or "" if it cannot."""
+    """Return the reason why starting a detached process could affect the application, or "" if it is safe."""
     try:
         if _is_subreaper():
             return "this process is a subreaper, so it would adopt the helper process"
@@ -39,7 +39,11 @@ def _is_subreaper() -> bool:
 
 
 def _receives_sigchld() -> bool:
-    """Ask the kernel, which also knows handlers set in C. A blocked signal may be read with sigwait or signalfd."""
+    """Return whether this process handles or blocks SIGCHLD.
+
+    This asks the kernel, which also knows about handlers installed by C code. A blocked signal counts because it may be
+    read with sigwait or signalfd.
+    """
     with open("/proc/self/status", "rb") as file:
         masks = [int(line.split()[1], 16) for line in file if line.startswith((b"SigCgt:", b"SigBlk:"))]
     return any(mask >> (signal.SIGCHLD - 1) & 1 for mask in masks)

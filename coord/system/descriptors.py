@@ -18,7 +18,7 @@ _owners: set[Descriptors] = set()
 
 
 class Descriptors:
-    """The open files of one owner."""
+    """A set of open files that are closed automatically in every forked child."""
 
     def __init__(self) -> None:
         self._open: set[int] = set()
@@ -33,7 +33,7 @@ class Descriptors:
         return descriptor
 
     def close(self, descriptor: int) -> None:
-        """Close the file, unless a fork has already closed it. In that case its number may have been reused."""
+        """Close the file, unless it was already closed after a fork and its file descriptor may have been reused."""
         with forks.postponed():
             if descriptor in self._open:
                 self._open.discard(descriptor)
@@ -65,7 +65,7 @@ _sockets = _Sockets()
 
 
 def owned_socket(make: Callable[[], socket.socket]) -> socket.socket:
-    """Return the new socket from `make`, which must not block. Every forked child closes that socket."""
+    """Create a socket that is closed in every forked child. `make` creates the socket and must not block."""
     forks.mind(_sockets)
     with forks.postponed():
         made = make()

@@ -77,7 +77,7 @@ class TaskWaiter:
 
 
 def outcome_of(work: Future[T]) -> asyncio.Future[T]:
-    """Return a future of this event loop for the outcome of `work`. Cancelling it does not cancel `work`."""
+    """Wrap the concurrent future `work` in an asyncio future. Cancelling the wrapper does not cancel `work`."""
     landing = Landing[T]()
 
     def land(work: Future[T]) -> None:
@@ -95,7 +95,7 @@ def running_event_loop() -> asyncio.AbstractEventLoop | None:
 
 
 def when_set(event: threading.Event, listener: Callable[[], None]) -> Callable[[], None]:
-    """Call `listener`, at least once, when one of coord's events is set. Returns a function that unsubscribes it."""
+    """Call `listener` at least once when `event` is set. Return a function that unsubscribes the listener."""
     assert isinstance(event, Event), "Expected a coord.system.threads.Event."
     event.listeners.append(listener)
     if event.is_set():
@@ -119,7 +119,9 @@ def this_task() -> asyncio.Task[Any]:
 
 
 class Interruption:
-    """Lets any thread cancel the task that created it. When the block exits, another error replaces the CancelledError.
+    """Lets any thread cancel the asyncio task that is running a `with` block.
+
+    When the block exits, the CancelledError is replaced with a more specific error.
 
     The task stays alive only as long as its event loop is open. If the loop is closed without cancelling the task, the
     garbage collector ends the block, which releases its lock.
@@ -141,7 +143,7 @@ class Interruption:
         return self._task()
 
     def is_current(self) -> bool:
-        """Return whether the running code is in the task that this would cancel."""
+        """Return whether the caller is running in the task that `interrupt` would cancel."""
         return running_event_loop() is self.loop and asyncio.current_task() is self._task() is not None
 
     def interrupt(self) -> None:

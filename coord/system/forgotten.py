@@ -15,7 +15,7 @@ _running: dict[str, tuple[int, object, Callable[[], None]]] = {}
 
 
 def keep(one: object, place: str, stop: Callable[[], None]) -> None:
-    """Keep the object `one` alive until `let_go` is called. `stop` must not hold a reference to the object."""
+    """Keep an object alive until `let_go` is called. `stop` must not hold a reference to the object."""
     _running[place] = os.getpid(), one, stop
 
 

@@ -35,8 +35,7 @@ class Lets(Protocol):
 
 
 class Living(Generic[T]):
-    """Weakly references objects, in order of addition. Unlike a `WeakSet`, it lets threads add objects while others
-    iterate."""
+    """An insertion-ordered set of weak references. Unlike a `WeakSet`, it can be modified while a thread iterates."""
 
     def __init__(self) -> None:
         self._references: dict[weakref.ref[T], None] = {}
@@ -94,7 +93,7 @@ def postponed() -> Iterator[None]:
 
 
 def mind(one: Lets) -> None:
-    """Register an object so that every forked child calls its `_let_go_in_child` method."""
+    """Register an object whose resources must be released in every forked child."""
     set_hooks()
     _started.add(one)
 
@@ -114,8 +113,10 @@ def set_hooks() -> None:
 
 
 def catch_up() -> None:
-    """Run Python's after-fork handling if this process was forked without it, as uWSGI does by default. Until then, the
-    child cannot start threads. Does nothing in any other process."""
+    """Run Python's after-fork handling if this process was forked without it, which uWSGI does by default.
+
+    Such a child cannot start threads until the handling has run. In any other process, this function does nothing.
+    """
     if _minding and _pid != os.getpid():
         import ctypes
 
@@ -127,8 +128,11 @@ def forget(one: Lets) -> None:
 
 
 def call_later_in_child(seconds: float, function: Callable[[], None]) -> None:
-    """From the fork hook of a child, call `function` after `seconds` on another thread, unless the child is about to
-    exec. Starts no thread for a `preexec_fn`, which may make calls that require a single-threaded process."""
+    """Call `function` on a new thread after `seconds`. Use this from a fork hook in the child.
+
+    Nothing is started if the child is about to exec, because a `preexec_fn` may make calls that require a
+    single-threaded process.
+    """
     if _execs:
         return
     call = green_threads.on_this_hub(function)

@@ -21,8 +21,10 @@ def instead_of_threads() -> bool:
 
 
 def on_this_hub(function: Callable[[], None]) -> Callable[[], None]:
-    """Wrap `function` so that another native thread can call it. If gevent has patched `threading` by then, `function`
-    runs in a greenlet of the current thread. Otherwise, any greenlets it started would die with the other thread.
+    """Wrap `function` so that another native thread can call it safely under gevent.
+
+    If gevent has patched `threading` by the time of the call, `function` runs in a greenlet of the current thread.
+    Without the wrapper, any greenlets that it started would die with the other thread.
 
     gunicorn's gevent worker imports gevent before the fork, and applies the patches after it."""
     gevent = sys.modules.get("gevent")

@@ -1,10 +1,9 @@
 """Controls how quickly coord's threads get the GIL from a CPU-bound thread.
 
 Python lets a CPU-bound thread hold the GIL for 5 ms at a time, and a write has to acquire the GIL up to ten times.
-While
-a caller is waiting for a request, coord therefore lowers the switch interval to a tenth of that. The default applies at
-other times, because every thread switch slows CPU-bound threads slightly. If the application has set its own interval,
-coord does not change it.
+While a caller is waiting for a request, coord therefore lowers the switch interval to a tenth of that. The default
+applies at other times, because every thread switch slows CPU-bound threads slightly. If the application has set its own
+interval, coord does not change it.
 
 Long-running Python code on any of coord's threads should yield the GIL often by calling `breathe`.
 """
@@ -36,14 +35,14 @@ _hurrying: set[object] = set()
 
 
 def hurry(who: object) -> None:
-    """Register `who` as a waiter, which lowers the switch interval unless there are many waiters. Idempotent."""
+    """Lower the GIL switch interval while `who` is waiting, unless many others are waiting too. Idempotent."""
     if who not in _hurrying:
         _hurrying.add(who)
         _settle()
 
 
 def relax(who: object) -> None:
-    """Unregister the waiter `who`, and restore the switch interval if it was the last one. Idempotent."""
+    """Record that `who` has stopped waiting, and restore the GIL switch interval if no waiters remain. Idempotent."""
     _hurrying.discard(who)
     _settle()
 

@@ -165,7 +165,10 @@ class _Writer:
         since, times = self._said.get(key, (record.created, 0))
         if record.created - since >= REPEAT_SECONDS:
             if times > REPEATS_MAX:
-                record.msg, record.args = f"{record.getMessage()} (left out {times - REPEATS_MAX} more like this)", ()
+                record.msg, record.args = (
+                    f"{record.getMessage()} ({times - REPEATS_MAX} similar messages suppressed)",
+                    (),
+                )
             since, times = record.created, 0
         if len(self._said) >= _REMEMBERED_MAX:
             self._said.clear()
@@ -174,8 +177,10 @@ class _Writer:
 
 
 def _escape(record: logging.LogRecord) -> bool:
-    """Escape control characters, and return True as a logging filter does. A record without any keeps its template, by
-    which error trackers group records."""
+    """Escape control characters in a log record. This is a logging filter that always returns True.
+
+    A record without control characters keeps its message template, which error trackers use to group records.
+    """
     # If an argument cannot be formatted, the handler fails in the same way, and `logging` reports that.
     with suppress(Exception):
         if not (message := record.getMessage()).isprintable():

@@ -19,8 +19,9 @@ LOCK = "LOCK"
 
 
 def keep_owner(path: str, descriptor: int | None = None) -> None:
-    """If running as root, change the owner of the new file, socket or directory at `path` to the user who owns the
-    enclosing directory. Logs a failure instead of raising it, because root itself can still use the file.
+    """Give a new file, socket or directory the same owner as its parent directory, if this process runs as root.
+
+    A failure is logged instead of raised, because root itself can still use the file.
 
     descriptor: the open file, if there is one. Unlike the path, the directory's owner cannot swap it for another file.
     """
@@ -39,7 +40,9 @@ def keep_owner(path: str, descriptor: int | None = None) -> None:
         else:
             os.fchown(descriptor, owner.st_uid, owner.st_gid)
     except OSError as error:
-        _log.warning("Cannot change the owner of %s: %s. Run chown before another user starts there.", path, error)
+        _log.warning(
+            "Cannot change the owner of %s: %s. Run chown before starting coord there as another user.", path, error
+        )
 
 
 def _owner_of(directory: str) -> os.stat_result:

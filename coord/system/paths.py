@@ -19,14 +19,14 @@ def expand_path(path: str | os.PathLike[str]) -> str:
     expanded = os.path.expanduser(given)
     if expanded == given:
         raise ConfigurationError(
-            f"Cannot expand {given!r}: no home directory is known for {given.partition('/')[0]!r}. "
+            f"Cannot expand {given!r}: could not find the home directory for {given.partition('/')[0]!r}. "
             "Use an absolute path."
         )
     if _holds_data(given) and os.path.realpath(given) != os.path.realpath(expanded):
         raise ConfigurationError(
             f"The path {given!r} is ambiguous. It expands to {expanded!r}, but {os.path.abspath(given)!r}, with a "
-            "literal '~' in its name, already holds data. Set the absolute path of the one you mean, or stop every "
-            f"process that uses the data and move it to {expanded!r}."
+            "literal '~' in its name, already holds data. Pass the absolute path that you intend, or stop every "
+            f"process that uses the data and move the data to {expanded!r}."
         )
     return expanded
 

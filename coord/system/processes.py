@@ -65,7 +65,7 @@ def open_process(process: Process) -> int:
 
 
 def may_be_alive(process: Process) -> bool:
-    """Return False if the process is certainly gone. Raises OSError if this system cannot tell."""
+    """Return False if the process has definitely exited. Raises OSError if this system cannot determine that."""
     if process.host.partition("/")[0] != _host().partition("/")[0]:
         return False  # it ran before the last reboot
     try:
@@ -106,7 +106,7 @@ class Book:
         return set(self._rows.values())
 
     def of(self, process: Process) -> list[str]:
-        """Return the owners whose sessions belong to `process`."""
+        """Return the names of the session owners that run in `process`."""
         return [owner for owner, other in self._rows.items() if other == process]
 
     def add(self, owner: str, process: Process) -> None:
@@ -118,7 +118,10 @@ class Book:
             self._write("a", [owner])
 
     def remove(self, owner: str) -> None:
-        """Remove an owner. Its row stays in the file until the next rewrite, since ending a session is idempotent."""
+        """Remove a session owner.
+
+        Its row stays in the file until the next rewrite, which is harmless because ending a session is idempotent.
+        """
         self._rows.pop(owner, None)
 
     def _write(self, mode: str, owners: Iterable[str]) -> None:
@@ -136,8 +139,10 @@ class Book:
 
 
 def attached(path: str) -> dict[str, Process]:
-    """Read a `Book` file and return the process of each owner. Malformed lines are ignored, because the last line may
-    be truncated."""
+    """Read the file of attached clients, and return the process of each session owner.
+
+    Malformed lines are ignored, because the last line may be truncated.
+    """
     try:
         with open(path, encoding="utf-8", errors="replace") as file:
             rows = [line.split() for line in file.read(_BOOK_BYTES_MAX).splitlines()]
@@ -167,7 +172,7 @@ class Deaths:
         self._host = own.host if own is not None else None
 
     def sees(self, process: Process) -> bool:
-        """Return whether the process is certainly running on this system now.
+        """Return whether the process is definitely running on this system now.
 
         Only a process that was seen alive may later be declared dead. Virtual machines cloned from a running image
         share their boot id and pid namespace, so a process on one clone can appear dead on the other.

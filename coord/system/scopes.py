@@ -34,7 +34,7 @@ class _Callers(NamedTuple):
 
 
 class Scope:
-    """The place where a block was entered."""
+    """The stack frame, thread and context in which a `with` block was entered."""
 
     def __init__(self, caller: FrameType) -> None:
         """Record the scope. `caller` is the frame that called `__enter__`."""
@@ -55,7 +55,7 @@ class Scope:
         return _module(self._caller) == "contextlib" and self._caller.f_code.co_name == "enter_context"
 
     def is_left_by(self, caller: FrameType) -> bool:
-        """Return whether `caller`, which called `__exit__`, runs the `with` statement that entered the block."""
+        """Return whether the frame that called `__exit__` belongs to the `with` statement that entered the block."""
         return self._is_statement(_statement_frame(caller))
 
     def is_managed_by(self, caller: FrameType) -> bool:
@@ -79,8 +79,10 @@ class Scope:
         )
 
     def needs_this_thread(self) -> bool:
-        """Return whether the block cannot end while the running code blocks. The main thread and the thread of an event
-        loop are not in a pool, so no other thread continues their work."""
+        """Return whether blocking the current thread would prevent the `with` block from exiting.
+
+        The main thread and an event loop's thread are not in a pool, so no other thread continues their work.
+        """
         if self.is_current():
             return True
         return self.thread is threading.current_thread() and (

@@ -73,7 +73,7 @@ class PythonProcess:
             try:
                 self.channel, theirs = _socket_pair()
             except OSError as error:
-                raise SpawnError(f"no socket could be created: {error}") from error
+                raise SpawnError(f"could not create a socket: {error}") from error
             with theirs:
                 try:
                     self.pid = self._run(command, theirs.fileno(), detached)
@@ -100,7 +100,7 @@ class PythonProcess:
         return process.pid
 
     def wait_imported(self, timeout: float) -> None:
-        """Wait until the process has imported the module. Raises SpawnError if it cannot, or else TimeoutError."""
+        """Block until the process has imported the module. Raise SpawnError on failure, or TimeoutError on timeout."""
         try:
             self.channel.settimeout(max(timeout, 0.001))
             first = self.channel.recv(1)
@@ -138,7 +138,7 @@ class PythonProcess:
 
 
 def _interpreter() -> str:
-    """Return the path of a Python interpreter like this one. Never return the application's own executable."""
+    """Return the path of a Python interpreter that matches the running one, never the application's own executable."""
     if getattr(sys, "frozen", False):
         raise SpawnError("this is a frozen application, which has no Python interpreter to start")
     # A program that embeds Python, such as uWSGI, reports itself as `sys.executable`.
@@ -155,7 +155,10 @@ def _interpreter() -> str:
 
 
 def _search_path() -> list[str]:
-    """Return the directories to search after the standard library. Relative ones depend on the working directory."""
+    """Return the directories to search for modules after the standard library.
+
+    Relative paths are excluded, because they depend on the working directory.
+    """
     files = [getattr(sys.modules.get(name), "__file__", None) for name in _LIBRARIES]
     libraries = [os.path.dirname(os.path.dirname(file)) for file in files if file]
     paths = [_ROOT, *libraries, *sys.path]
@@ -163,7 +166,7 @@ def _search_path() -> list[str]:
 
 
 def _socket_pair() -> tuple[socket.socket, socket.socket]:
-    """Return two blocking sockets that are not descriptors 0 to 2, even if the application has closed those."""
+    """Return a pair of blocking sockets that avoid file descriptors 0 to 2, even if the application closed stdio."""
     first, second = socket.socketpair()
     with first, second:
         ours, theirs = (socket.socket(fileno=fcntl.fcntl(end, fcntl.F_DUPFD_CLOEXEC, 3)) for end in (first, second))
@@ -189,7 +192,10 @@ _FINGERPRINT = _fingerprint()
 
 
 def check_release(fingerprint: str) -> None:
-    """Raise ImportError if the package's files have changed since the parent imported them. The new process runs this
-    check after its own imports, because in a busy parent each of the many system calls would wait for the GIL."""
+    """Raise ImportError if the package's files have changed since the parent process imported them.
+
+    The new process runs this check after its own imports. In a busy parent, each of the many system calls would have to
+    wait for the GIL.
+    """
     if _fingerprint() != fingerprint:
-        raise ImportError(f"the files in {_PACKAGE} are not those that the application imported")
+        raise ImportError(f"the files in {_PACKAGE} have changed since the application imported them")

@@ -15,8 +15,10 @@ _MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BO
 
 
 def plain(value: T) -> T:
-    """Return an instance of a `str` subclass as a plain `str`, and any other value unchanged. A subclass may format,
-    compare or serialize differently from its characters: `f"{member}"` of a str enum is "Class.MEMBER"."""
+    """Convert an instance of a `str` subclass to a plain `str`. Return any other value unchanged.
+
+    A subclass may format, compare or serialize differently. For example, a str enum formats as "Class.MEMBER".
+    """
     return cast("T", str.__str__(value)) if isinstance(value, str) else value
 
 
@@ -50,7 +52,7 @@ def unquote(text: str) -> str:
 
 
 def split_list(text: str) -> list[str]:
-    """Split a list at commas and line breaks. Drops white space around items, and empty items."""
+    """Split a string on commas and line breaks. Strip whitespace from each item, and drop empty items."""
     return [item for part in re.split(r"[,\r\n]", text) if (item := part.strip())]
 
 

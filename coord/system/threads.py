@@ -34,7 +34,7 @@ _SOON = 0.1
 
 
 class Waits(Protocol):
-    """A condition that the caller holds, or a `Bell`."""
+    """An object that a thread can wait on: a condition variable whose lock the caller holds, or a `Bell`."""
 
     def wait_for(self, predicate: Callable[[], bool], timeout: float | None = None, /) -> object: ...
 
@@ -99,7 +99,7 @@ _task_waits: dict[int, Callable[[], bool]] = {}
 
 @contextmanager
 def waiting_for_task(is_on_its_loop: Callable[[], bool]) -> Iterator[None]:
-    """Mark this thread as one that cannot continue while an event loop is blocked."""
+    """Mark the current thread as waiting for an asyncio task. It cannot continue while that event loop is blocked."""
     number = threading.get_ident()
     _task_waits[number] = is_on_its_loop
     try:
@@ -109,13 +109,16 @@ def waiting_for_task(is_on_its_loop: Callable[[], bool]) -> Iterator[None]:
 
 
 def needs_caller(thread: int | None) -> bool:
-    """Return whether `thread` waits for a task of the event loop that is running the caller."""
+    """Return whether `thread` is waiting for a task on the caller's event loop."""
     is_on_its_loop = _task_waits.get(thread or 0)
     return is_on_its_loop is not None and is_on_its_loop()
 
 
 def wait_for(waits: Waits, predicate: Callable[[], bool], seconds: float | None) -> object:
-    """Wait until `predicate` is true. On a thread that others wait for, check it only once. See also `Cancellation`."""
+    """Block until `predicate` is true or `seconds` have passed. Another thread can end the wait with a `Cancellation`.
+
+    A thread that callers wait for must not block, so on such a thread the predicate is checked only once.
+    """
     if is_awaited():
         return predicate()
     cancellation = _cancellations.get(threading.get_ident())
@@ -127,8 +130,11 @@ class Cancelled(BaseException):
 
 
 class Cancellation:
-    """Lets another thread end a blocking call, at its current or next `wait_for` or `Event.wait`. A wait for the
-    response to one request (`Waiter`) is not interrupted."""
+    """Lets another thread cancel a blocking call.
+
+    The cancellation takes effect in the call's current or next `wait_for` or `Event.wait`. A wait for the response to a
+    single request (`Waiter`) is not interrupted.
+    """
 
     def __init__(self) -> None:
         self._cancelled = False
@@ -190,7 +196,7 @@ class Bell:
 
 
 class Highest:
-    """Tracks the maximum of the numbers recorded by any thread. It is lock-free for the same reason as `Bell`."""
+    """Tracks the highest number recorded by any thread. It takes no lock, so signal handlers can use it safely."""
 
     __slots__ = ("_negated",)
 
@@ -313,7 +319,7 @@ class Dispatcher:
 
     @property
     def thread(self) -> threading.Thread | None:
-        """The thread that runs the tasks; None before the first one."""
+        """The thread that runs the tasks, or None if it has not been started."""
         return self._thread
 
     @property
@@ -352,7 +358,7 @@ def attempt(task: Task) -> None:
 
 
 class _OnDemand:
-    """A lazily created field that only waiting threads need. Reading it sets `_in_use` before creating the value."""
+    """A lazily created field that only waiting threads need. Reading the field marks the future as being in use."""
 
     def __init__(self, make: Callable[[], Any]) -> None:
         self._make = make
@@ -407,7 +413,7 @@ class LoopFuture(Future[Any]):
             self._dispatcher.run(self._tell)
 
     def _tell(self, seconds: float = -1) -> bool:
-        """Wake the waiters and run the callbacks. Return False if the condition stays locked for `seconds`."""
+        """Wake the waiters and run the callbacks. Return False if the lock cannot be acquired within `seconds`."""
         if not self._condition.acquire(timeout=seconds):
             return False
         try:
@@ -432,8 +438,8 @@ class LoopFuture(Future[Any]):
     def _fail_if_inherited(self) -> None:
         if self._state != FINISHED and self._dispatcher.pid != os.getpid():
             raise ForkedError(
-                f"This write was pending when process {self._dispatcher.pid} forked, and only that process learns its "
-                "outcome. Wait for the future before the fork, or read the key."
+                f"This write was pending when process {self._dispatcher.pid} forked, and only that process will learn "
+                "its outcome. Wait for the future before the fork, or read the key."
             )
 
     def done(self) -> bool:

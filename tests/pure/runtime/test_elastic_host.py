@@ -12,7 +12,7 @@ from coord.wire.client_messages import Declined
 
 HERE, MEMBER, OTHER = "ipc:///a/attach.sock", "tcp://127.0.0.1:1", "tcp://127.0.0.1:2"
 SPARE = Declined(1, "it is a spare", True, 77, [MEMBER])
-JOINING = Declined(1, "it catches up", False, 77, [MEMBER])
+JOINING = Declined(1, "it is catching up", False, 77, [MEMBER])
 
 
 class FakeHost(Host):
@@ -53,7 +53,7 @@ def test_each_referral_replaces_the_previous_one(selector: ElasticSelector) -> N
     assert len(selector.why) <= 3
 
 
-@pytest.mark.parametrize(("answer", "reason"), [(SPARE, ""), (JOINING, "it catches up")])
+@pytest.mark.parametrize(("answer", "reason"), [(SPARE, ""), (JOINING, "it is catching up")])
 def test_a_joining_host_is_not_ready_but_a_spare_is(selector: ElasticSelector, answer: Declined, reason: str) -> None:
     selector.declined(HERE, answer, 0.0)
     selector.found(MEMBER, 0.0)

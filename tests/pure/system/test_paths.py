@@ -27,7 +27,7 @@ def test_only_a_leading_tilde_is_expanded(home: Path) -> None:
 
 
 def test_an_unknown_user_is_refused() -> None:
-    with pytest.raises(coord.ConfigurationError, match="no home directory is known for '~no-such-user'"):
+    with pytest.raises(coord.ConfigurationError, match="could not find the home directory for '~no-such-user'"):
         expand_path("~no-such-user/a")
 
 

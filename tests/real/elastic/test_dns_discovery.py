@@ -167,7 +167,7 @@ def test_without_an_answer_only_a_single_address_is_chosen(dns: NameServer, monk
     monkeypatch.setattr(discovery, "interface_addresses", lambda: ["10.0.0.5"])
     assert locate(CONFIG, MAX_WAIT)[0].advertise == "tcp://10.0.0.5:7400"
     monkeypatch.setattr(discovery, "interface_addresses", lambda: ["10.0.0.5", "172.17.0.1"])
-    with pytest.raises(coord.Unavailable, match=r"orders\.test.*Check the name, or pass advertise="):
+    with pytest.raises(coord.Unavailable, match=r"orders\.test.*Check the DNS name, or pass advertise="):
         locate(CONFIG, 0.2)
 
 

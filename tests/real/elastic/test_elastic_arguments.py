@@ -53,7 +53,7 @@ def test_valid_arguments(arguments: dict[str, Any], seeds: Seeds | None) -> None
         ({"leave_on_stop": True}, "Remove leave_on_stop"),
         ({"on_majority_lost": "panic"}, 'expected "wait" or "recover"'),
         ({**STATIC, "on_majority_lost": "recover"}, "needs DNS seeds"),
-        ({**STATIC, "name": None}, "expected name and bind"),
+        ({**STATIC, "name": None}, "which requires name= and bind="),
         ({"seeds": "tcp://orders:7400"}, "or use seeds='dns\\+tcp://HOST:PORT'"),
         ({"expect": 0}, "expect=0"),
         ({"data_dir": None}, "data_dir"),
@@ -94,8 +94,8 @@ def test_a_full_name_keeps_its_trailing_dot() -> None:
 @pytest.mark.parametrize(
     ("given", "error"),
     [
-        ([DNS, "tcp://10.0.0.1:7400"], "Pass it alone"),
-        (["tcp://10.0.0.1:7400", DNS], "Pass it alone"),
+        ([DNS, "tcp://10.0.0.1:7400"], "Pass it as the only address"),
+        (["tcp://10.0.0.1:7400", DNS], "Pass it as the only address"),
         (f"{DNS}?members=3", "takes no parameters"),
         ("dns+srv://orders", "SRV"),
         ("dns+tcp://10.0.0.1:7400", "instead of a host name"),

@@ -137,7 +137,7 @@ def test_the_child_of_a_dead_member_keeps_nothing_of_it(nodes: Nodes) -> None:
 
 
 def test_start_twice(node: coord.Node) -> None:
-    with pytest.raises(coord.CoordError, match="started already"):
+    with pytest.raises(coord.CoordError, match="already started"):
         node.start()
     node.config["k"] = 1
     node.stop()

@@ -250,7 +250,7 @@ def test_the_wait_for_another_start_counts_toward_the_timeout(
 
 def test_a_node_in_a_process_of_its_own_runs_only_once(directory: Path) -> None:
     node = coord.Node(data_dir=directory / "data", mode="process", options=SMALL, registry=None)
-    with node, pytest.raises(coord.ConfigurationError, match="started already"):
+    with node, pytest.raises(coord.ConfigurationError, match="already started"):
         node.start()
     with pytest.raises(coord.ClosedError):
         node.start()

@@ -55,7 +55,7 @@ def test_lists_and_patterns(text: str, expected: dict[str, str]) -> None:
     [
         ("", "peers lists no members; use a=tcp://"),
         (" , ", "peers lists no members"),
-        ("tcp://10.0.0.1:7400", "'tcp://10.0.0.1:7400' is not NAME=ADDRESS, nor a pattern"),
+        ("tcp://10.0.0.1:7400", "'tcp://10.0.0.1:7400' is not NAME=ADDRESS or a pattern"),
         ("a=", "'a=' is not NAME=ADDRESS"),
         ("=tcp://10.0.0.1:7400", "is not NAME=ADDRESS"),
         ("a=tcp://10.0.0.1:1,a=tcp://10.0.0.2:1", "'a' is named twice"),

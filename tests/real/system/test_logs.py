@@ -120,7 +120,7 @@ def test_what_is_said_again_and_again_is_left_out_and_counted(handler: Slow, mon
     monkeypatch.setattr(logs, "REPEAT_SECONDS", 0.0)  # the time is over
     log.warning("%s: late by %.1f s", "left out", 9.0)
     logs.flush(MAX_WAIT)
-    assert handler.said[-1] == "left out: late by 9.0 s (left out 7 more like this)"
+    assert handler.said[-1] == "left out: late by 9.0 s (7 similar messages suppressed)"
 
 
 def test_what_is_below_the_level_costs_nothing(handler: Slow) -> None:

@@ -133,7 +133,18 @@ def _passes(config: pytest.Config, nodeid: str) -> bool:
     print(f"\nonce more, alone: {nodeid}", flush=True)
     # Whatever else the options in the environment and in setup.cfg say.
     alone = ["-n", "0"] if config.pluginmanager.hasplugin("xdist") else []
-    arguments = [*alone, "-p", f"no:{SecondChance.NAME}", "-p", "no:cacheprovider", "--no-header", "-q", nodeid]
+    arguments = [
+        *alone,
+        "-m",
+        "",
+        "-p",
+        f"no:{SecondChance.NAME}",
+        "-p",
+        "no:cacheprovider",
+        "--no-header",
+        "-q",
+        nodeid,
+    ]
     done = subprocess.run(
         [sys.executable, "-c", _PYTEST, "|".join(sys.path), *arguments],
         cwd=config.rootpath,

@@ -1,1 +1,1 @@
-"""One member of a group, driven one loop iteration at a time."""
+"""The implementation of a group member, which runs one event loop iteration at a time."""

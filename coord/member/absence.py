@@ -24,12 +24,12 @@ class Absence:
         self.busy = False
 
     def leave(self) -> None:
-        """Start demoting this member. The demotion has completed or was rejected once `busy` is False."""
+        """Start demoting this member. Once `busy` is False, the demotion has either completed or been rejected."""
         self._leaving = True
         self.look()
 
     def look(self) -> None:
-        """Request the demotion or promotion that the committed membership requires, if any."""
+        """Request this member's demotion or promotion if the committed membership makes it necessary."""
         core = self._replica.core
         kind, needed = (DEMOTE, self._may_leave) if self._leaving else (PROMOTE, self._is_away)
         if self.busy or core.halted or not needed(core.history.at(core.commit)[1]):

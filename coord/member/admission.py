@@ -1,4 +1,4 @@
-"""Responds to processes that ask to join the group, and decides on the leader whether to add or replace a member.
+"""Responds to join requests. On the leader, it also decides whether to add a new member or replace an existing one.
 
 An unused name is added. A name in use is reassigned to a process without data only if the existing member is
 unresponsive and messages to its address reach the new process. Unresponsiveness alone is not enough, because the member
@@ -29,7 +29,8 @@ from coord.wire.peer_messages import Introduction, Seek, Standing
 
 _log = Log("coord.raft")
 
-#: Silence after which a member is replaced, in maximum election timeouts. A moved member reports back within one.
+#: How long a member must be unresponsive before it is replaced, in multiples of the maximum election timeout. A member
+#: whose address has changed reports its new address within one timeout.
 _SILENCE = 2
 _WAIT = Standing.MEMBER, ""
 
@@ -58,7 +59,7 @@ def answer(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Standing, 
     record = committed.members.get(name)
     if 0 < seek.belonged < index and (record is None or record.incarnation != sender.incarnation):
         return Standing.REMOVED, (
-            f"the group removed {name!r} or replaced it with another data directory. To rejoin, give it "
+            f"member {name!r} was removed from the group or replaced. To rejoin, restart it with "
             "an empty data directory"
         )
     if sender.group_number and core.membership.has(name, sender.incarnation):
@@ -85,7 +86,9 @@ def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Stand
         return _WAIT
     if core.history.names(name, sender.incarnation):
         standing = Standing.REFUSES if replica.elastic is None else Standing.REMOVED
-        return standing, f"this data directory belonged to {name!r}, which was removed or replaced. Use an empty one"
+        return standing, (
+            f"this data directory belonged to member {name!r}, which was removed or replaced. Use an empty directory"
+        )
     if record is None:
         if replica.elastic is not None and not replica.elastic.waiting.has_room_for(name):
             return Standing.SPARE, _addresses(replica)
@@ -102,8 +105,8 @@ def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Stand
             # Otherwise an unresponsive voter would block the only process that can replace it.
             return _change(replica, REPLACE, name, seek.address)
         return Standing.REFUSES, (
-            f"the name {name!r} is taken by the member at {address}. Choose another name or, if that member is "
-            "lost, replace or remove it"
+            f"the name {name!r} is taken by the member at {address}. Choose another name. If that member is "
+            "permanently lost, replace or remove it"
         )
     if silent and record.incarnation and seek.succeeds == record.incarnation:
         return _change(replica, REPLACE, name, address)
@@ -111,7 +114,7 @@ def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Stand
 
 
 def _addresses(replica: Admitting) -> str:
-    """Return as many addresses of members as fit in a response, separated by spaces, with the voters' first."""
+    """Return a space-separated list of as many member addresses as fit in a response. Voters are listed first."""
     members, text = replica.core.membership.members, ""
     for name in sorted(members, key=lambda name: not members[name].voter):
         longer = f"{text} {replica.joining.address_of(name, members[name])}".strip()
@@ -126,5 +129,5 @@ def _change(replica: Admitting, kind: str, name: str, address: str) -> tuple[Sta
     learner = replica.elastic is not None and name not in (*core.voters, *map(ghost_name, core.membership.ghosts))
     verdict = replica.membership_requests.attempt(Change(kind, name, core.history.latest_index, address, learner))
     if verdict.index:
-        _log.info("%s: %s %s, which asked to join from %s", core.name, kind, name, address)
+        _log.info("%s: starting membership change '%s %s' after a join request from %s", core.name, kind, name, address)
     return _WAIT if verdict.index or verdict.again else (Standing.REFUSES, verdict.reason)

@@ -35,7 +35,7 @@ _ENTRIES_REPLAYED = 20_000
 
 
 class Owner(Protocol):
-    """The part of a `Replica` that its applier uses."""
+    """The `Replica` attributes and methods that `Applier` uses."""
 
     now: float
     leader_tasks: LeaderTasks | None
@@ -61,7 +61,7 @@ class Applier:
     """Applies committed entries and snapshots, and completes the writes, reads and watches that wait for them."""
 
     def __init__(self, replica: Owner, comparison: Comparison, answers: Answers) -> None:
-        """`answers` receives the results for callers. The replica delivers them at the end of its loop iteration."""
+        """Results for callers are appended to `answers`. The replica delivers them at the end of the loop iteration."""
         self._replica = replica
         self._comparison = comparison
         self._answers = answers
@@ -84,7 +84,7 @@ class Applier:
         self._published = -1
 
     def handlers(self) -> dict[type[Command], Callable[[Any], None]]:
-        """Return the handlers for the core's commands that concern the applied state."""
+        """Return the handlers for the Raft core's commands that read or update the applied state."""
         return {
             Apply: self.on_apply,
             InstallSnapshot: self.on_install,
@@ -109,8 +109,9 @@ class Applier:
             self._freshness.recovered_data = True
 
     def _replay(self, batches: Sequence[Batch]) -> int:
-        """Replay the batches whose changes the history would not retain, using a faster path that is safe only at
-        startup, before there are any observers. Return the number of batches replayed."""
+        """Replay the batches that are too old to be kept in the change history, and return how many were replayed.
+
+        This is faster than applying them normally, but is safe only at startup, before there are any observers."""
         end, later = len(batches), 0
         while end and later <= self._options.history_revisions:
             end -= 1

@@ -1,7 +1,9 @@
-"""Bootstraps a group from a static list of seeds. Once `expect` seeds without data are found, they agree on the initial
-members.
+"""Bootstraps a group from a static list of seeds. Once `expect` seeds without data have been found, those seeds agree
+on
+the initial members.
 
-`coord.member.seeking` asks the seeds and passes their responses in. The agreement itself is in `coord.raft.founding`.
+`coord.member.seeking` queries the seeds and passes their responses to this module. The agreement protocol is in
+`coord.raft.founding`.
 """
 
 from __future__ import annotations
@@ -42,12 +44,12 @@ class EmptySeed:
 
 
 def is_fresh(replica: Probing, heard_at: float) -> bool:
-    """Return whether a response that arrived at `heard_at` still counts."""
+    """Return whether a response that arrived at `heard_at` is still recent enough to use."""
     return replica.now <= heard_at + _FRESH * replica.options.election_timeout[1]
 
 
 class Bootstrap:
-    """One process's part in the agreement."""
+    """Runs this process's side of the protocol in which the seeds agree on the initial members."""
 
     def __init__(self, replica: Probing, group: str, seeds: Seeds, listing: Listing) -> None:
         self._replica, self._group, self._seeds, self._listing = replica, group, seeds, listing
@@ -63,7 +65,7 @@ class Bootstrap:
 
     @property
     def is_possible(self) -> bool:
-        """Whether this process takes part in a bootstrap, and therefore answers "no data"."""
+        """Whether this process can take part in a bootstrap. If so, it reports to other seeds that it has no data."""
         return self._seeds.expect > 0 and not self.group_exists and not self._replica.identity.group_number
 
     def note_empty(self, listed: str, sender: Identity, address: str) -> None:
@@ -73,13 +75,13 @@ class Bootstrap:
         self._empty[listed] = EmptySeed(sender, address, self._replica.now, pledge)
 
     def note_other(self, listed: str, objection: str | None) -> None:
-        """Record any other response from that address."""
+        """Record that the process at the address `listed` sent a response other than "no data"."""
         self._empty.pop(listed, None)
         if objection is not None:
             self._objections[listed] = objection
 
     def forget_unlisted(self) -> None:
-        """Drop the responses of addresses that are no longer listed: another process may get such an address."""
+        """Discard the responses from addresses that are no longer listed, because those addresses may be reused."""
         listed = set(self._listing.addresses)
         self._empty = {address: seed for address, seed in self._empty.items() if address in listed}
         self._objections = {address: text for address, text in self._objections.items() if address in listed}
@@ -90,7 +92,7 @@ class Bootstrap:
         return {address: seed for address, seed in found if seed and is_fresh(self._replica, seed.heard_at)}
 
     def unlisted_members(self) -> list[str]:
-        """Return further addresses to ask, because a group may have started there."""
+        """Return additional addresses to query, because a group may have started at those addresses."""
         return []
 
     def why(self) -> str:
@@ -100,8 +102,8 @@ class Bootstrap:
             f"{address}: {'has no data' if address in empty else self._objection(address)}"
             for address in self._listing.addresses
         )
-        alternative = f", or for {expect} seeds of different names without data, itself among them"
-        return f"it waits for a group{alternative if expect else ''} ({responses})"
+        alternative = f", or to find {expect} distinctly named seeds that have no data, including itself"
+        return f"this member is waiting to join a group{alternative if expect else ''} ({responses})"
 
     def on_pledge(self, sender: Identity, pledge: Pledge) -> None:
         """Handle the bootstrap record that followed a seed's response."""
@@ -109,12 +111,13 @@ class Bootstrap:
         self.advance()
 
     def on_member(self, sender: Identity) -> None:
-        """Handle a message from a member of a group. If this process accepted that group's membership, it is final."""
+        """Handle a message from a member of an existing group. If this process has accepted that group's initial
+        membership, the message proves that the membership is final."""
         if not self._replica.identity.group_number:
             self._check_chosen(sender, self.pledge)
 
     def advance(self) -> None:
-        """Take the next step of the agreement, if enough seeds have no data."""
+        """Run the next step of the bootstrap protocol, if enough seeds without data have been found."""
         replica = self._replica
         own, timeout = replica.identity, replica.options.election_timeout
         # Two addresses may lead to one process, and two processes may have one name.
@@ -136,7 +139,8 @@ class Bootstrap:
             self._chosen(pledge)
 
     def start_if_chosen(self) -> None:
-        """Start as an initial member. Until the log has the membership, it comes from the bootstrap record."""
+        """Start this process as an initial member if it was chosen as one. The membership is read from the bootstrap
+        record until the log contains it."""
         replica, founders = self._replica, self.pledge.founders
         core = replica.core
         if founders is None or founders.group_number != replica.identity.group_number or core.leader is not None:
@@ -170,7 +174,7 @@ class Bootstrap:
         return founding.propose(own, self._replica.identity.incarnation, others, quorum, self._membership_of(seeds))
 
     def _can_start(self, pledge: Pledge, seeds: Mapping[str, EmptySeed]) -> bool:
-        """Return whether to act on a chosen membership."""
+        """Return whether this process may start the group with the chosen membership."""
         return True
 
     def _membership_of(self, seeds: Mapping[str, EmptySeed]) -> Membership:
@@ -192,7 +196,8 @@ class Bootstrap:
         return True
 
     def _chosen(self, pledge: Pledge) -> None:
-        """Act on the final membership in `pledge`. A seed that is not in it joins once the group has a leader."""
+        """Adopt the final membership in `pledge`. A seed that was not chosen joins later, once the group has a
+        leader."""
         replica, founders = self._replica, pledge.founders
         own = replica.identity
         if founders is None or not founders.has(own.name, own.incarnation):
@@ -207,5 +212,5 @@ class Bootstrap:
 
 
 def unwritable(error: OSError) -> StorageError:
-    """Return the error that stops a member that cannot store what it knows about the bootstrap."""
-    return StorageError(f"data_dir cannot be written ({error}). Check its mount and free space")
+    """Return the fatal error to report when a member cannot save its bootstrap state."""
+    return StorageError(f"Cannot write to data_dir: {error}. Check that it is mounted and has free space.")

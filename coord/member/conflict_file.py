@@ -16,7 +16,7 @@ _BYTES_MAX = 64 << 10
 
 
 def read_conflict(files: Files, path: str) -> str:
-    """Return the conflict recorded in the data directory at `path`; "" if there is none, or it cannot be read."""
+    """Return the conflict recorded in the data directory at `path`, or "" if the file is missing or unreadable."""
     try:
         return files.read(f"{path}/{CONFLICT}", 0, _BYTES_MAX).decode(errors="replace")
     except OSError:
@@ -24,8 +24,8 @@ def read_conflict(files: Files, path: str) -> str:
 
 
 def record_conflict(directory: DataDirectory, conflict: str) -> None:
-    """Record the conflict, or remove the record if `conflict` is "". A failure is only logged: every start checks
-    again."""
+    """Record the conflict, or remove the record if `conflict` is "". Write errors are only logged, because the member
+    checks for conflicts again at every startup."""
     files, path = directory.files, directory.path
     try:
         if conflict == read_conflict(files, path):

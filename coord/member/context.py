@@ -21,7 +21,7 @@ class Status(Protocol):
     """The queries in `coord.member.status` that other components use."""
 
     def quorum_ok(self) -> bool:
-        """Return whether a leader is known and, if it is this member, whether a majority follows it."""
+        """Return whether this member knows of a leader. On the leader, also require recent contact with a majority."""
         ...
 
     def age(self, now: float) -> float:
@@ -29,7 +29,7 @@ class Status(Protocol):
         ...
 
     def is_loading(self, now: float) -> bool:
-        """Return whether reads must wait: this member has no data yet, and its group can be reached."""
+        """Return whether reads must wait because this member has no data yet and its group is reachable."""
         ...
 
     def silence(self, name: str) -> float:

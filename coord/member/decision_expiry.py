@@ -45,14 +45,14 @@ class DecisionExpiry:
         self.due = math.inf
 
     def schedule_changes(self) -> None:
-        """Set the timers of the decisions that have changed at this member's acceptor."""
+        """Reschedule the expiry timers of the decisions that have changed on this member's acceptor."""
         changed = self._paxos.acceptor.changed_ttls
         for key in changed:
             self._schedule(key)
         changed.clear()
 
     def run(self) -> bool:
-        """Check the decisions whose timers are due. Returns whether a log entry was proposed."""
+        """Check the decisions whose timers are due. Return whether a log entry was proposed."""
         member, paxos = self._member, self._paxos
         self.due = math.inf
         keys = self._timers.take_due(round(member.now / _STEP_SECONDS), _ACTIVE_MAX - len(paxos.proposer.active))
@@ -79,7 +79,8 @@ class DecisionExpiry:
         self.due = min(self.due, step * _STEP_SECONDS)
 
     def _check(self, key: str) -> bool:
-        """Start the next operation on `key`. Returns False if its deadline has passed, but not in committed time."""
+        """Start the next expiry step for `key`. Return False if the deadline has passed according to the estimated
+        cluster time, but not yet according to the committed cluster time."""
         member, post = self._member, self._paxos.post
         decision = expiring.decode(self._paxos.acceptor.cell(key)[2])
         if decision is None:
@@ -98,7 +99,7 @@ class DecisionExpiry:
         return True
 
     def _on_read(self, key: str, answer: Answered) -> None:
-        """Act on what a quorum returned. This acceptor's own copy may be outdated, or may never have been decided."""
+        """Handle the result of a quorum read. The read is needed because the local copy may be stale or undecided."""
         status, _, stored, version = answer
         member, decision = self._member, expiring.decode(stored)
         if status != OK or not member.core.leads_surely:
@@ -117,4 +118,4 @@ class DecisionExpiry:
 
 
 def _ignore(answer: Answered) -> None:
-    """Do nothing. Success changes the acceptor's copy, and after a failure the retry timer is still set."""
+    """Ignore the result. A successful call updates the acceptor's copy, and a failed call is retried by the timer."""

@@ -1,5 +1,5 @@
-"""Detects diverged replicas by comparing state hashes at the shared snapshot indexes. A member that disagrees with the
-majority stops (pitfall 52)."""
+"""Detects diverged replicas by comparing state hashes at the log indexes where all members take snapshots. A member
+stops if its hash differs from the majority's (pitfall 52)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Comparing(MemberContext, Protocol):
 
 
 class Comparison:
-    """Compares this member's state with those of the others."""
+    """Compares this member's state hash with the hashes that the other members report."""
 
     def __init__(self, replica: Comparing) -> None:
         self._replica = replica
@@ -54,5 +54,5 @@ def difference(name: str, voters: Sequence[str], reports: Mapping[int, Mapping[s
         for value in set(told.values()):
             agreeing = sum(told.get(voter) == value for voter in voters)
             if own not in (None, value) and agreeing >= majority(len(voters)):
-                return f"its state at index {index} hashes to {own:016x}, but the majority has {value:016x}"
+                return f"the state hash at index {index} is {own:016x}, but the majority reports {value:016x}"
     return ""

@@ -1,4 +1,5 @@
-"""Chooses a new group's epoch (the prefix of its fencing tokens), and how long an elastic group waits to use it."""
+"""Chooses a new group's epoch (the prefix of its fencing tokens), and the delay before an elastic group grants
+locks."""
 
 from __future__ import annotations
 
@@ -23,14 +24,16 @@ _AHEAD_MAX = 180.0
 
 
 def founding_epoch(volatile: bool = False) -> int:
-    """Return the epoch for a group that bootstraps now, in minutes since 2025. A `volatile` member keeps no record of
-    earlier groups, so its epoch is also made higher than that of every volatile group this process has bootstrapped."""
+    """Return the epoch for a new group, which is the number of minutes since the start of 2025.
+
+    A `volatile` member keeps no record of earlier groups, so its epoch is also made higher than that of every volatile
+    group that this process has bootstrapped."""
     global _last_epoch
     now = time.time()
     if now < _EPOCH_BEGAN:
         _log.warning(
-            "The system date is %s, so fencing tokens may reset, and be rejected, each time a member without a "
-            "data_dir starts. Set the clock before starting, or set data_dir.",
+            "The system date is %s, which is too early. Fencing tokens may reset and be rejected whenever a member "
+            "without a data_dir starts. Correct the clock before starting, or set data_dir.",
             time.strftime("%Y-%m-%d", time.gmtime(now)),
         )
     epoch = _epoch_at(now)
@@ -40,7 +43,7 @@ def founding_epoch(volatile: bool = False) -> int:
 
 
 def gate_command(machine: Machine, now: float, session_ttl: float, *, recovered: bool = False) -> bytes:
-    """Return the command that gives a new or `recovered` elastic group its epoch and delays its first grant.
+    """Return the command that sets the epoch of a new or recovered elastic group and delays its first lock grant.
 
     `now` is Unix time. The group waits until the leases of its predecessor have ended, and until the epoch's minute has
     been over for `CLOCK_SKEW`, so that any group that starts after a grant has a higher epoch.
@@ -49,12 +52,12 @@ def gate_command(machine: Machine, now: float, session_ttl: float, *, recovered:
     """
     epoch = max(_epoch_at(now), machine.epoch + 1)
     if epoch > commands.EPOCH_MAX:
-        raise ValueError(f"Epoch {epoch} is above the highest, {commands.EPOCH_MAX}. Check this machine's clock.")
+        raise ValueError(f"Epoch {epoch} exceeds the maximum of {commands.EPOCH_MAX}. Check this machine's clock.")
     ahead = _EPOCH_BEGAN + 60 * (epoch + 1) - now
     if ahead > _AHEAD_MAX:
         _log.warning(
-            "Epoch %d is %.0f s ahead of this machine's clock. If this group starts again empty before then, its "
-            "fencing tokens will be lower. Check the clocks of all machines.",
+            "Epoch %d is %.0f s ahead of this machine's clock. If the group restarts without its data before the clock "
+            "catches up, its fencing tokens will decrease. Check the clocks of all machines.",
             *(epoch, ahead),
         )
     seconds = max(min(ahead, _AHEAD_MAX) + CLOCK_SKEW, session_ttl)

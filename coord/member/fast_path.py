@@ -1,4 +1,4 @@
-"""Decides which loop iterations of a member may skip its timers.
+"""Decides when a member's loop iteration may take the fast path, which skips the timer checks.
 
 Checking every timer costs about as much as replicating a write. So after a full iteration, those that only replicate
 reuse its deadline. Messages, writes and reads take the same steps in both kinds of iteration.
@@ -27,7 +27,7 @@ _FULL_HEARTBEATS = 1.5
 
 
 class Owner(MemberContext, Protocol):
-    """The part of a `Replica` that its fast path uses."""
+    """The `Replica` attributes that `FastPath` uses."""
 
     freshness: Freshness
     leader_tasks: LeaderTasks | None
@@ -37,7 +37,7 @@ class Owner(MemberContext, Protocol):
 
 
 class FastPath:
-    """The deadline from a member's last full loop iteration, and the state for which that deadline is valid."""
+    """Caches the deadline from the last full loop iteration, and tracks whether that deadline is still valid."""
 
     def __init__(self, replica: Owner) -> None:
         self._replica = replica
@@ -48,7 +48,7 @@ class FastPath:
         self._eventful = 0
 
     def start(self, due: float) -> None:
-        """Allow fast iterations if the member is in a steady state. `due` is the deadline of a full iteration."""
+        """Enable the fast path if the member is in a steady state. `due` is when the next full iteration is due."""
         replica = self._replica
         core, own, now, heartbeat = replica.core, replica.own, replica.now, replica.options.heartbeat
         has_leader = core.leader is not None and (core.leading is None or core.leads_surely)
@@ -57,11 +57,11 @@ class FastPath:
         self._lease, self._eventful = own.lease, replica.machine.eventful
 
     def stop(self) -> None:
-        """Make the current iteration end as a full one, because something other than replication has happened."""
+        """Leave the fast path for the current iteration, because something other than replication has happened."""
         self.until = -math.inf
 
     def deadline(self) -> float | None:
-        """Return when the next iteration is due after a fast one, or None if this one must end as a full iteration."""
+        """Return the deadline for the next iteration, or None if the current iteration must leave the fast path."""
         replica = self._replica
         if replica.now >= self.until or replica.own.lease is not self._lease or self._lease.ended:
             return None

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def figures_of(loop: Loop) -> dict[str, float]:
-    """Return the values by their names in `coord.metrics.families`, omitting those that this member cannot know."""
+    """Return the member's gauge values, keyed by the names in `coord.metrics.families`. Unknown values are omitted."""
     replica, now = member_of(loop), loop.clock()
     core, machine, options, storage = replica.core, replica.machine, replica.options, replica.storage
     voters = core.voters

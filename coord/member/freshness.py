@@ -1,4 +1,4 @@
-"""Keeps the staleness bound of a member's local state (`coord.engine.age`) low.
+"""Regularly confirms that a member's local state is up to date, to keep its staleness bound (`coord.engine.age`) low.
 
 A leader's state is up to date as of the last round that a quorum acknowledged. A follower needs a round trip to the
 leader every few heartbeats. It uses a session renewal for this, because the leader confirms each renewal with a quorum
@@ -31,7 +31,7 @@ class Reading(MemberContext, Protocol):
 
 
 class Freshness(Age):
-    """The staleness of one member's local state, and the round trips that confirm that state."""
+    """Tracks the staleness of a member's local state, and confirms the state through round trips to the leader."""
 
     def __init__(self, replica: Reading) -> None:
         super().__init__()
@@ -46,20 +46,20 @@ class Freshness(Age):
 
     @property
     def is_blank(self) -> bool:
-        """Whether the local state started empty and was never confirmed, so that any data may be missing. Any thread
-        may read this."""
+        """Whether the local state started empty and has not caught up with the leader since. If so, any data may be
+        missing. Any thread may read this."""
         return self.fresh_at == -math.inf and not self.recovered_data
 
     # -- on a leader
 
     def note_quorum(self) -> None:
-        """Record the last round that a quorum has answered, if this member leads."""
+        """If this member is the leader, record the last heartbeat round that a quorum acknowledged."""
         core = self._replica.core
         if core.leads_surely:
             self.expect(core.commit_bound, core.quorum_contact(), self._replica.machine.applied_index)
 
     def answer_renewal(self, follower: str, renewal: Keepalive, alive: bool) -> None:
-        """Answer a follower's renewal, which a quorum has confirmed."""
+        """Respond to a follower's session renewal, after a quorum has confirmed that this member is the leader."""
         replica = self._replica
         fields = replica.core.term, renewal.session, renewal.number, replica.core.cluster_time(), alive
         if self._renewals_have_index():
@@ -73,15 +73,15 @@ class Freshness(Age):
     # -- on a follower
 
     def deadline(self) -> float:
-        """Return when `refresh` is due even if no heartbeat arrives."""
+        """Return the time at which `refresh` must be called if no heartbeat arrives first."""
         core = self._replica.core
         if core.role != FOLLOWER or core.leader is None:
             return math.inf
         return max(self._replica.now, self._refreshed_at + (_HEARTBEATS + 0.5) * core.settings.heartbeat)
 
     def refresh(self, heartbeat: bool) -> bool:
-        """Start a round trip if one is due, or if one is nearly due and this loop iteration is responding to a
-        `heartbeat`. Return whether the caller must renew the session now."""
+        """Start a round trip to the leader if it is due. If `heartbeat` is True, also start a round trip that is nearly
+        due. Return whether the caller must renew the session now."""
         replica = self._replica
         if replica.now + heartbeat * replica.options.heartbeat < self.deadline():
             return False
@@ -92,8 +92,8 @@ class Freshness(Age):
         return self._renewals_have_index()
 
     def _renewals_confirm(self) -> bool:
-        """Return whether a renewal is enough to confirm the local state: its response includes an index, and the
-        previous round trip succeeded."""
+        """Return whether a session renewal is enough to confirm that the local state is up to date. This requires that
+        renewal responses include a log index, and that the previous round trip succeeded."""
         return self._renewals_have_index() and self.fresh_at >= self._refreshed_at
 
     def _on_read(self, began: float, error: Any) -> None:

@@ -1,4 +1,4 @@
-"""How a member handles a full disk.
+"""Handles a full disk on a member.
 
 A full disk is not fatal. The member gives up leadership, keeps serving reads and following the leader, and recovers
 once space is available.
@@ -18,11 +18,11 @@ from coord.wire.frame import Identity
 
 _log = Log("coord.wal")
 
-_NO_ROOM = "there is no room for the log (disk full or out of file descriptors). Writes are not acknowledged."
+_NO_ROOM = "there is no room for the log (disk full or out of file descriptors). Writes will not be acknowledged."
 
 
 class Owner(Protocol):
-    """The part of a `Replica` that `FullDisk` uses."""
+    """The `Replica` attributes and methods that `FullDisk` uses."""
 
     identity: Identity
     counters: Counters
@@ -32,7 +32,8 @@ class Owner(Protocol):
 
 
 class FullDisk:
-    """Logs when the disk fills up or has space again, and retries an identity write that failed for lack of space."""
+    """Logs when the disk fills up and when it recovers. Also retries writing the member's identity after that write
+    has failed because the disk was full."""
 
     def __init__(self, replica: Owner, keep_group_number: Callable[[int, int], None]) -> None:
         self._replica = replica
@@ -41,8 +42,8 @@ class FullDisk:
         self._identity_due = False
 
     def write_identity(self) -> None:
-        """Store the group number and fingerprint. If the disk is full, `housekeep` retries; a member that restarts
-        before that starts as if it had not heard of the group yet."""
+        """Store the group number and fingerprint. If the disk is full, `housekeep` retries the write. A member that
+        restarts before the write succeeds behaves as if it had not found its group yet."""
         identity = self._replica.identity
         self._identity_due = False
         try:
@@ -59,4 +60,4 @@ class FullDisk:
         if replica.storage.full != self._is_full:
             self._is_full = replica.storage.full
             replica.counters.disk_full += self._is_full
-            _log.warning("%s: %s", replica.identity.name, _NO_ROOM if self._is_full else "there is room again")
+            _log.warning("%s: %s", replica.identity.name, _NO_ROOM if self._is_full else "the log is writable again")

@@ -61,7 +61,7 @@ _FREQUENT = {Append, AppendResponse, Heartbeat, HeartbeatResponse, LeaderPersist
 
 
 class Owner(MemberContext, Protocol):
-    """The part of a `Replica` that its inbox uses."""
+    """The `Replica` attributes that `Inbox` uses."""
 
     elastic: Elastic | None
     leader_tasks: LeaderTasks | None
@@ -79,7 +79,7 @@ class Owner(MemberContext, Protocol):
 
 
 class Inbox:
-    """Dispatches the frames of other members and of clients."""
+    """Dispatches the frames that arrive from other members and from clients."""
 
     def __init__(self, replica: Owner) -> None:
         self._replica = replica
@@ -89,11 +89,11 @@ class Inbox:
         self._known: dict[bytes, Reader] = {}
 
     def forget_headers(self) -> None:
-        """Check all headers again. Call this when this member's identity or its view of the members changes."""
+        """Clear the cache of validated headers. Call this when this member's identity or the membership changes."""
         self._known.clear()
 
     def receive(self, frames: Sequence[Arrival]) -> bool:
-        """Handle the frames. Returns whether all were routine: from clients, or with a known header."""
+        """Handle the frames. Return True if every frame either came from a client or had a cached header."""
         routine = True
         for route, frame in frames:
             reader = self._known.get(beginning_of(frame))
@@ -128,7 +128,7 @@ class Inbox:
             self._known[beginning_of(frame)] = Reader(frame, replica.identity)
 
     def _is_settled(self, sender: Identity) -> bool:
-        """Return whether `_step` would only pass the sender's Raft messages to the core, until `forget_headers`."""
+        """Return whether the sender's Raft messages need no further checks, so that its header can be cached."""
         core = self._replica.core
         return (
             core.membership.pinned.get(sender.name) == sender.incarnation

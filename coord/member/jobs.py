@@ -1,4 +1,4 @@
-"""One summary per job, from the job records in a member's copy of the config map.
+"""Summarizes each job from the job records in a member's copy of the config map.
 
 The summaries are computed when they are requested, so writes cost nothing extra. Decoding every record would be too
 slow, so the result for each block of the key index is kept until a record in that block changes.
@@ -27,7 +27,7 @@ _began = attrgetter("began")
 
 
 class _Runs(NamedTuple):
-    """The records of one job in one block, reduced to the facts that its summary needs."""
+    """The records of one job within one block of the key index, reduced to the data that the job's summary needs."""
 
     last: JobSummary
     last_success: float
@@ -76,7 +76,7 @@ class JobIndex:
         self._summaries: list[JobSummary] = []
 
     def summaries(self) -> list[JobSummary]:
-        """Return the result of the last complete scan, after advancing the scan unless another thread is doing so."""
+        """Advance the scan unless another thread is already doing so, then return the last complete scan's result."""
         if self._updating.acquire(blocking=False):
             try:
                 if not next(self._scan, False) and self._revision != self._store.revision:
@@ -160,8 +160,8 @@ def _merge(blocks: Collection[_Block]) -> list[JobSummary]:
 
 
 def _summary(parts: list[_Runs]) -> JobSummary:
-    """Combine the records of one job into a summary. The last record alone is not enough, because it does not cover
-    other explicit period keys, and older releases store no history in it."""
+    """Combine the records of one job into a summary. The last record alone is not enough: it does not cover runs with
+    other explicit period keys, and records written by older releases contain no history."""
     last = max((part.last for part in parts), key=_began)
     last_success = max(part.last_success for part in parts)
     failures = sum(part.failures[bisect_right(part.started, last_success)] for part in parts)

@@ -1,4 +1,4 @@
-"""The addresses of the other members, and how a new member joins a group.
+"""Tracks the addresses of the other members, and lets a new member join a group.
 
 A member that has never belonged to a group either bootstraps one with its peers, or joins a group whose membership
 lists it. In the second case the leader sends an introduction that identifies the group, so the new member does not have
@@ -106,7 +106,7 @@ class Joining:
         self.former_since = math.inf
 
     def listed(self) -> dict[str, str]:
-        """Return the names in the `peers` of this start, by address."""
+        """Return the member names from the `peers` setting, keyed by address."""
         return {address: name for name, address in self._given.items()}
 
     def peers(self) -> dict[str, str]:
@@ -121,7 +121,7 @@ class Joining:
         return {name: address for name, address in found.items() if address and name != self._replica.identity.name}
 
     def forget_oldest_former(self) -> None:
-        """Stop dialing the addresses that have not been a member's since `former_since`."""
+        """Stop connecting to the former members that left the group earliest, at the time `former_since`."""
         core = self._replica.core
         for name in [name for name, since in self._left_at.items() if since == self.former_since]:
             del self._left_at[name]
@@ -142,7 +142,7 @@ class Joining:
         return self._given.get(name) or record.address
 
     def introduction(self) -> Introduction:
-        """Return the message that introduces this member to others."""
+        """Return the message that introduces this member to the other members."""
         core = self._replica.core
         record = core.membership.members.get(core.name)
         address = self.address_of(core.name, record) if record is not None else self._given.get(core.name, "")
@@ -167,8 +167,8 @@ class Joining:
             replica.connect()
 
     def step(self, sender: Identity, message: Message) -> None:
-        """Pass the message to the core. If the core accepts the sender as a result, reply to the address that the
-        sender reported instead of its predecessor's address in the log."""
+        """Pass the message to the Raft core. If this makes the core accept the sender, connect to the address that the
+        sender reported, instead of the previous member's address in the log."""
         replica, name = self._replica, sender.name
         heard = replica.core.heard_as.get(name)
         replica.core.step(replica.now, name, sender.incarnation, message)
@@ -178,7 +178,8 @@ class Joining:
             replica.connect()
 
     def when_due(self) -> None:
-        """Introduce this member to the others while it has no leader, because the leader may not know its address."""
+        """Periodically introduce this member to its peers while it has no leader, because the leader may not know its
+        address."""
         replica = self._replica
         if self._lost and replica.now >= self._introduce_at:
             self._introduce_at = replica.now + replica.options.election_timeout[0]
@@ -186,13 +187,13 @@ class Joining:
                 replica.send(name, self.introduction())
 
     def deadline(self) -> float:
-        """Return when `when_due` next has work to do."""
+        """Return the time at which `when_due` should next be called."""
         return self._introduce_at if self._lost else float("inf")
 
     @property
     def _lost(self) -> bool:
-        """Whether this member has no leader and is not about to bootstrap a group. During a bootstrap, the other
-        initial members receive its messages anyway."""
+        """Whether this member has no leader and is not about to bootstrap a group. A bootstrap needs no introductions,
+        because the other initial members receive this member's messages anyway."""
         core = self._replica.core
         if core.leader is not None:
             return False
@@ -222,11 +223,11 @@ class Joining:
         Bootstrapping with other new members would create a second group (pitfall 50)."""
         core = self._replica.core
         if core.log.last_index == 0 and core.name in core.membership.members:
-            _log.info("%s: the group already exists. Waiting to be added to it.", core.name)
+            _log.info("%s: the group already exists. Waiting to be added as a member.", core.name)
             sender_check.join(core, self._replica.now, membership_of(others(self._given, core.name)))
 
     def _join(self, sender: Identity) -> None:
-        """Join the sender's group, whose membership lists this member. This member has never belonged to a group."""
+        """Join the sender's group, which has added this member. Call this only if this member has no group yet."""
         replica = self._replica
         core = replica.core
         if core.log.last_index > 0 or core.role == LEADER:

@@ -37,7 +37,7 @@ class LeaderHistory:
         self.known: tuple[Reign, ...] = ()
 
     def applied(self, batch: Batch) -> None:
-        """Record the leader named in a batch without commands, if the batch is the first of its term."""
+        """Record the new leader if `batch`, which contains no commands, is the first batch of its term."""
         last = self.known[-1] if self.known else None
         if last is not None and last.term >= batch.term:
             return
@@ -52,14 +52,14 @@ class LeaderHistory:
         reign = Reign(core.now - ago if current else None, batch.term, leader, reason)
         self.known = (*self.known[1 - REIGNS_MAX :], reign)
         if current:
-            before = f", after {last.leader}" if last is not None and last.leader != leader else ""
+            before = f", replacing {last.leader}" if last is not None and last.leader != leader else ""
             why = f": {reason}" if reason else ""
             fields = {"term": batch.term, "leader": leader, "reason": reason}
-            _log.info("%s: %s leads, since term %d%s%s", core.name, leader, batch.term, before, why, **fields)
+            _log.info("%s: %s became leader in term %d%s%s", core.name, leader, batch.term, before, why, **fields)
 
     def ago(self) -> list[tuple[float | None, int, str, str]]:
-        """Return (seconds since its start or None, term, leader, reason) for each leadership. Any thread may call
-        this."""
+        """Return (age, term, leader, reason) for each recorded leader. The age is the number of seconds since the
+        election, or None if it is unknown. Any thread may call this."""
         core, known = self._replica.core, self.known
         leader, term = core.leader, core.term
         if leader and core.log.base_term == term and not (known and known[-1].term == term):

@@ -51,9 +51,9 @@ class LeaderTasks:
         epoch: int,
         wall_clock: Callable[[], float] | None = None,
     ) -> None:
-        """`confirm` checks that this member is still the leader, with one request per loop iteration. `epoch` becomes
-        the group's epoch if it has none yet. Only an elastic group passes `wall_clock`, from which it derives its epoch
-        instead, when the wait before its first grant starts."""
+        """`confirm` checks that this member is still the leader, using one request per loop iteration. `epoch` becomes
+        the group's epoch if the group has none yet. An elastic group passes `wall_clock`, and derives its epoch from
+        that clock instead when it starts the delay before its first lock grant."""
         self._core = core
         self._machine = machine
         self._confirm = confirm
@@ -101,7 +101,7 @@ class LeaderTasks:
 
     @property
     def _settled(self) -> bool:
-        """Whether `_settle` has nothing to do. An elastic group runs it again when its protocol version increases."""
+        """Whether `_settle` has already succeeded. In an elastic group, it must run again after a protocol upgrade."""
         return self._settled_for == self._machine.protocol if self._wall_clock else self._settled_for > 0
 
     def _settle(self) -> bool:
@@ -119,7 +119,8 @@ class LeaderTasks:
         return settled
 
     def _settle_gate(self, unix_time: float) -> bool:
-        """Propose the TTL limit, then the first epoch with its wait. Return False if a proposal was not accepted."""
+        """Propose the session TTL limit, followed by the first epoch and the delay before the first lock grant. Return
+        False if a proposal was not accepted."""
         machine, ttl = self._machine, int(self._session_ttl * NANOSECONDS)
         if not active("elastic groups", machine.protocol):
             return True
@@ -130,14 +131,14 @@ class LeaderTasks:
         if not self._propose(gate_command(machine, unix_time, self._session_ttl)):
             return False
         _log.warning(
-            "%s: The group has started empty. If it ran before, its config and job records are lost, and jobs may run "
-            "again. It grants locks once the leases of any earlier group have ended.",
+            "%s: The group has started empty. If it existed before, its config and job records are lost, and jobs may "
+            "run again. Locks will be granted once the leases of any earlier group have expired.",
             self._core.name,
         )
         return True
 
     def deadline(self) -> float:
-        """Return when `when_due` next has work to do."""
+        """Return the time at which `when_due` should next be called."""
         core, due = self._core, self._tick_due()
         if self._settled and due is None:
             return math.inf
@@ -151,14 +152,14 @@ class LeaderTasks:
     # -- sessions
 
     def renew(self, session: int, answer: Callable[[bool], None]) -> None:
-        """Renew a session. `answer` is called with True if the session was renewed or False if it has ended. It may
-        also never be called."""
+        """Renew a session. `answer` is called with True if the session was renewed, or with False if it has ended. The
+        callback is not guaranteed to be called."""
         received_at = self._core.now
         self._confirm_renewal([session], partial(self._renewed, session, received_at, answer))
 
     def renew_all(self, sessions: Sequence[int], answer: Callable[[dict[int, bool]], None]) -> None:
-        """Renew several sessions with one confirmation. `answer` receives the results for the sessions that have
-        one."""
+        """Renew several sessions with a single leadership check. `answer` receives the result for each session, except
+        for sessions whose renewal was ignored."""
         received_at = self._core.now
         self._confirm_renewal(sessions, partial(self._renewed_all, sessions, received_at, answer))
 
@@ -169,8 +170,8 @@ class LeaderTasks:
                 self.renewed_through[session] = follower
 
     def _confirm_renewal(self, sessions: Sequence[int], done: Callable[[Any], None]) -> None:
-        """Confirm leadership for a renewal. An extra round wakes every member, so sessions with enough time left wait
-        for the next heartbeat's round."""
+        """Confirm leadership before acknowledging a renewal. An extra round of messages would wake every member, so the
+        check waits for the next heartbeat if the sessions have enough time left."""
         then = self._core.now + self._heartbeat
         for session in sessions:
             found = self._machine.sessions.get(session)
@@ -240,7 +241,8 @@ class LeaderTasks:
             self._expiring.add(session)
 
     def _in_office(self) -> bool:
-        """Return whether this member still leads the same term. Another leader may have confirmed a forwarded read."""
+        """Return whether this member is still the leader in the same term. A successful read does not prove this,
+        because the read may have been forwarded to another leader."""
         return self._core.leads_surely and self._core.term == self._term
 
     def _tick_due(self) -> int | None:

@@ -15,7 +15,7 @@ _OUTDATED_SECONDS = 15.0
 
 
 def address_number(address: str) -> int:
-    """Return a 32-bit number for the probes to `address`. It does not depend on the position in a changing list."""
+    """Return a 32-bit ID for probes to `address`. Unlike a list index, the ID stays the same when the list changes."""
     return zlib.crc32(address.encode())
 
 
@@ -36,24 +36,24 @@ class Listing:
         return self.addresses.index(address)
 
     def refresh(self, now: float, *, urgent: bool) -> None:
-        """Update `addresses`. `urgent` asks for frequent lookups."""
+        """Update `addresses`. If `urgent` is True, DNS lookups are made more often."""
 
     def deadline(self) -> float:
-        """Return when `refresh` should be called at the latest."""
+        """Return the time by which `refresh` should next be called."""
         return math.inf
 
     def problem(self, now: float) -> str:
-        """Return why `addresses` may be outdated, or ""."""
+        """Return the reason why `addresses` may be out of date, or "" if they are current."""
         return ""
 
 
 class DnsListing(Listing):
-    """The addresses of the last successful lookup."""
+    """The addresses from the last successful DNS lookup."""
 
     dynamic = True
 
     def __init__(self, dns: Callable[[bool], Answer], retry: float) -> None:
-        """`retry`: seconds between two checks for the first answer."""
+        """`retry` is the polling interval in seconds while the first DNS lookup is still running."""
         super().__init__(())
         self._dns, self._retry = dns, retry
         self._answer, self.pending = Answer(), True
@@ -86,5 +86,5 @@ class DnsListing(Listing):
         return ""
 
     def unchanged_for(self) -> float:
-        """Return for how many seconds lookups have confirmed `addresses`."""
+        """Return how long DNS lookups have been returning the same addresses, in seconds."""
         return self._answer.resolved_at - self._changed_at

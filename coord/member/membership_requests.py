@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 LEARNER, FORCE = 1, 2
 #: Heartbeats after which an unanswered request is sent again.
 _PATIENCE_HEARTBEATS = 4
-_UNDONE = "an earlier attempt may have been applied and then undone. Check the member list"
+_UNDONE = "an earlier attempt may have been applied and then reverted. Check the member list"
 #: Bits in a request number: a random prefix for each process, followed by a counter.
 _PROCESS_BITS, _NUMBER_BITS = 30, 32
 #: Maximum number of pending changes on one member.
@@ -126,7 +126,9 @@ class MembershipRequests:
     def begin(self, wish: Wish) -> None:
         """Check the change, and send it to the leader."""
         if len(self._wishes) >= _WISHES_MAX:
-            wish.done(MembershipError(f"{_WISHES_MAX} changes are already pending. This request had no effect."))
+            wish.done(
+                MembershipError(f"{_WISHES_MAX} membership changes are already pending. This request had no effect.")
+            )
             return
         wrong = _wrong(wish.kind, wish.name, wish.address)
         if wrong:
@@ -134,7 +136,9 @@ class MembershipRequests:
             return
         core = self._replica.core
         if wish.kind == REPLACE and wish.name == core.name:
-            wish.done(MembershipError(f"{wish.name!r} cannot replace itself: stop it, and ask another member"))
+            wish.done(
+                MembershipError(f"{wish.name!r} cannot replace itself. Stop it and send the request to another member.")
+            )
             return
         record = core.membership.members.get(wish.name)
         wish.before, wish.replaces = record, record.incarnation if record is not None else 0
@@ -149,12 +153,12 @@ class MembershipRequests:
             self._wishes.remove(wish)
 
     def look(self) -> None:
-        """Advance each pending request after the membership, the leader or the time has changed."""
+        """Re-evaluate each pending request. Call this periodically, and when the membership or the leader changes."""
         for wish in list(self._wishes):
             self._advance(wish)
 
     def answer(self, sender: Identity, message: ChangeRequest) -> None:
-        """Handle a change request that another member sent to this member as its leader."""
+        """Handle a membership change request that another member forwarded to this member as the leader."""
         core = self._replica.core
         if not core.membership.has(sender.name, sender.incarnation):
             return
@@ -162,10 +166,10 @@ class MembershipRequests:
             self._refused, self._refused_in = {}, core.term
         refused = self._refused.get(sender.incarnation, 0)
         if message.term != core.term:
-            verdict = Verdict(0, "the request was sent to a leader of another term", again=True)
+            verdict = Verdict(0, "the request was addressed to the leader of a different term", again=True)
         elif message.number <= refused and message.number >> _NUMBER_BITS == refused >> _NUMBER_BITS:
             # The request is late or a duplicate, and its caller may already have been notified that nothing changed.
-            verdict = Verdict(0, "a later request was refused", again=True)
+            verdict = Verdict(0, "a newer request from the same member has already been rejected", again=True)
         elif wrong := _wrong(message.change.kind, message.change.name, message.change.address):
             verdict = Verdict(0, wrong)
         else:
@@ -183,8 +187,8 @@ class MembershipRequests:
                 return
 
     def end(self, error: CoordError) -> None:
-        """Fail all pending requests with `error` because this member is stopping. A request that removed this member
-        succeeds instead."""
+        """Fail all pending requests with `error`, because this member is stopping. If the member is stopping because it
+        was removed, the request that removed it succeeds instead."""
         core = self._replica.core
         wishes, self._wishes = self._wishes, []
         for wish in wishes:
@@ -256,8 +260,8 @@ class MembershipRequests:
             self._finish(wish, MembershipError(f"{wish.kind} {wish.name!r}: {verdict.reason}; nothing was changed"))
 
     def _is_in_log(self, wish: Wish, upto: int) -> bool:
-        """Return whether the log up to `upto` contains the change. It does if the next membership is the requested one,
-        regardless of who requested it."""
+        """Return whether the log contains the change at or before index `upto`. This is the case if the next membership
+        matches the request, regardless of which member proposed it."""
         history = self._replica.core.history
         for expected, change in wish.asked.items():
             index, before = history.at(expected)
@@ -274,8 +278,8 @@ class MembershipRequests:
 
 
 def _wrong(kind: str, name: str, address: str) -> str:
-    """Return why `name` or `address` is invalid, or "" if both are valid. `cluster` validates its own callers'
-    arguments. Other requests are validated here, because the values end up in every member's log."""
+    """Return the reason why `name` or `address` is invalid, or "" if both are valid. The `cluster` API validates its
+    own arguments. Requests from other sources are validated here, because the values end up in every member's log."""
     if not is_name(name):
         return f"{name!r} is not a valid member name"
     try:

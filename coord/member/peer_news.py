@@ -1,4 +1,4 @@
-"""Handles transport events about other members' processes, and decides when to check whether the leader is paused.
+"""Handles transport events about other members, and decides when to check whether the leader's process is paused.
 
 A follower that loses contact with its leader normally waits for an election timeout, because the leader's machine may
 only be busy, and an election would cost more than the wait. A paused process (SIGSTOP, a frozen container, a suspended
@@ -56,7 +56,8 @@ class PeerNews:
         self._addresses: Mapping[str, str] = {}
 
     def set_peers(self, addresses: Mapping[str, str]) -> None:
-        """Forget the connections that `Transport.set_peers` closes, because it reports no event for them."""
+        """Mark the connections that `Transport.set_peers` closes as down, because the transport does not report
+        them."""
         self.connected = {peer for peer in self.connected if addresses.get(peer) == self._addresses.get(peer)}
         self._addresses = addresses
 

@@ -1,4 +1,4 @@
-"""Records the leases that a member has granted to local programs. Their locks stay reserved until the leases expire.
+"""Records the leases that a member has granted to local programs, so that their locks stay reserved until expiry.
 
 The programs rely on their leases even if the member is killed. A file in the data directory therefore records the
 leases for the member's next process and for other members on the same machine, so that none of them releases the locks
@@ -26,7 +26,7 @@ _LONGEST_SECONDS = 300.0
 
 
 class Promised(NamedTuple):
-    """Lease expiry times on the machine-wide `coord.system.clock`. 0 means that no program relies on a lock."""
+    """Lease expiry times on the system-wide clock (`coord.system.clock`). 0 means that no program relies on a lock."""
 
     #: Programs that rely on their locks may be running until this time.
     until: float = 0.0
@@ -71,8 +71,8 @@ class Promises:
 
 
 def can_tell(directory: str) -> bool:
-    """Return whether `promised` is reliable for another member's directory, where the file may be readable only by
-    another user."""
+    """Return whether this process can read the lease file in another member's directory, which may belong to another
+    user. A missing file counts as readable."""
     path = os.path.join(directory, _FILE)
     return os.access(path, os.R_OK) or not os.path.lexists(path)
 

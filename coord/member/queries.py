@@ -68,7 +68,7 @@ class SessionRow(NamedTuple):
 
 
 def role(replica: MemberContext) -> str:
-    """Return this member's role, as `Status.role` names it. Any thread may call this."""
+    """Return this member's role, as reported in `Status.role`. Any thread may call this."""
     core = replica.core
     if core.name not in core.membership.electorate():
         return "learner"
@@ -153,8 +153,8 @@ def is_held(replica: MemberContext, name: object, session: int, request: int, to
 
 
 def transaction_stem(replica: MemberContext, session: int) -> tuple[str | None, int]:
-    """Return the prefix of the transaction ids of `session` (None if it is not open), and the cluster protocol version.
-    Any thread may call this."""
+    """Return the session's transaction ID prefix and the cluster protocol version. The prefix is None if the session
+    is not open. Any thread may call this."""
     machine = replica.machine
     return transaction_rows.stem_of(machine, session, replica.identity.group_number), machine.protocol
 

@@ -1,4 +1,4 @@
-"""Explains rejections to unrecognized senders, and records why other members reject this one.
+"""Sends rejection reasons to unrecognized peers, and records the reasons why other members reject this member.
 
 A reason is sent back over the sender's own connection, because the real member may be at the address registered for
 that name. The receiver shows the reason to callers that timed out waiting for a leader, and does not bootstrap a second
@@ -67,28 +67,30 @@ class Refusals:
     # Rejections that this member sends.
 
     def spoke(self, sender: Identity) -> None:
-        """Record that the sender of the current frame is not, or is no longer, the member that it names."""
+        """Record that the sender of the current frame is not recognized as the member that it claims to be."""
         if len(self._strangers) >= _STRANGERS_MAX:
             self._strangers.clear()
         self._strangers[sender.name] = sender.incarnation, self.route
 
     def refuse(self, sender: Identity) -> None:
-        """Reject the sender of the current frame, which claims a member's name, and send it the reason."""
+        """Reject the sender of the current frame, which is using another member's name, and send it the reason."""
         core = self._replica.core
         self.spoke(sender)
         self._replica.send(sender.name, Unknown(core.term, sender_check.why_not(core, sender.name, sender.incarnation)))
 
     def meant(self, name: str) -> int:
-        """Return the incarnation to address a rejection of `name` to, which is that of the last rejected sender. Return
-        ANY if the committed membership may still include that sender, because an addressed member may stop itself and
-        an uncommitted entry may be rolled back."""
+        """Return the incarnation to which a rejection for `name` should be addressed.
+
+        This is normally the incarnation of the last rejected sender. It is ANY if the committed membership may still
+        include that sender, because a directly addressed member may stop itself, and an uncommitted entry may be rolled
+        back."""
         incarnation, _ = self._strangers.get(name, (ANY, b""))
         core = self._replica.core
         return ANY if core.history.at(core.commit)[1].has(name, incarnation) else incarnation
 
     def send(self, name: str, frame: bytes) -> bool:
-        """Send a frame to the last rejected sender with this name, or to the name's address if that connection is
-        closed."""
+        """Send a frame to the last rejected sender named `name`. If that connection is closed, send the frame to the
+        address registered for the name."""
         replica, stranger = self._replica, self._strangers.get(name)
         return (stranger is not None and replica.reply(stranger[1], frame)) or replica.send_frame(name, frame)
 
@@ -112,10 +114,12 @@ class Refusals:
         awaited = core.membership.has(name, incarnation)
         if awaited or name not in core.membership.members:
             identity = identity._replace(fingerprint=group_hash(self._group))
-        why = f"{core.name} waits for {name!r} to join" if awaited else sender_check.why_not(core, name, incarnation)
+        why = (
+            f"{core.name} is waiting for {name!r} to join" if awaited else sender_check.why_not(core, name, incarnation)
+        )
         if name not in core.membership.members:
             why += "; to join this group, run `coord member add`"
-        why = f"group {self._group!r}: {why}. If this is the wrong group, correct peers"
+        why = f"group {self._group!r}: {why}. If this is the wrong group, correct the peers setting"
         replica.reply(self.route, encode(identity, name, Unknown(core.term, why), recipient_incarnation=incarnation))
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -129,8 +133,8 @@ class Refusals:
             self._log(by, reason)
 
     def heard_elsewhere(self, sender: Identity, reason: str) -> None:
-        """Record that a member of another group has rejected this member. A single such address may be a typo or may
-        have been reassigned. The rejection becomes conclusive once too few members remain to elect a leader."""
+        """Record that a member of another group has rejected this member. One such rejection may be caused by a
+        mistyped or reassigned address. Rejections become conclusive once too few peers remain to elect a leader."""
         replica = self._replica
         if replica.core.leader is not None or len(self.elsewhere) >= _STRANGERS_MAX:
             return
@@ -146,8 +150,8 @@ class Refusals:
         self.yields_to_successor(sender)
 
     def yields_to_successor(self, sender: Identity) -> bool:
-        """Stop campaigning if `coord recover` has moved the sender from this member's group to a new one; return
-        whether this member has stopped. Otherwise old members that return together would revive the old group.
+        """Stop campaigning if `coord recover` has moved the sender from this member's group to a new group. This keeps
+        old members that restart together from reviving the old group. Return whether campaigning has stopped.
 
         A group that has had a leader since this member started is not lost, and does not yield."""
         replica = self._replica

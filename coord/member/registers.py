@@ -1,4 +1,4 @@
-"""Connects `coord.paxos` to a member's transport, log and snapshots. It starts only when the group first uses a
+"""Connects `coord.paxos` to a member's transport, log and snapshots. Paxos is started only when the group first uses a
 register.
 """
 
@@ -104,8 +104,8 @@ class Registers:
     # -- a loop iteration
 
     def take(self, paxos: Paxos, frames: Sequence[Arrival]) -> Sequence[Arrival]:
-        """Handle the Paxos frames with known headers before the member's loop iteration, and return the other
-        frames."""
+        """Handle the Paxos frames whose headers are cached, and return the remaining frames. Call this at the start of
+        the member's loop iteration."""
         paxos.post.now = self._member.now
         others = []
         for arrival in frames:
@@ -155,7 +155,7 @@ class Registers:
         return min(own, due, self._expiry.due)
 
     def _look(self, paxos: Paxos) -> bool:
-        """Do the periodic work, about once a heartbeat. Returns whether it submitted a command."""
+        """Do the periodic work, about once per heartbeat. Return whether a command was submitted."""
         member = self._member
         self._look_at = member.now + member.options.heartbeat / 2
         if (known := (member.identity, member.core.membership)) != self._known:
@@ -183,7 +183,7 @@ class Registers:
             self._storage.save_acceptor(number, slowly())
         except OSError as error:
             _log.warning(
-                "%s: cannot write a snapshot of the registers, so the log keeps growing: %s",
+                "%s: cannot write a snapshot of the registers, so the log will keep growing: %s",
                 self._member.identity.name,
                 error,
             )
@@ -231,7 +231,7 @@ class Registers:
         elif work and self.host is not None:
             self.host.prepare(id, work)
         else:
-            self.start().sites.vote(id, (), f"member {name!r} voted no: it has registered no work" if work else "")
+            self.start().sites.vote(id, (), f"member {name!r} voted no: no work is registered on it" if work else "")
 
     def finish_branches(self, id: str, committed: bool) -> None:
         if self.host is not None:
@@ -239,7 +239,7 @@ class Registers:
 
     def blocked(self, id: str) -> None:
         _log.warning(
-            "%s: transaction %s is blocked because no majority of its participants responds. Its rows stay locked.",
+            "%s: transaction %s is blocked because too few participants are responding. Its rows remain locked.",
             self._member.identity.name,
             id,
         )

@@ -1,4 +1,4 @@
-"""Applies a stored log outside a running member: before a start from a long log, and in the recovery commands."""
+"""Replays a stored log without a running member. This is used when starting from a long log, and during recovery."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ class Replayed:
         self._follow_protocol()
 
     def apply(self, batch: Batch) -> None:
-        """Apply the next batch, and drop its events. IdentityError if the log continues in a newer protocol version."""
+        """Apply the next batch and discard its events. Raises IdentityError if the log needs a newer protocol
+        version."""
         machine = self.machine
         if batch.kind == COMMANDS:
             machine.replay([(batch.term, batch.time, batch.payloads())])

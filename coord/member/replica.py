@@ -128,11 +128,13 @@ class Replica(Turn):
         seeds: Seeds | None = None,
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
-        """Recover the member from `storage`. Raises StorageError if it cannot be read. `epoch` becomes the group's
-        epoch if this member bootstraps it. `alone` means that any previous process of this member is known to be dead.
-        `keep_group_number` receives the group number and the fingerprint. For `expect`, see `Start`. With `join`, the
-        member never bootstraps a group and waits to be added to one. `volatile` means that `storage` loses all data
-        when the member stops. `wall_clock` returns Unix time, for an elastic group's epoch."""
+        """Recover the member from `storage`. Raises StorageError if the storage cannot be read.
+
+        `epoch` becomes the group's epoch if this member bootstraps the group. `alone` means that any previous process
+        of this member is known to be dead. `keep_group_number` is called to store the group number and the fingerprint.
+        For `expect`, see `Start`. With `join`, the member never bootstraps a group and waits to be added to an existing
+        group. `volatile` means that `storage` loses all data when the member stops. `wall_clock` returns the Unix time,
+        from which an elastic group derives its epoch."""
         self.identity = identity
         self.options, self.seeds = options, seeds or Seeds()
         self.counters = Counters()
@@ -257,7 +259,7 @@ class Replica(Turn):
         return self._due if registers.paxos is None else registers.finish(registers.paxos, self._due)
 
     def disk_progressed(self) -> bool:
-        """Return whether progress of the disk requires a loop iteration. Any thread may call this."""
+        """Return whether the loop must be woken when a disk write completes. Any thread may call this."""
         paxos = self.registers.paxos
         return self._awaits_disk or self.storage.failure is not None or (paxos is not None and bool(paxos.post.held))
 
@@ -339,7 +341,7 @@ class Replica(Turn):
     # One loop iteration.
 
     def _end_full_turn(self) -> float:
-        """Answer callers, and return the earliest deadline of all parts."""
+        """Deliver results to callers, and return the earliest deadline of any component."""
         if self.leader_tasks is not None:
             self.freshness.note_quorum()
         self.own.tell()
@@ -349,7 +351,8 @@ class Replica(Turn):
         return deadline
 
     def _run_timers(self, now: float, due: bool, heartbeat: bool) -> None:
-        """Run due timers. If a heartbeat was just sent or received, also run those due soon, to save a wake-up."""
+        """Run the timers that are due. After a heartbeat, also run the timers that are nearly due, to save a
+        wake-up."""
         if now >= self._housekeeping_due - heartbeat * self.options.heartbeat / 2:
             self._housekeep()
             self._housekeeping_due += heartbeat * self.options.heartbeat / 8  # the next heartbeat may be a bit late
@@ -539,7 +542,7 @@ class Replica(Turn):
     def _on_halt(self, command: Halt) -> None:
         if self.core.removed:
             # The reason includes a remedy, which an elastic group applies automatically.
-            reason = command.reason if self.elastic is None else "it has left the group, or was removed"
+            reason = command.reason if self.elastic is None else "this member has left the group or was removed"
             _raft_log.info("%s: stopped: %s", self.identity.name, reason)
             self.end(IdentityError(command.reason))
         self.fail(IdentityError(f"this member stopped because continuing would be unsafe: {command.reason}"))
@@ -582,5 +585,5 @@ class Replica(Turn):
 def member_of(loop: Loop) -> Replica:
     """Return the member that runs on `loop`."""
     member = loop.engine
-    assert isinstance(member, Replica), "the loop runs a client, not a member"
+    assert isinstance(member, Replica), "expected the event loop of a member, got that of a client"
     return member

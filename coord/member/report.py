@@ -1,5 +1,5 @@
-"""Builds the data for the status page: one member's view of its group, with a size limit regardless of the state's
-size."""
+"""Builds the data for the status page, which shows one member's view of its group. The size of the data is bounded,
+however large the state is."""
 
 from __future__ import annotations
 
@@ -68,7 +68,8 @@ class Reported(queries.QueriedMember, JobMember, Protocol):
 
 
 def report_of(replica: Reported) -> dict[str, Any]:
-    """Return the report, on the loop's thread. Durations are seconds. A `_count` is the full length of its list."""
+    """Return the data for the status page. Call this on the event loop thread. Durations are in seconds. Lists may be
+    truncated, and each field that ends in `_count` gives the full length of the corresponding list."""
     core, machine, counters = replica.core, replica.machine, replica.counters
     every = machine.locks.records()
     first = list(islice(every, _LOCKS_MAX))
@@ -126,15 +127,15 @@ def report_of(replica: Reported) -> dict[str, Any]:
 
 
 def _shorten(report: dict[str, Any], bytes_max: int) -> None:
-    """Halve the largest list until the report has at most `bytes_max` bytes as JSON. Clients get it in one frame."""
+    """Repeatedly halve the largest list until the JSON report fits in `bytes_max` bytes, and thus in a single frame."""
     while len(json.dumps(report)) > bytes_max and any(report[name] for name in _LISTS):
         rows = max((report[name] for name in _LISTS), key=lambda rows: len(json.dumps(rows)))
         del rows[len(rows) // 2 :]
 
 
 def _elastic(elastic: Elastic, replica: Reported) -> dict[str, Any]:
-    """Return the elastic group's status. Only the leader knows the spares. Event times are Unix times, or 0 for
-    never."""
+    """Return the elastic group's status. Only the leader reports the spares. Event times are Unix timestamps, or 0 if
+    the event has never happened."""
     gate = replica.machine.locks.gate
     spares = sorted(elastic.spares()) if replica.core.role == LEADER else None
     return {

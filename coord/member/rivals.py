@@ -1,4 +1,4 @@
-"""Detects split brain: `peers` or `seeds` list members that form another group of the same name.
+"""Detects split brain, where `peers` or `seeds` list members that belong to another group with the same name.
 
 An *outsider* is a listed address at which this member's group has no member. That is usually harmless: the list is
 stale, or the member has not joined yet. So outsiders are probed with a `Seek`. A *rival* is an outsider that belongs to
@@ -60,11 +60,11 @@ class Probing(Admitting, Protocol):
 
 
 class Rivals:
-    """Probes this member's outsiders, and answers the probes of other groups. Idle if there are no outsiders."""
+    """Detects split brain by probing listed addresses that are not members, and responds to other groups' probes."""
 
     def __init__(self, replica: Probing, group: str, address: str, seeds: Listing | None, recovers: bool) -> None:
-        """`recovers` means that the group is recreated after losing its majority, and its members join the new
-        group."""
+        """`recovers` means that automatic recovery is enabled: if the group loses its majority, it is recreated and its
+        members join the new group."""
         self._replica, self._group, self._address, self._recovers = replica, group, address, recovers
         #: Names by address, from `peers`. Seeds have no names.
         self._listed = dict.fromkeys(seeds.addresses, "") if seeds else replica.joining.listed()
@@ -75,7 +75,7 @@ class Rivals:
         self._recheck_at = -math.inf
         self._record: Callable[[str], None] = lambda conflict: None
         self._stopped_before = False
-        #: The addresses to connect to, by the names that the transport has for them.
+        #: The addresses to connect to, keyed by transport peer name.
         self.dialled: dict[str, str] = {}
         self._answers: dict[str, _Answer] = {}
         #: The outsiders, and the membership and group number from which they were derived.
@@ -93,14 +93,15 @@ class Rivals:
             replica.core.schedule_election(math.inf)
 
     def remember(self, previous: str, record: Callable[[str], None]) -> None:
-        """Keep conflicts across restarts; call this before the first loop iteration. `previous` is the conflict that
-        stopped the previous process, or "". `record` stores a conflict, or "" after a start without one."""
+        """Persist conflicts across restarts. Call this before the first loop iteration. `previous` is the conflict that
+        stopped the previous process, or "". `record` is called with each new conflict, or with "" if the startup check
+        finds no conflict."""
         self._record, self._stopped_before = record, bool(previous)
         if previous:
             self._checking_until = self._replica.now + _RECHECK_TIMEOUTS * self._replica.options.election_timeout[1]
 
     def deadline(self) -> float:
-        """Return when `when_due` next has work to do."""
+        """Return the time at which `when_due` should next be called."""
         replica = self._replica
         if self._current_outsiders() != self.dialled or self._ends_check():
             return replica.now
@@ -126,13 +127,13 @@ class Rivals:
                 core.schedule_election(self._election_due)
 
     def hurry(self) -> None:
-        """Probe at every heartbeat for a while: another group may be about to elect a leader."""
+        """Probe at every heartbeat for a while, because another group may be about to elect a leader."""
         now, options = self._replica.now, self._replica.options
         self._hurry_until = now + options.election_timeout[1]
         self._probe_at = min(self._probe_at, now + options.heartbeat)
 
     def answer(self, sender: Identity, seek: Seek) -> None:
-        """Answer a member of another group of this name."""
+        """Respond to a probe from a member of another group with the same name."""
         replica = self._replica
         route = replica.refusals.route
 
@@ -156,7 +157,7 @@ class Rivals:
             replica.reads.add([Confirmation(lambda error: reply(_SERVING) if error is None else None)])
 
     def on_response(self, sender: Identity, response: SeekResponse) -> None:
-        """Handle the response to a probe, and stop this member if it completes the evidence."""
+        """Handle the response to a probe, and stop this member if the response confirms a split brain."""
         replica, number = self._replica, response.seed - FIRST_PROBE
         outsiders, foreign = self._current_outsiders().values(), self._is_foreign(sender)
         address = next((address for address in outsiders if self._listing.number_of(address) == number), None)
@@ -181,7 +182,7 @@ class Rivals:
             replica.fail(IdentityError(conflict))
 
     def _postpone(self, address: str) -> None:
-        """Disconnect from an address that has no other group, until the next recheck."""
+        """Disconnect from an address where no other group was found, until the next recheck."""
         replica = self._replica
         if not self._harmless:
             self._recheck_at = replica.now + _HARMLESS_TIMEOUTS * replica.options.election_timeout[1]
@@ -190,7 +191,8 @@ class Rivals:
         self._membership = None
 
     def _current_outsiders(self) -> dict[str, str]:
-        """Return the outsiders in the form of `dialled`. Cached, because every loop iteration asks."""
+        """Return the listed addresses that are not members, keyed by transport peer name. The result is cached, because
+        every loop iteration needs it."""
         replica = self._replica
         if self._listing.addresses is not self._addresses:
             self._addresses, self._membership = self._listing.addresses, None
@@ -219,7 +221,8 @@ class Rivals:
         return [address for address in outsiders if address not in self._harmless][:_OUTSIDERS_MAX]
 
     def _has_joined(self, name: str) -> bool:
-        """Return whether `name` is a member, and not only added: the process of that name may be in another group."""
+        """Return whether the member `name` has actually joined. If it has only been added, the process with that name
+        may belong to another group."""
         record = self._replica.core.membership.members.get(name)
         return record is not None and (record.has_vote or record.incarnation != ANY)
 
@@ -227,7 +230,7 @@ class Rivals:
         return sender.group_number != 0 and not same_cluster(sender, self._replica.identity)
 
     def _lists(self, sender: Identity, address: str) -> bool:
-        """Return whether `peers` or `seeds` name the sender. A seed may spell its address differently."""
+        """Return whether the sender is listed in `peers` or `seeds`, possibly under a different form of its address."""
         answered = any(answer.sender == sender for answer in self._answers.values())
         return answered or address in self._listed or sender.name in self._listed.values()
 
@@ -238,7 +241,8 @@ class Rivals:
         replica.send_frame(peer, encode(replica.identity, "", seek, version=features["seeds"]))
 
     def _ends_check(self) -> bool:
-        """Return whether the startup check ends now: its time is up, or every outsider gave a harmless answer."""
+        """Return whether the startup check can end, either because it has timed out or because every probed address
+        has responded without revealing another group."""
         replica = self._replica
         if self._checking_until is None:
             return False
@@ -249,7 +253,7 @@ class Rivals:
         )
 
     def _prevailing(self, sender: Identity) -> list[str]:
-        """Return the rivals in the sender's group if this member must yield to them; else nothing."""
+        """Return the conflicting members of the sender's group if this member must stop for them, or an empty list."""
         replica = self._replica
         since = replica.now - replica.options.election_timeout[1]
         rivals = {
@@ -271,8 +275,8 @@ class Rivals:
         setting = "peers" if any(self._listed.values()) else "seeds"
         return (
             f"Member {core.name!r} stopped to prevent split brain. Its group {self._group!r} consists of "
-            f"{', '.join(core.membership.members)}, but its {setting} include {others} of another group of that name. "
-            "No data was changed. Choose the group to keep. Stop the members of the other one, move their data "
-            "directories away, start them with join=True, and add them with `coord member add`. "
+            f"{', '.join(core.membership.members)}, but its {setting} include {others} from another group with the "
+            "same name. No data was changed. Choose which group to keep. Then stop the members of the other group, "
+            "move their data directories away, start them with join=True, and add them with `coord member add`. "
             'See "Two groups of one name" in docs/operations/members.md'
         )

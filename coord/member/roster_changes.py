@@ -1,4 +1,4 @@
-"""The leader's steps for keeping the registers' acceptors in sync with the Raft voters.
+"""Keeps the set of Paxos acceptors (the roster) in sync with the Raft voters. This runs on the leader.
 
 A new voter becomes an acceptor after its promotion. A voter stops being an acceptor before it is removed or demoted,
 because it may shut down immediately afterwards and the roster change may need it for the old majority.
@@ -29,7 +29,7 @@ class RosterChanges:
         self._proposed = (0, 0)
 
     def advance(self, paxos: Paxos) -> bool:
-        """Propose the next step, if there is one."""
+        """Propose the next change to the set of acceptors, if any. Return whether a change was proposed."""
         member = self._member
         core, roster = member.core, member.machine.roster
         if not self._is_settled() or not core.accepting:
@@ -61,14 +61,14 @@ class RosterChanges:
             return ""
         present = [(seat.name, seat.incarnation) for seat in roster.seats if seat.number in roster.acceptors]
         if not (self._can_decide(self._voters(leaving)) and self._can_decide(present)):
-            return "" if change.force else "too few acceptors of the registers answer. Restart them or force it"
+            return "" if change.force else "too few register acceptors are responding. Restart them or force it"
         if leaving and self._leaving in ("", leaving):
             self._leaving, self._leaving_until = leaving, member.now + _LEAVING_SECONDS
             self._demoting = change.kind == DEMOTE
         return "the registers are being copied to their new acceptors"
 
     def abandon(self, name: str) -> None:
-        """Stop preparing the removal or demotion of `name`, so that another member's need not wait for it."""
+        """Stop preparing to remove or demote `name`, so that changes to other members are not blocked."""
         if self._leaving == name:
             self._leaving = ""
 

@@ -27,7 +27,7 @@ class ScheduleIndex:
         self._last: tuple[object, list[ScheduleSummary], float] = None, [], -math.inf
 
     def summaries(self, jobs: list[JobSummary], now: float) -> list[ScheduleSummary]:
-        """Return `summarize_schedules` for the store. The list is reused while nothing is written or due."""
+        """Return a summary of each schedule. The result is cached until the store changes or a schedule becomes due."""
         state, (known, summaries, valid_until) = (self._store.revision, jobs), self._last
         if state != known or now > valid_until:
             summaries = summarize_schedules(self.schedules(), jobs, now)

@@ -1,4 +1,4 @@
-"""The settings of a member that finds its group through seeds: addresses without names, from a list or from DNS."""
+"""Settings for finding a group through seeds, which are addresses that come from a static list or from DNS."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Answer(NamedTuple):
 
 
 class Seeds(NamedTuple):
-    """Where a member looks for its group, and under which conditions it bootstraps one."""
+    """Settings that determine where a member searches for its group, and when it may bootstrap a new group."""
 
     #: The static list. Empty with `dns`.
     addresses: tuple[str, ...] = ()
@@ -50,7 +50,8 @@ class Seeds(NamedTuple):
     keep_promise: Callable[[Promise], None] = lambda promise: None
 
     def kept_in(self, directory: DataDirectory) -> Seeds:
-        """Return these settings with the records in `directory`. Raises StorageError if they are damaged."""
+        """Return a copy of these settings that loads and saves its state in `directory`. Raises StorageError if the
+        stored state is corrupt."""
         return self._replace(
             pledge=load_pledge(directory),
             keep=partial(keep_pledge, directory),

@@ -36,7 +36,7 @@ _LEADERS_MAX = 3
 
 
 class Seeking:
-    """Sends and answers `Seek` probes. Without seeds, a member sends them only to detect split brain (`rivals`)."""
+    """Sends and answers `Seek` probes. A member without seeds sends probes only to detect split brain."""
 
     #: Whether the leader of an elastic group had no room for this process, and has not admitted it since.
     spare = False
@@ -62,11 +62,11 @@ class Seeking:
 
     @property
     def dialled(self) -> dict[str, str]:
-        """The addresses to be connected to now, by the names that the transport has for them."""
+        """The addresses to connect to, keyed by transport peer name."""
         return self._asked | self.rivals.dialled
 
     def deadline(self) -> float:
-        """Return when `when_due` next has work to do."""
+        """Return the time at which `when_due` should next be called."""
         return min(self._next_round(), self.rivals.deadline())
 
     def _next_round(self) -> float:
@@ -113,15 +113,16 @@ class Seeking:
             _log.warning("%s: %s", core.name, why)
 
     def why(self) -> str:
-        """Return why this member is in no group yet; "" if it is, or has no seeds. Any thread may call this."""
+        """Return the reason why this member has not joined a group yet, or "" if it has joined or has no seeds. Any
+        thread may call this."""
         if not self._has_seeds or self._replica.identity.group_number:
             return ""
         if self._bootstrap.group_exists:
-            return "its group exists, but no leader has added and contacted it yet"
+            return "the group exists, but its leader has not added and contacted this member yet"
         return self._bootstrap.why()
 
     def member_addresses(self) -> list[str]:
-        """Return the addresses of members that responses have named."""
+        """Return the member addresses that were reported in responses to probes."""
         return list(self._leaders)
 
     def step(self, sender: Identity, message: Seek | SeekResponse | Founding) -> None:
@@ -135,8 +136,8 @@ class Seeking:
             self._bootstrap.on_pledge(sender, message.pledge)
 
     def overhear(self, frame: bytes) -> None:
-        """Inspect a frame that was not addressed to this member. It may show that a group is trying to reach this
-        member's predecessor at the same address."""
+        """Inspect a frame that was not addressed to this member. The frame may show that a group is trying to reach
+        the member that previously used this address."""
         replica = self._replica
         self.rivals.hurry()
         if not self._has_seeds or replica.core.belonged:
@@ -156,17 +157,18 @@ class Seeking:
         return Bootstrap(self._replica, self._group, self._seeds, self.listing)
 
     def _is_lost(self) -> bool:
-        """Return whether to ask the seeds. An ordinary election does not need them."""
+        """Return whether this member has had no leader for longer than a normal election, and should query the
+        seeds."""
         replica = self._replica
         core = replica.core
         return core.leader is None and replica.now > core.leader_contact + replica.options.election_timeout[1]
 
     def _choose_targets(self) -> dict[int, str]:
-        """Return the addresses to ask in this round, by the number that their responses repeat."""
+        """Return the addresses to probe in this round, keyed by the request number that their responses will echo."""
         return dict(enumerate([*self._seeds.addresses, *self._leaders]))
 
     def _interval(self) -> float:
-        """Return the seconds until the next round."""
+        """Return the number of seconds until the next round of probes."""
         return self._replica.options.heartbeat
 
     def _should_log(self) -> bool:
@@ -214,7 +216,7 @@ class Seeking:
         replica = self._replica
         number = replica.identity.group_number
         if seek.group != group_hash(self._group):
-            standing, text = Standing.APART, f"is of the group {self._group!r}"
+            standing, text = Standing.APART, f"belongs to the group {self._group!r}"
         elif number and sender.group_number and not same_cluster(sender, replica.identity):
             self.rivals.answer(sender, seek)
             return
@@ -228,10 +230,10 @@ class Seeking:
             self._reply(sender, Founding(0, self._bootstrap.pledge))
 
     def _without_group(self) -> tuple[Standing, str]:
-        """Return the response of a process that is in no group."""
+        """Return the response to send while this process does not belong to a group."""
         if self._bootstrap.is_possible:
             return Standing.EMPTY, self._address
-        return Standing.APART, "is waiting for a group and does not bootstrap from seeds"
+        return Standing.APART, "is waiting for an existing group and will not bootstrap a new group"
 
     def _reply(self, to: Identity, message: AnyMessage) -> None:
         replica = self._replica

@@ -19,7 +19,7 @@ _Packed = tuple[tuple[str, bytes], ...]
 
 
 class ShardIndex:
-    """Caches the decoded plans of a state machine. Any thread may use it."""
+    """Caches the decoded shard sets of a state machine. Any thread may use it."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
@@ -38,7 +38,7 @@ class ShardIndex:
         return [summarize_set(stored, holders, self._count_keys) for stored in sets]
 
     def _sets(self) -> list[StoredSet]:
-        """Return every stored set. Decodes only the sets that have changed since the last call."""
+        """Return all stored shard sets. Only the sets that have changed since the last call are decoded."""
         store, known, decoded = self._machine.store, self._decoded, {}
         keys = list(islice(chain.from_iterable(store.key_blocks(KEYS)), _KEYS_MAX))
         rows = [(key, row) for key, row in zip(keys, store.packed_rows(keys), strict=True) if row is not None]

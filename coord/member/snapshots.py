@@ -57,7 +57,7 @@ _LAST_ENTRIES, _LAST_BYTES_PER_ENTRY, _LAST_BYTES, _LAST_SECONDS = 2000, 400, 8 
 
 @dataclass(slots=True, eq=False, repr=False)
 class _Ready:
-    """A decoded pulled snapshot, and its differences from the state that it will replace."""
+    """A downloaded and decoded snapshot, with its differences from the state that it will replace."""
 
     meta: SnapshotMeta
     state: State
@@ -66,7 +66,7 @@ class _Ready:
 
 
 class Snapshots:
-    """The snapshots of one replica. At most one snapshot is being taken, and at most one is being pulled."""
+    """Manages the snapshots of one replica. At most one snapshot is written and one is downloaded at a time."""
 
     def __init__(
         self,
@@ -78,8 +78,8 @@ class Snapshots:
         background: Background,
         report: Callable[[SnapshotMeta], None],
     ) -> None:
-        """`report` gets the index and state hash at each multiple of `snapshot_entries`, even if no snapshot is
-        taken there."""
+        """`report` is called with the log index and state hash at each multiple of `snapshot_entries`, even if no
+        snapshot is taken at that index."""
         self._name = name
         self._report = report
         self._every = options.snapshot_entries
@@ -106,7 +106,7 @@ class Snapshots:
         self._discarded: list[Frozen] = []
 
     def attach(self, core: Core) -> None:
-        """Set the core to report to. Any state restored before this call came from the local disk."""
+        """Set the Raft core that is notified about snapshots. Any state restored earlier came from the local disk."""
         self._core = core
 
     def restore(self, meta: SnapshotMeta) -> None:
@@ -150,8 +150,9 @@ class Snapshots:
             self._storage.compact(meta.index)
 
     def changes(self, watches: int, now: float) -> list[Change]:
-        """Return the changes to deliver now to the given number of watches, oldest first. A snapshot's changes are
-        returned in chunks, followed by any later changes. `due` returns when to call this again."""
+        """Return the next changes to deliver to watches, oldest first. `watches` is the number of watches. The changes
+        from an installed snapshot are returned in chunks, followed by any later changes. Call this method again at the
+        time that `due` returns."""
         fresh = self._machine.take_changes()
         untold = self._untold
         if not untold:
@@ -186,7 +187,8 @@ class Snapshots:
 
     @property
     def next_cut(self) -> int:
-        """The next multiple of `snapshot_entries`. A replay may skip `applied` for batches that end before it."""
+        """The log index of the next regular snapshot. A replay need not call `applied` for batches before this
+        index."""
         return (self._last_cut // self._every + 1) * self._every
 
     def applied(self, batch: Batch) -> None:
@@ -213,7 +215,7 @@ class Snapshots:
         assert core is not None
         term = core.log.term_at(core.applied)
         if not self._cutting and term is not None:
-            _log.warning("%s: the newest snapshot is damaged or cannot be read; taking another", self._name)
+            _log.warning("%s: the newest snapshot is damaged or unreadable. Taking a new snapshot.", self._name)
             self._cut(core, core.applied, term)
 
     def cut_now(self) -> None:
@@ -225,8 +227,8 @@ class Snapshots:
             self._cut(core, core.applied, term)
 
     def close(self, patience: float) -> None:
-        """Close the storage after the last loop iteration. First write a snapshot if that saves more time at the next
-        start than it costs now, and takes less than `patience` seconds.
+        """Close the storage after the last loop iteration. Write a final snapshot first if it would save more time at
+        the next startup than it costs now, and if it can be written within `patience` seconds.
 
         The drawback is that the next start has no change history from which watches could resume, because the history
         is rebuilt by applying the log. So this is done only for logs longer than the history, and not for members with
@@ -289,7 +291,7 @@ class Snapshots:
             if not command.data:
                 sink, held = self._storage.resume_snapshot(meta)
                 self._pulling = (meta, sink)
-                came = "" if not held else f" ({held} already received in an earlier attempt)"
+                came = "" if not held else f" ({held} bytes were already received in an earlier attempt)"
                 _log.info("%s: pulling snapshot %d, %d bytes%s", self._name, meta.index, meta.size, came)
             assert self._pulling is not None and self._pulling[0] == meta
             sink = self._pulling[1]
@@ -317,13 +319,13 @@ class Snapshots:
 
     def _finish_pull(self, meta: SnapshotMeta, sink: SnapshotSink, present: Frozen) -> Callable[[], None]:
         """Verify a completely downloaded snapshot before it replaces any existing state."""
-        doubt = "its size or checksum does not match the offer"
+        doubt = "the downloaded snapshot does not have the expected size or checksum"
         try:
             if sink.finish() == (meta.size, meta.sha256):
                 state = read_state(_pieces(meta.size, sink.read_at, self._chunk_bytes), breathe)
                 doubt = ""
                 if (state.index, state.digest()) != (meta.index, meta.state_hash):
-                    doubt = "its state does not match the offer"
+                    doubt = "the downloaded snapshot does not have the expected log index or state hash"
             if doubt:
                 sink.abandon()
                 return lambda: self._pull_failed(meta, doubt, doubted=True)
@@ -335,7 +337,7 @@ class Snapshots:
             return lambda: self._pull_failed(meta, problem)
         except ValueError as error:
             sink.abandon()
-            problem = f"its state cannot be read: {error}"
+            problem = f"the downloaded snapshot cannot be decoded: {error}"
             return lambda: self._pull_failed(meta, problem, doubted=True)
         difference = Difference(present, state.store)
         difference.compare(breathe)
@@ -356,7 +358,9 @@ class Snapshots:
         self._cutting = False
         self._dismantle()
         self._counters.snapshots_failed += 1
-        _log.warning("%s: snapshot failed: %s. The log keeps growing until a snapshot succeeds.", self._name, problem)
+        _log.warning(
+            "%s: snapshot failed: %s. The log will keep growing until a snapshot succeeds.", self._name, problem
+        )
 
     def _pull_done(self, ready: _Ready) -> None:
         core = self._core
@@ -374,7 +378,7 @@ class Snapshots:
             self._dismantle()
 
     def _dismantle(self) -> None:
-        """Free the rows of replaced states. Call this only while no snapshot is being written."""
+        """Free the memory of states that snapshots have replaced. Call this only while no snapshot is being written."""
         discarded, self._discarded = self._discarded, []
         if any(map(len, discarded)):
 

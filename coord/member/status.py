@@ -22,7 +22,7 @@ FIRST_COPY_SECONDS = 1.0
 
 
 class Owner(Protocol):
-    """The part of a `Replica` that its status reads."""
+    """The `Replica` attributes that `ReplicaStatus` reads."""
 
     now: float
     failure: CoordError | None
@@ -66,21 +66,22 @@ class ReplicaStatus:
         return is_new or bool(replica.refusals.reason or replica.refusals.elsewhere) or not self.lacks_majority()
 
     def lacks_majority(self) -> bool:
-        """Return whether no leader is known and no majority has been in contact within an election timeout."""
+        """Return whether this member has no leader and has not heard from a majority within an election timeout."""
         if self.quorum_ok():
             return False
         membership = self._replica.core.membership
         return len(membership.members) - len(self.silent_members()) < majority(len(membership.voters))
 
     def quorum_ok(self) -> bool:
-        """Return whether a leader is known and, if it is this member, whether a majority follows it."""
+        """Return whether this member knows of a leader. On the leader, also require recent contact with a majority."""
         replica, core = self._replica, self._replica.core
         if core.role == LEADER:
             return core.leads_surely and replica.now - core.quorum_contact() <= replica.options.election_timeout[1]
         return core.leader is not None
 
     def may_decide(self) -> bool:
-        """Return whether the group can still commit: this member runs, and a majority is not known to be gone."""
+        """Return whether the group may still be able to commit. This is False if this member has stopped, or if a
+        majority is known to be down."""
         core = self._replica.core
         ghosts, gone = core.membership.ghosts, core.gone
         return self._replica.failure is None and all(
@@ -89,7 +90,7 @@ class ReplicaStatus:
         )
 
     def silence(self, name: str) -> float:
-        """Return the seconds since the last message of member `name`, or infinity if there was none."""
+        """Return the seconds since the last message from member `name`, or infinity if there was none."""
         return self._replica.now - self.last_contact.get(name, -math.inf)
 
     def silent_members(self) -> list[str]:

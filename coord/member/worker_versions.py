@@ -1,4 +1,4 @@
-"""Limits the protocol version that a member advertises to what all workers of its host support.
+"""Limits the protocol version that a member advertises to the newest version that all workers on its host support.
 
 Any worker may have to run the member next, and a worker of an older release cannot do so once the cluster protocol
 version is above its own. The leader raises that version only when every member advertises a newer one.
@@ -33,7 +33,7 @@ _RETURN_SECONDS = 5.0
 
 
 class WorkerVersions:
-    """Sets `Identity.speaks` of a member that the workers of a host share."""
+    """Sets the protocol version that a member advertises when several workers on a host share that member."""
 
     def __init__(self, replica: Replica, directory: str, is_worker: Callable[[bytes], bool], lowest: int) -> None:
         """`is_worker` returns whether a client's route belongs to a worker. `lowest` is the version that the member's
@@ -61,13 +61,17 @@ class WorkerVersions:
             version = min(one for one in (NEWEST, *supported) if one >= lowest)
         if version != replica.identity.speaks:
             if version < NEWEST:
-                _log.info("%s: stays at protocol version %d for older workers", replica.identity.name, version)
+                _log.info(
+                    "%s: staying at protocol version %d because some workers run an older release",
+                    replica.identity.name,
+                    version,
+                )
             replica.identity = replica.identity._replace(speaks=version)
             replica.core.note_version(replica.identity.name, version)
 
     def overhear(self, frame: bytes) -> None:
-        """Raise the limit if a rejected frame shows that the group has raised its version already. Otherwise the member
-        could never follow its leader."""
+        """Advertise a newer version if a rejected frame shows that the group has already upgraded its protocol.
+        Otherwise this member could never follow the leader."""
         identity = self._replica.identity
         if identity.speaks == NEWEST:
             return
@@ -80,7 +84,8 @@ class WorkerVersions:
             self.update()
 
     def _supported(self) -> set[int]:
-        """Return the newest version of each worker. Those that support `NEWEST` may be left out."""
+        """Return the newest protocol version that each worker supports. Workers that support `NEWEST` may be
+        omitted."""
         now, versions = self._replica.now, lives.versions_below(self._directory, NEWEST)
         for client in self._replica.service.clients.values():
             is_worker = self._is_worker(client.route)

@@ -1,5 +1,5 @@
-"""Combines one member's proposer, acceptor and three-phase commit sites. A driver passes in frames, calls and the time,
-and then calls `flush`.
+"""Combines one member's Paxos proposer, acceptor and three-phase commit state. A driver supplies incoming frames, calls
+and the current time, and then calls `flush`.
 
 The roster of acceptors is decided by Raft (see `coord.member.registers`).
 """
@@ -87,7 +87,8 @@ class Paxos:
     # -- on disk
 
     def start(self, now: float, pieces: Iterable[bytes], written: int) -> None:
-        """Restore the state from a snapshot (`cut`) and the writes up to `written`, and increment the start number."""
+        """Restore the state from a snapshot and the writes up to number `written`, and increment the restart
+        counter."""
         post = self.post
         post.now, post.written = now, written
         for piece in pieces:
@@ -120,7 +121,7 @@ class Paxos:
     # -- the roster
 
     def adopt(self, roster: Roster) -> None:
-        """Switch to a committed roster if it is newer than the current one."""
+        """Switch to a committed roster (the set of acceptors) if it is newer than the current roster."""
         post, me = self.post, self.post.me
         if roster.epoch > post.roster.epoch:
             self._take(roster)
@@ -145,14 +146,14 @@ class Paxos:
         self.pages.restart()
 
     def rescanned(self, epoch: int) -> bool:
-        """Return whether this member has rewritten every key under the joint roster `epoch`. Start the rescan if
-        needed."""
+        """Return whether this member has rewritten every key for the acceptor change with roster version `epoch`. Start
+        rewriting the keys if necessary."""
         if self._rescan is None or self._rescan.epoch != self.post.roster.epoch:
             self._rescan = Rescan(self.post, self.pages, self.proposer)
         return self._rescan.is_done and self._rescan.epoch == epoch
 
     def tell_roster(self, name: str) -> None:
-        """Send this member's roster to `name`. A member with a different roster responds with its own."""
+        """Send this member's roster of acceptors to `name`, which replies with its own roster if the two differ."""
         roster = self.post.roster
         self._driver.transmit(name, self._pack((roster.epoch, [(ROSTER, roster if roster.epoch else ())])))
 

@@ -29,12 +29,12 @@ class Expiring(NamedTuple):
 
 
 def expires(stored: bytes) -> bool:
-    """Return whether a stored value has a ttl."""
+    """Return whether a stored value has a TTL."""
     return stored[:1] == _MARKER and len(stored) > HEADER_BYTES
 
 
 def decode(stored: bytes) -> Expiring | None:
-    """Return the parts of a stored value, or None if it has no ttl."""
+    """Decode a stored value into its TTL, deadline and value. Return None if it has no TTL."""
     if not expires(stored):
         return None
     _, ttl, deadline = _HEADER.unpack_from(stored)

@@ -1,5 +1,5 @@
-"""Messages between proposers and acceptors. Each is a tuple that starts with its kind, and a frame carries many of
-them.
+"""Messages between proposers and acceptors. Each message is a tuple whose first item is its kind. One frame can carry
+many messages.
 
 `id` identifies one round or batch of its sender. It increases across restarts and is echoed in the responses.
 """
@@ -74,13 +74,13 @@ def decode(body: bytes) -> tuple[int, tuple[Message, ...]]:
     try:
         epoch, messages = unpack(body)
         if type(epoch) is not int or type(messages) is not tuple:
-            raise ValueError("missing roster version or messages")
+            raise ValueError("a Paxos frame must contain a roster version and a list of messages")
         for message in messages:
             kinds, check = _SHAPES[message[0]]
             if tuple(map(type, message)) != kinds or not check(message):
-                raise ValueError(f"bad message {message[0]}")
+                raise ValueError(f"malformed Paxos message of kind {message[0]}")
     except (TypeError, LookupError, msgpack.UnpackException) as error:
-        raise ValueError(f"invalid register messages: {type(error).__name__}") from error
+        raise ValueError(f"cannot decode a Paxos frame: {type(error).__name__}") from error
     return epoch, messages
 
 

@@ -1,5 +1,5 @@
-"""Register operations and their effects. Each takes effect at most once, however often and by whichever member it is
-proposed.
+"""Register operations and their effects. Each operation takes effect at most once, even if it is proposed repeatedly or
+by several members.
 
 For deduplication, metadata (`notes`) is stored with the value: each member's last batch with its results, and the floor
 when the key was created. Dropping a tombstone discards this metadata, so a batch that may have been accepted below that
@@ -42,8 +42,8 @@ Result = tuple[int, int]
 
 
 class Call:
-    """One caller's operation. `done` receives (status, number, value, version), where the value and version are those
-    at the end of the call's round."""
+    """One caller's register operation. `done` is called with (status, number, value, version). The value and version
+    describe the register at the end of the Paxos round."""
 
     __slots__ = ("_claim", "done", "expires_at", "key", "kind", "number", "value")
 
@@ -61,8 +61,8 @@ class Call:
         self._claim = bytearray(1)
 
     def claim(self) -> bool:
-        """Return True to the first caller only: either the proposer before it sends a write, or a caller that is timing
-        out."""
+        """Claim the call, and return True only for the first claim. The proposer claims a write before sending it, and
+        the caller claims it on timeout, so only one of the two succeeds."""
         try:
             self._claim.pop()
         except IndexError:
@@ -71,7 +71,7 @@ class Call:
 
 
 class Batch(NamedTuple):
-    """The writes of one member's callers to one key, which take effect together."""
+    """A batch of writes from one member to one key. The writes take effect together."""
 
     id: int
     #: The batch has never been accepted under a ballot with a lower counter than this, and must not be.
@@ -86,7 +86,7 @@ class State:
     birth: int
 
     def __init__(self, value: bytes, version: int, notes: bytes, floor: int) -> None:
-        """Without `notes` the key is new, and its versions start above those of any deleted key with the same name."""
+        """If `notes` is empty, the key is new. Its versions then start above those of any deleted key of that name."""
         self.birth, done = unpack(notes) if notes else (floor, ())
         self.value, self.version = value, version if notes else floor
         self.done: dict[int, tuple[int, int, tuple[Result, ...]]] = {row[0]: row for row in done}
@@ -98,7 +98,8 @@ class State:
         self.done = {origin: row for origin, row in self.done.items() if origin in members}
 
     def apply(self, origin: int, batch: Batch, full: int, fresh: bool) -> tuple[Result, ...]:
-        """Apply a batch unless it was already applied, and return its results. `fresh` means that it was never sent."""
+        """Apply a batch unless it was already applied, and return its results. `fresh` means that the batch has never
+        been sent before."""
         last = self.done.get(origin)
         if last is not None and last[1] == batch.id:
             return last[2]

@@ -301,7 +301,7 @@ class Proposer:
         self._yield_to(key, ZERO if key.phase == FORWARD and message[3] <= key.owner else message[3])
 
     def _yield_to(self, key: _Key, ballot: Ballot) -> None:
-        """Retry through the member that holds this ballot or, if that is not possible, with this member's own round."""
+        """Retry by forwarding to the member that owns `ballot`. If that is not possible, start a new round locally."""
         post = self._post
         post.see(parts_of(ballot)[0])
         key.owner, key.owner_until = ballot, post.now + _CONTENDED_SECONDS

@@ -29,8 +29,10 @@ class _Page:
 
 
 class Pages:
-    """Runs LIST calls. A quorum adopts the floor in `number`, and the result is (OK, their highest floor, ((key,
-    whether it has a value), ...), whether there are more)."""
+    """Runs LIST calls, which return one page of keys from a quorum of acceptors.
+
+    The acceptors first raise their ballot floor to `Call.number`. The result is (OK, highest floor, keys, more), where
+    `keys` contains (key, has_value) pairs, and `more` is True if there are more pages."""
 
     def __init__(self, post: Post) -> None:
         self._post = post
@@ -82,7 +84,8 @@ class Pages:
 
 
 class Rescan:
-    """Rewrites every key under one joint roster, a page at a time, and passes the floor to the incoming acceptors.
+    """Copies every key to the incoming acceptors during a roster change, by rewriting the keys one page at a time. The
+    ballot floor is passed on as well.
 
     Acceptors respond only within their own roster version, so once a page is scanned, no key in its range can be
     created without the incoming acceptors."""
@@ -147,4 +150,4 @@ class Collector:
 
 
 def _ignore(answer: Any) -> None:
-    """Do nothing. The next pass checks the result."""
+    """Ignore the result. The next garbage collection pass checks whether the tombstone was dropped."""

@@ -30,13 +30,13 @@ _OUTCOMES_KEPT = 10_000
 
 
 class Resources(Protocol):
-    """Runs the work on the transaction's resources, on other threads."""
+    """Runs a transaction's work on its resources, using background threads."""
 
     def prepare(self, id: str, work: bytes) -> None:
         """Prepare the work, then call `Sites.vote`."""
 
     def finish_branches(self, id: str, committed: bool) -> None:
-        """Finish all reachable branches, including those of other sites, then call `Sites.finished`."""
+        """Finish all reachable branches, including those of other participants, then call `Sites.finished`."""
 
 
 class Host(Resources, Protocol):
@@ -81,12 +81,12 @@ class Sites:
         self._floors: dict[int, int] = {}
 
     def outcome(self, id: str) -> bytes | None:
-        """Return the transaction's phase on this site, or None if it is unknown. Any thread may call this."""
+        """Return the transaction's phase on this member, or None if it is unknown. Any thread may call this."""
         record = self.records.get(id)
         return self._outcomes.get(id, (None,))[0] if record is None else record.site.phase
 
     def unfinished(self) -> list[Record]:
-        """Return the transactions that may be keeping rows locked on this site. Any thread may call this."""
+        """Return the transactions that may be keeping rows locked on this member. Any thread may call this."""
         return [one for one in list(self.records.values()) if one.pending or not one.site.is_decided]
 
     # -- on disk

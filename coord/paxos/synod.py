@@ -23,15 +23,15 @@ def is_ballot(field: bytes) -> bool:
 
 
 def promise(cell: Cell, ballot: Ballot) -> Cell | None:
-    """Return the cell after promising `ballot`, or None if the ballot is rejected."""
+    """Return the acceptor's new state after promising `ballot`, or None if the ballot is rejected."""
     if ballot < cell[0] or ballot == cell[1]:
         return None
     return ballot, cell[1], cell[2], cell[3], cell[4]
 
 
 def accept(cell: Cell, offered: Cell) -> Cell | None:
-    """Return the cell after accepting `offered`, or None if it is rejected. `offered` includes the promise for the
-    proposer's next round."""
+    """Return the acceptor's new state after accepting `offered`, or None if the offer is rejected. `offered` includes
+    the promise for the proposer's next round."""
     if offered[1] == cell[1]:
         return cell
     return None if offered[1] < cell[0] else offered

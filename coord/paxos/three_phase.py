@@ -1,4 +1,4 @@
-"""The decision rules of three-phase commit: Paxos, with a transaction's participants as the acceptors.
+"""The decision rules of three-phase commit, implemented as Paxos with the transaction's participants as acceptors.
 
 The transaction coordinator owns the first ballot and needs no promises for it. Only the coordinator may propose COMMIT
 without having found it already accepted, and only after all participants have voted yes. A site that has voted yes
@@ -31,12 +31,13 @@ class Site(NamedTuple):
 
 
 def vote(site: Site, yes: bool) -> Site | None:
-    """Return the site after voting, or None if it is too late to vote."""
+    """Return the participant's new state after voting, or None if it is too late to vote."""
     return Site(YES if yes else NO, site.cell) if site.phase == ASKED and site.cell[0] <= FIRST else None
 
 
 def promise(site: Site, ballot: Ballot) -> Site | None:
-    """Return the site after promising `ballot`, or None if it is rejected. A site that has not voted yes aborts."""
+    """Return the participant's new state after promising `ballot`, or None if the ballot is rejected. A participant
+    that has not voted yes aborts."""
     cell = synod.promise(site.cell, ballot)
     return None if cell is None else Site(ABORT if site.phase in (ASKED, NO) else site.phase, cell)
 
@@ -55,8 +56,7 @@ def may_precommit(votes: Mapping[int, bytes], participants: Sequence[int]) -> bo
 
 
 def choose(promises: Mapping[int, tuple[Ballot, bytes]], participants: Sequence[int]) -> bytes | None:
-    """Return the value to propose, given promises of the form (accepted ballot, value), or None if there are too
-    few."""
+    """Return the value to propose, or None if there are too few promises. Each promise is (accepted ballot, value)."""
     if not is_majority(promises, participants):
         return None
     accepted, value = max(promises.values())

@@ -13,7 +13,7 @@ from coord.wire.frame import Identity
 
 
 class Client:
-    """One connection, and the client at its other end.
+    """The state of one client connection.
 
     Invariant: `in_flight` lists the client's entries that were added to the outbox since its last restart and have not
     been applied yet, oldest first. `bytes` is their total size.
@@ -60,9 +60,9 @@ class Client:
         #: The client's process, if it runs on this member's machine.
         self.process: Process | None = None
         self.heard_at = now
-        #: The group's fingerprint in the Welcome that it was sent.
+        #: The group fingerprint in the last `Welcome` sent to the client.
         self.welcomed_as = 0
-        #: 0: no session is attached.
+        #: The ID of the attached session, or 0 if there is none.
         self.session = 0
         #: Whether the session was open at the last check.
         self.seen_open = False
@@ -70,9 +70,9 @@ class Client:
         self.attach: Attach | None = None
         #: The log index of the last lock update sent to the client.
         self.news = 0
-        #: The number of entries accepted from each stream.
+        #: The number of entries accepted from each of the client's command streams, by stream ID.
         self.subscriptions: dict[int, int] = {}
-        #: Since when its acknowledgement in `SessionReports.taken` has been waiting.
+        #: When the client's acknowledgement in `SessionReports.taken` was deferred.
         self.taken_at = now
         #: (sequence, size)
         self.in_flight: deque[tuple[int, int]] = deque()

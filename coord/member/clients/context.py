@@ -1,4 +1,4 @@
-"""The interface that the client service's components use to access the service."""
+"""The interface through which components access the client service."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class ClientService(Protocol):
         ...
 
     def readiness(self) -> str:
-        """Return why the member is not ready, or ""."""
+        """Return the reason why the member is not ready, or "" if it is ready."""
         ...
 
     def send(self, client: Client, message: ClientMessage) -> bool: ...

@@ -46,7 +46,7 @@ _TELL_AGAIN = 5.0
 
 
 class _Neighbour(NamedTuple):
-    """Another member on this machine, as it described itself."""
+    """Another member on this machine, with the process details that it announced."""
 
     incarnation: int
     process: Process
@@ -66,8 +66,8 @@ class _Remains(NamedTuple):
 
 
 class DeadOwners:
-    """Ends the sessions of dead owners. For `_PATIENCE` seconds after a death, the close is retried whenever this
-    member's state, which may lag, still contains a session of that owner."""
+    """Ends the sessions of owners whose processes have died. This member's state may lag, so for `_PATIENCE` seconds
+    after a death, the close command is retried whenever the state contains a session of that owner."""
 
     def __init__(self, replica: MemberContext, serving: ClientService) -> None:
         self._replica, self._serving = replica, serving
@@ -86,7 +86,7 @@ class DeadOwners:
         self._place: tuple[int, int, str] | None = None
         self._own_session: Callable[[], int] = int
         self._told, self._tell_at = 0, 0.0
-        #: By owner and session, 0 for any: when to stop trying, and when to try next.
+        #: The time to give up and the time of the next attempt, by (owner, session). Session 0 matches any session.
         self._owners: dict[tuple[str, int], list[float]] = {}
 
     def __len__(self) -> int:
@@ -95,8 +95,8 @@ class DeadOwners:
     def watch(
         self, deaths: Deaths, background: Background, directory: str | None, own_session: Callable[[], int]
     ) -> None:
-        """Start detecting process deaths. This includes processes that were attached to this member's previous process,
-        which may have died with it or since.
+        """Start monitoring processes for exit. This includes the clients that were attached to this member before it
+        restarted, because they may have died in the meantime.
 
         `directory` is the absolute path of the member's data directory. If it is None, nothing is announced to other
         members. `own_session` returns the member's open session, or 0 if there is none."""
@@ -136,8 +136,8 @@ class DeadOwners:
                 self.add(owner)
 
     def forget(self, client: Client) -> None:
-        """Record that the client has disconnected. Its process is monitored until its session ends, because an exiting
-        process may disconnect before releasing its locks."""
+        """Record that the client has disconnected. The client's process is monitored until the session ends, because an
+        exiting process may disconnect before releasing its locks."""
         if client.process is not None:
             self._left[client.name] = client.process
             self._let_go()
@@ -151,7 +151,7 @@ class DeadOwners:
                 self._let_go_of(process)
 
     def _let_go_of(self, process: Process) -> None:
-        """Stop monitoring the process if it has no remaining owners."""
+        """Stop monitoring the process unless a session owner or another member still runs in it."""
         assert self._deaths is not None, "watch() has not been called"
         if not self._book.of(process) and all(process != other.process for other in self._neighbours.values()):
             self._deaths.let_go(process)
@@ -185,7 +185,7 @@ class DeadOwners:
         self._deaths.mind(process)
 
     def _succeed(self, name: str, member: _Neighbour) -> None:
-        """Read a dead member's data directory, then do the cleanup that its next process would do."""
+        """Read a dead member's data directory, then do the cleanup that the member would do if it restarted."""
         assert self._background is not None, "watch() has not been called"
         # Read on a background thread, because a disk problem may be what killed the other member.
         self._background(lambda: partial(self._take_over, name, member, _remains_of(member)))
@@ -196,7 +196,7 @@ class DeadOwners:
         if remains is None:
             own = self._replica.identity.name
             _log.info(
-                "%s: member %s appears dead, but its directory is unreadable here. Its session will expire normally.",
+                "%s: member %s appears dead, but its data directory is unreadable. Its session will expire normally.",
                 own,
                 name,
             )
@@ -218,7 +218,7 @@ class DeadOwners:
             self._left.pop(owner, None)
             self.add(owner)
             if self._directory is not None:
-                is_over(self._directory, owner.rpartition("~")[2])  # which removes its file
+                is_over(self._directory, owner.rpartition("~")[2])  # also removes the liveness lock file
         for client in [client for client in self._serving.clients.values() if client.process == process]:
             self._serving.forget(client)
         for name, member in list(self._neighbours.items()):
@@ -233,8 +233,8 @@ class DeadOwners:
         self.look()
 
     def look(self) -> None:
-        """Propose the session closes that are due, and announce this member's process. Called once per heartbeat and
-        after each death."""
+        """Propose closing the sessions of dead owners, and announce this member's process to the other members. Called
+        once per heartbeat, and whenever a monitored process dies."""
         replica = self._replica
         now = replica.now
         if self._left:
@@ -246,7 +246,7 @@ class DeadOwners:
             session = replica.machine.session_of(owner)
             if session and only in (0, session) and now >= times[1]:
                 times[1] = now + _AGAIN * replica.options.heartbeat
-                _log.info("%s: the process of %s is dead. Ending its session.", replica.identity.name, owner)
+                _log.info("%s: ending the session of %s because its process has died", replica.identity.name, owner)
                 # Use a sequence number higher than any that the owner can have used.
                 most = commands.SIGNED_MAX
                 replica.outbox.add(encode_entry(commands.close_session(session, most, most - 1)))

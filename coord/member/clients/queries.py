@@ -84,7 +84,7 @@ class _Pending:
 
 
 class Asked(Reported, Protocol):
-    """The member interface needed to answer queries and to change the group."""
+    """The `Replica` interface that is needed to answer queries and to change the membership."""
 
     @property
     def membership_requests(self) -> MembershipRequests: ...
@@ -110,7 +110,7 @@ class Asked(Reported, Protocol):
 
 
 class QueryService:
-    """The queries of all clients of one member.
+    """Tracks and answers the queries of all clients that are attached to one member.
 
     Invariant: `_pending` contains each unanswered query by client and number, and `client.queries` counts them per
     client.
@@ -155,8 +155,8 @@ class QueryService:
             self._wait(pending)
 
     def _confirmed(self, pending: _Pending, error: CoordError | None) -> None:
-        """Continue a linearizable query once the local state is confirmed. `error` is set if this member has
-        stopped."""
+        """Continue a linearizable query once the local state is confirmed to be up to date. `error` is set if this
+        member has stopped."""
         pending.read = None
         if error is None and not pending.over:
             self._wait(pending)
@@ -316,7 +316,7 @@ class QueryService:
         return OK, queries.unfinished_transactions(self._replica, _text(after))
 
     def _decided(self, pending: _Pending, id: object) -> Reply | None:
-        """Answer once this transaction has been decided."""
+        """Answer the query once the transaction `id` has been decided."""
         if queries.is_decided(self._replica, _id(id)):
             return OK, None
         pending.waits = lambda: None
@@ -480,7 +480,7 @@ def _lock_rows(requests: Sequence[Hold] | Sequence[Waiting]) -> tuple[tuple[Any,
 
 
 def _member_row(member: queries.MemberRow) -> tuple[Any, ...]:
-    """Encode a member. The time since the last contact is sent in nanoseconds, or as -1 if there was none."""
+    """Encode a member's row. The time since the last contact is in nanoseconds, or -1 if there has been no contact."""
     contact = -1 if member.last_contact == float("inf") else int(member.last_contact * NANOSECONDS)
     return tuple(member._replace(last_contact=contact))
 
@@ -497,8 +497,8 @@ def key_row(key: str, row: Row) -> KeyRow:
 def page(
     replica: MemberContext, prefix: str, after: str, revision: int, *, values: bool
 ) -> tuple[list[KeyRow], int] | None:
-    """Return one message's worth of the keys with `prefix` after `after`, in order and as of `revision`, and the number
-    of keys remaining. Return None if the history no longer includes `revision`.
+    """Return one page of keys as of `revision`, and the number of keys that remain. The page contains the keys that
+    start with `prefix` and sort after `after`, in order. Return None if `revision` is no longer in the history.
 
     Later changes are undone using the history, so the member keeps no state between pages.
     """

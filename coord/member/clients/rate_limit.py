@@ -21,7 +21,7 @@ PAUSE = 0.002
 
 
 class Allowance:
-    """The token bucket of one connection, and the frames that wait for its tokens."""
+    """The token bucket of one connection, and the frames that are queued until it refills."""
 
     __slots__ = ("_at", "_left", "waiting")
 
@@ -32,8 +32,8 @@ class Allowance:
         self.waiting: deque[bytes] = deque()
 
     def take(self, now: float, tokens: int) -> bool:
-        """Take tokens, or return False if the bucket is empty. Any positive balance admits a frame and may go
-        negative."""
+        """Take `tokens` from the bucket, or return False if the bucket is empty. A frame is admitted whenever the
+        balance is positive, so the balance can become negative."""
         self._left = min(FRAMES_AT_ONCE, self._left + (now - self._at) * FRAMES_PER_SECOND)
         self._at = now
         if self._left <= 0.0:
@@ -57,7 +57,7 @@ class Admission:
         self._due = float("inf")
 
     def admit(self, now: float, route: bytes, frame: bytes) -> bool | None:
-        """Return True to read the frame now, False if it was queued for `ready`, or None if it was dropped."""
+        """Return True if the frame may be processed now, False if it was queued, or None if it was dropped."""
         allowance = self._allowances.get(route)
         if allowance is None:
             allowance = self._allowances[route] = Allowance(now)
@@ -77,7 +77,7 @@ class Admission:
         self._allowances.setdefault(route, Allowance(now)).take(now, BAD_FRAME)
 
     def due(self) -> float:
-        """Return when `ready` next has work to do."""
+        """Return the time at which `ready` should next be called."""
         return self._due
 
     def ready(self, now: float) -> Iterator[tuple[bytes, bytes]]:

@@ -1,4 +1,4 @@
-"""Runs clients' register calls as if they were the member's own, and caches the outcomes of recent writes."""
+"""Runs register calls on behalf of clients, and caches the outcomes of recent writes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def is_allowed(call: Call) -> bool:
 
 
 def readable_by(version: int, tell: Tell) -> Tell:
-    """Wrap `tell` for a client that supports protocol `version`: older clients get decisions without their ttl."""
+    """Wrap the callback `tell` so that it strips the TTL from decisions if the client's `version` predates TTLs."""
     if active("decision ttl", version):
         return tell
 

@@ -54,8 +54,8 @@ class Renewals:
         self._tell(message.time, message.renewals)
 
     def _acknowledge(self, home: str | None, numbers: dict[int, int], alive: dict[int, bool]) -> None:
-        """Acknowledge the renewals forwarded by the member `home`, or those of this leader's own clients if it is
-        None."""
+        """Acknowledge the renewals that the member `home` forwarded. If `home` is None, the renewals came from the
+        leader's own clients."""
         core = self._replica.core
         rows = [(session, numbers[session], lives) for session, lives in alive.items()]
         if home is None:

@@ -90,7 +90,7 @@ SHED = (*REASONS, "flood", "silent", "unsent")
 
 
 class Service:
-    """All clients of one member."""
+    """Serves all clients that are attached to one member."""
 
     def __init__(self, replica: Asked, group: str) -> None:
         self._replica = replica
@@ -155,7 +155,7 @@ class Service:
             self._read(route, frame)
 
     def due(self) -> float:
-        """Return when `catch_up` next has work to do."""
+        """Return the time at which `catch_up` should next be called."""
         return self._admission.due()
 
     def _read(self, route: bytes, frame: bytes) -> None:
@@ -217,7 +217,7 @@ class Service:
                 if not self._full_logged:
                     self._full_logged = True
                     _log.warning(
-                        "%s: no room for client %s (max_clients reached)", self._replica.identity.name, sender.name
+                        "%s: rejected client %s (max_clients reached)", self._replica.identity.name, sender.name
                     )
         client = known or Client(route, sender, self._replica.now)
         client.heard_at, client.welcomed_as = self._replica.now, self._replica.identity.fingerprint
@@ -236,7 +236,7 @@ class Service:
             self.reply(client.route, frame)
 
     def _stranger(self, route: bytes, sender: Identity) -> None:
-        """Request a `Hello` from a sender that has not sent one on this connection, or that has been removed."""
+        """Ask an unknown client to send a `Hello`. Either it has not sent one on this connection, or it was dropped."""
         self._strangers += 1
         if self._strangers <= _STRANGERS_TOLD:
             self.shed[HELLO] += 1
@@ -261,7 +261,7 @@ class Service:
             self._send_back(client)
 
     def _send_back(self, client: Client) -> None:
-        """Reject the client's pending inline call, so that the client retries on the general path immediately."""
+        """Reject the client's pending inline call, so that the client immediately retries on its main connection."""
         side, client.side = client.side, None
         if side is not None:
             self._send(side.route, client, Busy(FRAME, 0, HELLO))
@@ -324,8 +324,8 @@ class Service:
         return ""
 
     def _sender(self, client: Client, entry: bytes) -> tuple[int, int]:
-        """Return the session and sequence of a command that a client may send, or (0, 0) for any other command. Other
-        errors in the command are detected and reported when it is applied."""
+        """Return the command's session and sequence number, or (0, 0) if the client is not allowed to send the command.
+        Other errors in the command are detected and reported when it is applied."""
         payload = entry[ENTRY_OVERHEAD_BYTES:]
         if len(entry) > self._options.max_batch_bytes or encode_entry(payload) != entry:
             return 0, 0
@@ -343,8 +343,8 @@ class Service:
         return found
 
     def outbox_restarted(self) -> None:
-        """Ask the clients to resend their entries, which were dropped when the outbox restarted for a new leader or a
-        new session of this member."""
+        """Ask the clients to resend their entries, which were dropped when the outbox restarted. The outbox restarts
+        when the leader or this member's session changes."""
         for client in self.clients.values():
             self.reports.flush_taken(client)
             self._send_back(client)
@@ -432,7 +432,7 @@ class Service:
         self.subscriptions.publish(changed, events)
 
     def _jumped(self) -> None:
-        """Resend each client's session state after a snapshot skipped entries. Clients request lost replies
+        """Resend each client's session state after a snapshot has been installed. Clients ask for any missed replies
         themselves."""
         for client in list(self.sessions.values()):
             if client.attach is None:
@@ -458,7 +458,7 @@ class Service:
         self.subscriptions.housekeep()
 
     def _look_after_sessions(self) -> None:
-        """Remove silent clients, and notify clients whose session has ended."""
+        """Remove unresponsive clients, and notify clients whose session has ended."""
         replica = self._replica
         machine = replica.machine
         for client in list(self.clients.values()):

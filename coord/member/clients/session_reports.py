@@ -1,4 +1,4 @@
-"""Reports the state of its session to each client: command replies, lock updates and acknowledgements."""
+"""Sends each client updates about its session: command replies, lock updates and acknowledgements."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from coord.wire.version import active
 
 
 class SessionReports:
-    """Sends a member's clients the messages about their own sessions."""
+    """Sends each attached client the messages that concern its session."""
 
     def __init__(self, replica: Asked, service: ClientService) -> None:
         self._replica, self._service = replica, service
@@ -37,7 +37,8 @@ class SessionReports:
         self.taken: dict[Client, Taken] = {}
 
     def defer_taken(self, client: Client, taken: Taken) -> None:
-        """Send `taken` with the client's next reply, or in `housekeep`. It replaces an earlier one of its stream."""
+        """Delay the acknowledgement `taken` until the client's next reply or the next `housekeep` call. It replaces any
+        pending acknowledgement for the same stream."""
         pending = self.taken.get(client)
         if pending is None or pending.stream != taken.stream:
             self.flush_taken(client)
@@ -45,7 +46,7 @@ class SessionReports:
         self.taken[client] = taken
 
     def housekeep(self) -> None:
-        """Send the acknowledgements that no reply has carried, before their clients retry. Call it once a heartbeat."""
+        """Send the acknowledgements that are still pending, before the clients retry. Called once per heartbeat."""
         # After an idle period, this runs in the loop iteration that has just received a command.
         before = self._replica.now - self._replica.options.heartbeat / 2
         for client in [client for client in self.taken if client.taken_at <= before]:
@@ -73,7 +74,8 @@ class SessionReports:
         return {client: self._lock_rows(client.session, sorted(requests)) for client, requests in changed.items()}
 
     def report(self, client: Client, rows: list[LockRow]) -> None:
-        """Send `rows` and then `client.outcomes`, in one frame if the client supports that."""
+        """Send the lock updates in `rows`, followed by `client.outcomes`. Use a single frame if the client supports
+        it."""
         index, send = self._replica.machine.applied_index, self._service.send
         pages, client.outcomes = pages_of(client.outcomes), []
         if len(pages) == 1 and len(rows) <= ROWS_MAX and self._accepts_outcomes(client):
@@ -96,7 +98,7 @@ class SessionReports:
         return client.side is None and active("outcomes", min(client.version, self._replica.core.membership.protocol))
 
     def answer_attach(self, client: Client) -> None:
-        """Send the whole state of the client's session, once this member has applied all that the client has seen."""
+        """Send the full state of the client's session, once this member has caught up with the client's log index."""
         machine, message = self._replica.machine, client.attach
         if message is None or machine.applied_index < message.applied_index:
             return

@@ -1,6 +1,7 @@
-"""The member's side of inline calls, whose responses are sent over the connection that the request arrived on.
+"""Member-side state for inline calls, which a client sends directly from the calling thread.
 
-Otherwise they are handled like any other command or query. The client's side is in `coord.remote.side_calls`.
+The response is sent over the connection that the request arrived on. In all other respects, an inline call is handled
+like any other command or query. The client's side is in `coord.remote.side_calls`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Sends clients the changes of the keys they watch, and the leaders of the elections they observe.
+"""Notifies clients of changes to the keys that they watch, and of leader changes in the elections that they observe.
 
 A member stores only the position of each watch. It reads the next changes from the state and its history when the
 client has room for them, so a slow client costs nothing. Such a client falls behind, and once its position has left the
@@ -59,7 +59,7 @@ _TURNOVER = 0.5
 
 
 class _Told(NamedTuple):
-    """The contents of one message."""
+    """The contents of one watch message."""
 
     rows: list[KeyRow]
     #: The position of a watch after this message.
@@ -71,7 +71,7 @@ class _Told(NamedTuple):
 
 
 class _Watching:
-    """One client's watch or observation."""
+    """The delivery state of one key watch or election observation."""
 
     __slots__ = ("client", "number", "on_the_way", "patience", "retry_at", "seen", "went_back_at")
 
@@ -88,7 +88,7 @@ class _Watching:
 
 
 class _Keys(_Watching):
-    """A watch of the keys with a prefix.
+    """A watch on all keys with a given prefix.
 
     Invariant: `told` is the last position in `on_the_way`, or `seen` if that is empty. No key with the prefix changed
     between `told` and `scanned`. If `is_current` is set, none changed up to the last published revision either.
@@ -104,7 +104,7 @@ class _Keys(_Watching):
 
 
 class _Lock(_Watching):
-    """A client's observation of a lock's holder."""
+    """A client's subscription to changes of a lock's holder."""
 
     __slots__ = ("holder", "name")
 
@@ -116,7 +116,7 @@ class _Lock(_Watching):
 
 
 class SubscriptionService:
-    """All clients' watches at one member."""
+    """Manages the watches of all clients that are attached to one member."""
 
     def __init__(self, replica: Asked, serving: ClientService) -> None:
         self._replica = replica
@@ -158,7 +158,7 @@ class SubscriptionService:
                 self._tell(watch, _Told([], watch.scanned, 0))
 
     def observe(self, client: Client, message: Observe) -> None:
-        """Start or restart an observation."""
+        """Start or restart observing an election for the client."""
         self._end(client, message.number)
         if client.rights is not None and client.rights.denies_observing(message.name):
             self._serving.refuse(client, WATCH, message.number, FORBIDDEN)
@@ -169,8 +169,7 @@ class SubscriptionService:
             self._sight(lock)
 
     def seen(self, client: Client, message: Seen) -> None:
-        """Handle a client's acknowledgement of a position, or its report that it missed the messages after a
-        position."""
+        """Handle a `Seen` message, which either acknowledges a position or reports that later messages were lost."""
         place = (client.route, message.number)
         watch: _Watching | None = self._watches.get(place) or self._locks.get(place)
         if watch is None:
@@ -339,7 +338,7 @@ class SubscriptionService:
     # Keys.
 
     def _feed(self, watch: _Keys) -> bool:
-        """Send as many changes as the client has room for. Returns whether there were any."""
+        """Send as many changes as the client's flow control window allows. Return whether any were sent."""
         fed = False
         self._resume(watch)
         while self._has_room(watch):
@@ -352,7 +351,7 @@ class SubscriptionService:
         return fed
 
     def _resume(self, watch: _Keys) -> None:
-        """Move `scanned` past the changes to other keys, which were published without checking this watch."""
+        """Advance `scanned` past the published changes that did not match this watch's prefix."""
         if watch.is_current:
             watch.is_current = False
             watch.scanned = (max(watch.scanned[0], self._published), "", False)
@@ -422,14 +421,14 @@ class SubscriptionService:
         return _cut(wanted, max(revision, machine.store.revision))
 
     def _present(self, prefix: str, revision: int, after: str) -> _Told:
-        """Return the next page of all keys at `revision`. If that revision has left the history or `after` is "",
-        return the first page at the current revision."""
+        """Return the next page of the keys with `prefix` as of `revision`. If `after` is "" or that revision is no
+        longer in the history, return the first page at the current revision."""
         found = page(self._replica, prefix, after, revision, values=True) if after else None
         anew = found is None
         if found is None:
             revision = self._replica.machine.store.revision
             found = page(self._replica, prefix, "", revision, values=True)
-            assert found is not None, "the current revision is always available"
+            assert found is not None, "the current revision must always be available"
         rows, left = found
         upto = (revision, rows[-1][0], True) if left and rows else (revision, "", False)
         return _Told(rows, upto, sum([_size(row) for row in rows]), anew)

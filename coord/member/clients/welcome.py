@@ -1,4 +1,4 @@
-"""Builds the description of the group and of the member's settings that a member sends to its clients."""
+"""Builds the `Welcome` message, which describes the group and the member's settings to a client."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The member-side parts of elastic groups (`voters=`). They use no threads, sockets or clocks."""
+"""Member-side components for elastic groups (`voters=`). This package uses no threads, sockets or clocks."""

@@ -1,7 +1,8 @@
-"""Finds out which processes still run after a group has lost its leader, and what each of them has.
+"""Finds out which processes are still running after a group has lost its leader, and how recent their logs are.
 
-An address is *expected* to respond while DNS lists it or it responds, and for a while afterwards, so that one stale or
-partial DNS answer cannot hide a running member. The members' own addresses are probed too, even if DNS omits them.
+An address is *expected* to respond as long as it is listed in DNS or keeps responding, and for a while afterwards. One
+stale or partial DNS answer therefore cannot hide a running member. The members' addresses are probed even if DNS omits
+them.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ from coord.wire.peer_codec import encode
 from coord.wire.peer_messages import RecoveryProbe, RecoveryReport
 from coord.wire.version import features
 
-#: In longest election timeouts: how long an address stays expected (30 s), and how long a report or a DNS answer is
-#: valid after it was requested (6 s).
+#: How long an address stays expected (30 s by default), and how long a report or a DNS answer is valid after it was
+#: requested (6 s by default). Both are multiples of the maximum election timeout.
 MEMORY, _FRESH = 10, 2
 
 
 class Prober(MemberContext, Protocol):
-    """The part of a `Replica` that a census uses."""
+    """The `Replica` methods that `Census` uses to probe other processes."""
 
     def send_frame(self, name: str, frame: bytes, /) -> bool: ...
 
@@ -39,13 +40,13 @@ class Response(NamedTuple):
 
 
 class Census:
-    """Probes the addresses during one period without a leader."""
+    """Probes all known addresses for surviving processes while the group has no leader."""
 
     def __init__(self, replica: Prober, group: str, address: str, dns: Callable[[bool], Answer]) -> None:
         self._replica, self._group, self._address, self._dns = replica, group_hash(group), address, dns
         self._memory = MEMORY * replica.options.election_timeout[1]
         self._fresh = _FRESH * replica.options.election_timeout[1]
-        #: The addresses to connect to, by the names that the transport has for them.
+        #: The addresses to connect to, keyed by transport peer name.
         self.dialled: dict[str, str] = {}
         self._answer = Answer()
         #: When the first usable DNS answer arrived.
@@ -59,7 +60,7 @@ class Census:
         self._responses: dict[str, Response] = {}
 
     def update(self) -> None:
-        """Read the latest DNS answer, forget what is outdated, and update `dialled`."""
+        """Read the latest DNS answer, discard expired probes and responses, and update `dialled`."""
         now = self._replica.now
         self._answer = self._dns(True)
         if not self._dns_problem():
@@ -93,22 +94,25 @@ class Census:
         return [one for one in self._responses.values() if not self._is_own(one.address)]
 
     def gap(self) -> str:
-        """Return why `responses` may lack a running process, or "" if it is complete."""
+        """Return the reason why `responses` may be missing a running process, or "" if the list is complete."""
         if problem := self._dns_problem():
             return problem
         if not any(map(self._is_own, self._answer.addresses)):
             return f"DNS does not list this member ({self._address})"
         silent = [address for address in self._expected if address != self._address and address not in self._responses]
         if silent:
-            return f"no response from {', '.join(sorted(silent))} (listed in DNS or running within {self._memory:g} s)"
+            return (
+                f"no response from {', '.join(sorted(silent))}, which responded or appeared in DNS within the last "
+                f"{self._memory:g} s"
+            )
         if self._replica.now < self._resolving_since + self._memory:
-            return f"DNS has been observed for less than {self._memory:g} s"
+            return f"this member has been monitoring DNS for less than the required {self._memory:g} s"
         return ""
 
     def _dns_problem(self) -> str:
         if self._answer.error:
             return f"the DNS lookup failed ({self._answer.error})"
-        return "there is no recent DNS answer" if self._replica.now > self._answer.resolved_at + self._fresh else ""
+        return "the last DNS answer is stale" if self._replica.now > self._answer.resolved_at + self._fresh else ""
 
     def _is_own(self, address: str) -> bool:
         """Return whether `address` leads to this member, which may advertise another spelling of it."""

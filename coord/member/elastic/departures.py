@@ -1,7 +1,8 @@
-"""Tracks which members are stopping cleanly, and announces this member's own stop.
+"""Tracks which members are shutting down gracefully, and announces this member's own shutdown.
 
-A stopping member repeats `Leave` to all members, so that a new leader knows of it from its first decision. Nothing is
-stored: an announcement expires unless it is repeated, because the member may start again with the same data directory.
+A stopping member repeatedly sends `Leave` to all members, so that a new leader knows about the shutdown before making
+any decision. Announcements are not persisted, and expire unless they are repeated, because the member may restart with
+the same data directory.
 """
 
 from __future__ import annotations
@@ -16,12 +17,13 @@ from coord.wire.version import active
 
 #: The fractions of its timeout after which a departure is `Leaving.URGENT` and `Leaving.FINAL`.
 _URGENT_AFTER, _FINAL_AFTER = 0.3, 0.6
-#: Longest election timeouts for which DNS may still list a departed member. Its address may then be a new host's.
+#: How long DNS may still list a departed member, in multiples of the maximum election timeout. After that, its address
+#: may belong to a new host.
 _STILL_LISTED = 10
 
 
 class Departures:
-    """The clean stops that one member knows of."""
+    """Tracks the graceful shutdowns that this member has been notified of, including its own."""
 
     def __init__(self, replica: MemberContext) -> None:
         self._replica = replica
@@ -35,7 +37,7 @@ class Departures:
 
     @property
     def own(self) -> Leaving:
-        """The stage of this member's own departure."""
+        """The current stage of this member's own shutdown."""
         if self.started_at == math.inf:
             return Leaving.NO
         waited, timeout = self._replica.now - self.started_at, self.ends_at - self.started_at
@@ -45,12 +47,12 @@ class Departures:
 
     @property
     def is_supported(self) -> bool:
-        """Whether all members can read `Leave`."""
+        """Whether all members support the `Leave` message."""
         core = self._replica.core
         return active("elastic groups", core.history.at(core.commit)[1].protocol)
 
     def start(self, timeout: float) -> None:
-        """Start this member's departure, which may take `timeout` seconds. Later calls have no effect."""
+        """Start leaving the group, allowing up to `timeout` seconds. Later calls have no effect."""
         if self.started_at == math.inf:
             now = self._replica.now
             self.started_at, self.ends_at, self._announce_at = now, now + timeout, now
@@ -61,7 +63,7 @@ class Departures:
         return self._announce_at
 
     def when_due(self) -> None:
-        """Repeat this member's announcement, if that is due."""
+        """Resend this member's `Leave` message if it is due."""
         replica = self._replica
         if replica.now >= self._announce_at:
             self._announce_at = replica.now + replica.options.heartbeat
@@ -70,7 +72,7 @@ class Departures:
                     replica.send(name, Leave(0, self.own))
 
     def on_leave(self, sender: Identity, message: Leave) -> bool:
-        """Record another member's announcement. Returns whether its stage has changed."""
+        """Record another member's `Leave` message. Return whether that member's shutdown stage has changed."""
         membership = self._replica.core.membership
         if not membership.has(sender.name, sender.incarnation) or not Leaving.NO < message.stage <= Leaving.FINAL:
             return False
@@ -80,12 +82,12 @@ class Departures:
         return message.stage != before
 
     def recent(self) -> dict[str, float]:
-        """Return the addresses of the members that have just stopped or are stopping, and when each last said so."""
+        """Return the time of the last `Leave` message from each stopping or recently stopped member, by address."""
         since = self._replica.now - _STILL_LISTED * self._replica.options.election_timeout[1]
         return {address: heard_at for address, heard_at in self._addresses.items() if heard_at >= since}
 
     def stage_of(self, name: str) -> Leaving:
-        """Return whether the member `name` is stopping. It may be this member."""
+        """Return the shutdown stage of the member `name`, which may be this member."""
         replica = self._replica
         if name == replica.core.name:
             return self.own
@@ -94,5 +96,5 @@ class Departures:
         return stage if is_current and replica.core.membership.has(name, incarnation) else Leaving.NO
 
     def forget(self, name: str) -> None:
-        """Drop the announcement of a removed member."""
+        """Discard the last `Leave` message from a member that has been removed."""
         self._announced.pop(name, None)

@@ -1,10 +1,12 @@
-"""Bootstraps a group from a DNS answer: every listed address must have no data, and all of them form the quorum.
+"""Bootstraps a group from a DNS answer. All listed processes must have no data, and must agree on the initial members.
 
-The answer changes, so majorities of two answers need not intersect. Whole answers intersect if they share a single
-process, and Paxos needs no more than that to choose only one membership.
+The DNS answer changes over time, so majorities of two answers do not necessarily intersect. The quorum is therefore the
+whole answer. Two such quorums intersect if they share a single process, which is all that Paxos needs to choose only
+one membership.
 
-The chosen initial members may be deleted before they start. Their successors would then adopt that membership forever.
-So a membership is abandoned once a majority of its members has been unlisted, and silent, for a long time.
+The chosen initial members may be deleted before they start, and their successors would then adopt that membership
+forever. A membership is therefore abandoned once a majority of its members has been unresponsive and missing from DNS
+for a long time.
 """
 
 from __future__ import annotations
@@ -22,16 +24,17 @@ from coord.raft.membership import Membership
 from coord.raft.quorum import majority
 from coord.wire.frame import Identity
 
-#: Longest election timeouts for which the answer must not have changed: 5 s by default.
+#: How long the DNS answer must be unchanged, in multiples of the maximum election timeout (5 s by default).
 _SETTLE = 5 / 3
-#: Longest election timeouts before a membership is abandoned: 60 s by default, twice the usual DNS cache time.
+#: The delay before a membership is abandoned, in multiples of the maximum election timeout. The default of 60 s is
+#: twice the usual DNS cache time.
 _ABANDON = 20
-#: How many addresses a message names.
+#: Maximum number of addresses listed in a status message.
 _NAMED_MAX = 5
 
 
 class DnsBootstrap(Bootstrap):
-    """One process's part in the agreement, with seeds from DNS."""
+    """Runs this process's side of the bootstrap protocol when the seeds come from DNS."""
 
     _listing: DnsListing
 
@@ -50,15 +53,18 @@ class DnsBootstrap(Bootstrap):
     def why(self) -> str:
         obstacle = self._obstacle()
         if not self._seeds.expect:
-            reason = self._listing.problem(self._replica.now) or self._not_empty() or "no listed address is a member"
-            return f"it waits for a group, and join=True forbids a bootstrap: {reason}"
+            reason = self._listing.problem(self._replica.now) or self._not_empty() or "DNS does not list any members"
+            return f"this member is waiting for an existing group because join=True is set: {reason}"
         founders, _ = self._missing
         if not obstacle and founders is not None:
             obstacle = (
-                f"most of the proposed initial members ({', '.join(founders.members)}) are gone, and others are "
+                f"most of the proposed initial members ({', '.join(founders.members)}) are gone. New members will be "
                 f"proposed after {_ABANDON * self._replica.options.election_timeout[1]:g} s"
             )
-        return f"it waits to join or bootstrap a group: {obstacle or 'the listed processes are agreeing on members'}"
+        return (
+            "this member is waiting to join or bootstrap a group: "
+            f"{obstacle or 'the processes listed in DNS are still choosing the initial members'}"
+        )
 
     def on_pledge(self, sender: Identity, pledge: Pledge) -> None:
         # A step reads all records, so a step for each response would be quadratic in the size of the answer.
@@ -68,32 +74,35 @@ class DnsBootstrap(Bootstrap):
             self.advance()
 
     def _obstacle(self) -> str:
-        """Return the first condition for a bootstrap that does not hold, or ""."""
+        """Return the reason why the bootstrap cannot proceed yet, or "" if it can."""
         replica, listing, expect = self._replica, self._listing, self._seeds.expect
         if problem := listing.problem(replica.now) or self._not_empty():
             return problem
         processes = {seed.who for seed in self.empty_seeds().values()}
         if replica.identity not in processes:
-            return f"DNS does not list its address {self._address} yet"
+            return f"DNS does not list this member's address {self._address} yet"
         name, count = Counter(who.name for who in processes).most_common(1)[0]
         if count > 1:
-            return f"{count} listed processes have the name {name!r}. Give each its own name"
+            return f"{count} processes listed in DNS have the name {name!r}. Give each process a unique name"
         if len(processes) < expect:
-            return f"DNS lists {len(processes)} of the {expect} hosts that it expects. Start more, or lower expect"
+            return (
+                f"DNS lists {len(processes)} of the {expect} expected hosts. Start more hosts, or lower the expect "
+                "setting"
+            )
         settle = _SETTLE * replica.options.election_timeout[1]
         if listing.unchanged_for() < settle:
             return f"the DNS answer has changed within the last {settle:g} s"
         return ""
 
     def _not_empty(self) -> str:
-        """Describe the listed addresses that have not answered "no data"; "" if there are none."""
+        """Describe the listed addresses that have not responded with "no data". Return "" if there are none."""
         empty = self.empty_seeds()
         others = [address for address in self._listing.addresses if address not in empty]
         if not others:
             return ""
         named = [f"{address}: {self._objection(address)}" for address in others[:_NAMED_MAX]]
         more = f", and {len(others) - _NAMED_MAX} more" if len(others) > _NAMED_MAX else ""
-        return f"not every address in DNS has answered that it has no data ({', '.join(named)}{more})"
+        return f"some hosts listed in DNS have not confirmed that they have no data ({', '.join(named)}{more})"
 
     def _quorum(self, seeds: Mapping[str, EmptySeed]) -> int:
         if self._obstacle():
@@ -116,7 +125,7 @@ class DnsBootstrap(Bootstrap):
         return proposed
 
     def _can_start(self, pledge: Pledge, seeds: Mapping[str, EmptySeed]) -> bool:
-        # Without a majority it would be a member of a group that never has a leader, and block every later bootstrap.
+        # Without a majority, this process would join a group that never elects a leader and block all later bootstraps.
         return pledge.founders is not None and _has_majority(pledge.founders, seeds)
 
 

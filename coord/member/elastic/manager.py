@@ -1,4 +1,4 @@
-"""Holds the parts of a member that was started with `voters=`, and is their only interface to the `Replica`."""
+"""Owns the components that a member of an elastic group (`voters=`) needs, and connects them to the `Replica`."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from coord.raft.membership import Membership
 from coord.wire.frame import Identity
 from coord.wire.peer_messages import Leave, RecoveryMessage
 
-#: Seconds that a clean stop may take by default.
+#: The default time limit for leaving the group gracefully, in seconds.
 LEAVE_SECONDS = 20.0
 
 
 class Owner(Joinable, Survivor, Protocol):
-    """The part of a `Replica` that its elastic parts use."""
+    """The `Replica` attributes and methods that the components of an elastic member use."""
 
     failure: CoordError | None
     freshness: Freshness
@@ -38,7 +38,7 @@ class Owner(Joinable, Survivor, Protocol):
 
 
 class Elastic:
-    """Manages one member's role in an elastic group. On the loop's thread."""
+    """Manages one member's role in an elastic group. Use it only on the event loop thread."""
 
     def __init__(self, replica: Owner, group: str, address: str, seeds: Seeds) -> None:
         self._replica, self._seeds = replica, seeds
@@ -47,22 +47,22 @@ class Elastic:
         self._departures = Departures(replica)
         self._driver = RoleDriver(replica, seeds, replica.seeking.listing, self._departures, replica.registers.changes)
         self.recovery = Recovery(replica, group, address, seeds)
-        #: When the leader next runs the policy. At rest it does so with a heartbeat, and needs no timer of its own.
+        #: When the leader next runs the policy. An idle leader runs it with each heartbeat, so no timer is needed.
         self._policy_at = -math.inf
-        #: While leaving: since when a majority of the voters is known to be gone.
+        #: While this member is leaving, the time since which a majority of the voters has been known to be down.
         self._majority_gone_at = math.inf
         #: The members in the last committed membership, and those that it removed.
         self._names, self._removed = set[str](), set[str]()
 
     def deadline(self) -> float:
-        """Return when `when_due` has something to do, apart from the work that follows the leader's heartbeats."""
+        """Return the time at which `when_due` should next be called, ignoring work that runs with each heartbeat."""
         is_prompted = self._policy_at == -math.inf and self._replica.core.leading is not None
         return min(
             self._replica.now if is_prompted else math.inf, self._departures.deadline(), self.recovery.deadline()
         )
 
     def when_due(self) -> None:
-        """Run the timers."""
+        """Run the timers that are due."""
         replica = self._replica
         self._departures.when_due()
         self.recovery.when_due()
@@ -100,14 +100,16 @@ class Elastic:
         return self.waiting.names()
 
     def leave(self, timeout: float = LEAVE_SECONDS) -> None:
-        """Start to hand over this member's leadership and vote, and to have it removed. The caller then waits for
-        `has_left`, which becomes true within `timeout` seconds. A removed member ends with IdentityError."""
+        """Start leaving the group: hand over this member's leadership and vote, and ask the leader to remove it.
+
+        The caller should then wait for `has_left`, which becomes True within `timeout` seconds. Once the member has
+        been removed, it stops with IdentityError."""
         self._departures.start(timeout)
         self._policy_at = -math.inf
 
     @property
     def has_left(self) -> bool:
-        """Whether `leave` was called, and waiting any longer is of no use."""
+        """Whether `leave` has been called and there is nothing more to wait for."""
         replica, departures = self._replica, self._departures
         core = replica.core
         if not departures.own:
@@ -127,7 +129,8 @@ class Elastic:
         return is_alone and not self._expects_successor()
 
     def _expects_successor(self) -> bool:
-        """Return whether another host may still join this lone, leaving leader. Otherwise the group ends with it."""
+        """Return whether a new host may still join and take over from this leader, which is the last member and is
+        leaving. If not, the group stops when this member does."""
         replica, seeds, departures = self._replica, self._seeds, self._departures
         core, listed = replica.core, seeds.addresses
         if departures.own == Leaving.FINAL:
@@ -144,16 +147,16 @@ class Elastic:
 
     @property
     def caught_up(self) -> bool:
-        """Whether this member has been admitted, and has had the group's current state at least once."""
+        """Whether this member has been admitted to the group and has caught up with the leader at least once."""
         return self._replica.core.belonged and self._replica.freshness.fresh_at > -math.inf
 
     def why(self) -> str:
-        """Return what this member waits for, or "" if it has joined its group and caught up, and is not leaving."""
+        """Return what this member is waiting for, or "" if it is a caught-up member that is not leaving."""
         replica = self._replica
         if self._departures.own:
-            return "it is leaving the group"
+            return "this member is leaving the group"
         if reason := self.recovery.why() or replica.seeking.why():
             return reason
         if not replica.core.belonged:
-            return "it is waiting to be admitted to the group"
-        return "" if self.caught_up else "it is catching up with the group"
+            return "this member is waiting to be admitted to the group"
+        return "" if self.caught_up else "this member is catching up with the group"

@@ -1,9 +1,10 @@
 """Recovers an elastic group that has lost its majority, for `on_majority_lost="recover"`.
 
-1. A member without a leader probes all addresses (`census`). Nothing happens until all have responded, and every one
-   that has data has been without a leader for 60 s.
-2. The survivor with the newest log becomes the *candidate*, by a promise to itself. The others then promise to it.
-   A promise is durable, and ends the member's part in the old group: it never votes or accepts an entry there again.
+1. A member without a leader probes all addresses (`census`). Nothing happens until every address has responded, and
+   every process that has data has been without a leader for 60 s.
+2. The survivor with the newest log becomes the *candidate* by making a promise to itself. The other survivors then
+   promise to follow it. A promise is durable. A member that has made one never again votes or accepts an entry in the
+   old group.
 3. Once the candidate has every promise, it records its decision and stops. Its next start creates the new group
    (`coord.backup.automatic`). The other survivors stop as removed members, and join that group.
 
@@ -33,12 +34,13 @@ from coord.wire.version import active, features
 
 _log = Log("coord.raft")
 
-#: Longest election timeouts without a leader before a member promises anything (60 s).
+#: How long a member must be without a leader before it makes a promise, in multiples of the maximum election timeout
+#: (60 s by default).
 _LEADERLESS = 20
 
 
 class Survivor(Prober, Protocol):
-    """The part of a `Replica` that recovery uses."""
+    """The `Replica` attributes and methods that `Recovery` uses."""
 
     @property
     def refusals(self) -> Refusals: ...
@@ -51,7 +53,8 @@ class Survivor(Prober, Protocol):
 
 
 class Recovery:
-    """Responds to recovery probes, and with `Seeds.recover` takes part in a recovery. Idle while there is a leader."""
+    """Responds to recovery probes, and takes part in automatic recovery if `Seeds.recover` is set. Nothing runs while
+    the group has a leader."""
 
     def __init__(self, replica: Survivor, group: str, address: str, seeds: Seeds) -> None:
         self._replica, self._group, self._address, self._seeds = replica, group, address, seeds
@@ -69,17 +72,20 @@ class Recovery:
 
     @property
     def dialled(self) -> dict[str, str]:
-        """The addresses to connect to, by the names that the transport has for them."""
+        """The addresses to connect to, keyed by transport peer name."""
         return {} if self._census is None else self._census.dialled
 
     def why(self) -> str:
-        """Return what the recovery waits for, or "" if none is pending. Any thread may call this."""
+        """Return what the recovery is waiting for, or "" if no recovery is pending. Any thread may call this."""
         if self._dns is None and self._promise.serial:
-            return "it has promised to leave its group for a recovery. Start it with on_majority_lost='recover' again"
+            return (
+                "this member has left its group to take part in an automatic recovery. Restart it with "
+                "on_majority_lost='recover'"
+            )
         return self._why
 
     def deadline(self) -> float:
-        """Return when `when_due` next has work to do."""
+        """Return the time at which `when_due` should next be called."""
         return self._due if self._is_lost() == (self._lost_at is not None) else self._replica.now
 
     def when_due(self) -> None:
@@ -135,12 +141,12 @@ class Recovery:
         return self._dns is not None and replica.core.leader is None and replica.identity.group_number != 0
 
     def _is_ready(self) -> bool:
-        """Return whether this member has been without a leader for long enough to make a promise."""
+        """Return whether this member has been without a leader for long enough to take part in a recovery."""
         wait = _LEADERLESS * self._replica.options.election_timeout[1]
         return self._promise.serial > 0 or (self._lost_at is not None and self._replica.now >= self._lost_at + wait)
 
     def _note(self, obstacle: str) -> None:
-        why = obstacle and f"its group has no leader, and automatic recovery is waiting: {obstacle}"
+        why = obstacle and f"the group has no leader, and automatic recovery cannot proceed yet: {obstacle}"
         if why and why != self._why:
             _log.warning("%s: %s", self._replica.identity.name, why)
         self._why = why
@@ -148,9 +154,11 @@ class Recovery:
     # -- the rules
 
     def _advance(self, census: Census) -> str:
-        """Take the next step that the reports allow. Returns what the recovery then waits for."""
+        """Run the next recovery step that the probe responses allow. Return what the recovery is then waiting for."""
         if not self._is_ready():
-            return f"it starts after {_LEADERLESS * self._replica.options.election_timeout[1]:g} s without a leader"
+            return (
+                f"recovery starts after {_LEADERLESS * self._replica.options.election_timeout[1]:g} s without a leader"
+            )
         others = [one for one in census.responses() if one.report.state != RecoveryState.EMPTY]
         gap = census.gap()
         if (successor := self._successor(others, complete=not gap)) is not None:
@@ -159,16 +167,16 @@ class Recovery:
         if obstacle := gap or next(filter(None, map(self._objection, others)), ""):
             return obstacle
         if (supported := self._supported(others)) is not None:
-            return f"this member has promised to follow {supported.sender.name}"
+            return f"this member is waiting for {supported.sender.name} to recover the group"
         newest = max(others, key=_rank, default=None)
         if newest is None or _rank(newest) < self._own_rank():
             return self._lead(others)
         if newest.report.candidate == newest.sender.incarnation:
             self._make_promise(newest.sender, newest.report.serial)
-        return f"{newest.sender.name} has the newest log, and has not recovered the group yet"
+        return f"{newest.sender.name} has the newest log but has not recovered the group yet"
 
     def _successor(self, others: Sequence[Response], complete: bool) -> Response | None:
-        """Return a member of a group that this member can only reach by joining it again."""
+        """Return the response of a member whose group has continued without this member, which must then rejoin."""
         own = self._replica.identity
         related = [one for one in others if one.report.state != RecoveryState.UNRELATED]
         serving = [one for one in related if one.report.state == RecoveryState.SERVING]
@@ -179,18 +187,18 @@ class Recovery:
         return next(iter(serving + newer), None)
 
     def _objection(self, response: Response) -> str:
-        """Return why the process that sent `response` prevents a recovery, or ""."""
+        """Return the reason why the sender of `response` blocks a recovery, or "" if it does not."""
         who, state = f"{response.sender.name} at {response.address}", response.report.state
         if state == RecoveryState.UNRELATED or not same_cluster(response.sender, self._replica.identity):
             return f"{who} belongs to another group"
         if state == RecoveryState.SERVING:
             return f"{who} has a leader"
         if state == RecoveryState.DISABLED:
-            return f"{who} does not run with on_majority_lost='recover'"
+            return f"{who} was not started with on_majority_lost='recover'"
         return "" if state == RecoveryState.READY else f"{who} has not been without a leader for long enough"
 
     def _supported(self, others: Sequence[Response]) -> Response | None:
-        """Return the other survivor that has this member's promise, unless it has given up or is gone."""
+        """Return the survivor that this member has promised to follow, or None if it has given up or is gone."""
         promise = self._promise
         for one in others:
             if one.sender.incarnation == promise.candidate and one.report.serial <= promise.candidate_serial:
@@ -198,10 +206,10 @@ class Recovery:
         return None
 
     def _lead(self, others: Sequence[Response]) -> str:
-        """Act as the survivor with the newest log. Returns what the recovery then waits for."""
+        """Lead the recovery, because this member has the newest log. Return what the recovery is then waiting for."""
         own = self._replica.identity
         if self._has_quorum(others):
-            return "a majority of the voters is running, and may still elect a leader"
+            return "a majority of the voters is running and may still elect a leader"
         if refusal := self._refusal():
             return f"{refusal}. Restart the missing voters with their data, or run `coord recover`"
         if self._promise.candidate != own.incarnation and not self._make_promise(own, self._promise.serial + 1):
@@ -209,18 +217,18 @@ class Recovery:
         wanted = own.incarnation, self._promise.serial
         missing = [one.sender.name for one in others if (one.report.candidate, one.report.candidate_serial) != wanted]
         if missing:
-            return f"no promise yet from {', '.join(sorted(missing))}"
+            return f"waiting for {', '.join(sorted(missing))} to agree to the recovery"
         if self._keep(self._promise._replace(decided=True)):
             self._replica.fail(
                 Unavailable(
-                    f"Group {self._group!r} has lost its majority. Member {own.name!r} has the newest surviving log, "
-                    "and restarts to create a new group from it. Acknowledged writes may be lost."
+                    f"Group {self._group!r} has lost its majority. Member {own.name!r} has the newest surviving log "
+                    "and is restarting to create a new group from that log. Acknowledged writes may be lost."
                 )
             )
         return ""
 
     def _has_quorum(self, others: Sequence[Response]) -> bool:
-        """Return whether the survivors that have promised nothing could elect a leader."""
+        """Return whether the survivors that have not committed to a recovery could still elect a leader."""
         core = self._replica.core
         free = [one.sender for one in others if not one.report.serial]
         if not self._promise.serial:
@@ -229,21 +237,21 @@ class Recovery:
         return all(len(names.intersection(voters)) >= majority(len(voters)) for voters in core.quorums)
 
     def _refusal(self) -> str:
-        """Return why this member's state must not be recovered automatically, or ""."""
+        """Return the reason why this member's state must not be recovered automatically, or "" if it may be."""
         core = self._replica.core
         if not core.log.last_index or not active("elastic groups", core.membership.protocol):
-            return "no survivor has the log of an elastic group"
+            return "no surviving member has a log that was written by an elastic group"
         if self._checked[0] != core.log.last_index:
             machine, refusal = self._final_state(), ""
             if machine.roster.epoch:
-                refusal = "the group uses registers, whose latest values may be lost"
+                refusal = "the group uses registers, and a recovery could lose their latest values"
             elif machine.transactions.unfinished():
                 refusal = "the group has unfinished database transactions"
             self._checked = core.log.last_index, refusal
         return self._checked[1]
 
     def _final_state(self) -> Machine:
-        """Return the state after the whole log: a recovery also keeps entries that are not known to be committed."""
+        """Return the state after applying the whole log, because a recovery also keeps uncommitted entries."""
         core, machine = self._replica.core, self._replica.machine
         if machine.applied_index == core.log.last_index:
             return machine
@@ -257,14 +265,14 @@ class Recovery:
         core = self._replica.core
         return core.log.last_term, core.log.last_index, core.incarnation
 
-    # -- their effects
+    # -- actions
 
     def _make_promise(self, candidate: Identity, candidate_serial: int) -> bool:
-        """Leave the old group, and support `candidate`. Returns False if the disk failed."""
+        """Leave the old group and promise to follow `candidate`. Return False if the promise could not be saved."""
         replica = self._replica
         replica.core.withdraw(replica.now)
         _log.warning(
-            "%s: leaving its group, which has lost its majority, so that %s can recover it",
+            "%s: the group has lost its majority. Leaving it so that %s can recover it.",
             *(replica.identity.name, candidate.name),
         )
         return self._keep(Promise(self._promise.serial + 1, candidate.incarnation, candidate_serial))
@@ -273,7 +281,9 @@ class Recovery:
         try:
             self._seeds.keep_promise(promise)
         except OSError as error:
-            self._replica.fail(StorageError(f"Cannot write to data_dir: {error}. Check its mount and free space."))
+            self._replica.fail(
+                StorageError(f"Cannot write to data_dir: {error}. Check that it is mounted and has free space.")
+            )
             return False
         self._promise = promise
         return True
@@ -281,13 +291,13 @@ class Recovery:
     def _rejoin(self, successor: Response) -> None:
         replica = self._replica
         reason = (
-            f"Group {self._group!r} has continued without {replica.identity.name!r}, at {successor.address}. This "
-            "member's data is obsolete, and it must join again as a new member."
+            f"Group {self._group!r} has continued without member {replica.identity.name!r} and is now reachable at "
+            f"{successor.address}. This member's data is obsolete, so it must rejoin as a new member."
         )
         _log.warning("%s: %s", replica.identity.name, reason)
         replica.core.note_removal(replica.now, reason)
 
 
 def _rank(response: Response) -> tuple[int, int, int]:
-    """Order logs as an election does (5.4.1). The incarnation breaks ties."""
+    """Return a sort key that orders logs as a Raft election does (section 5.4.1). The incarnation breaks ties."""
     return response.report.last_term, response.report.last_index, response.sender.incarnation

@@ -1,4 +1,4 @@
-"""Runs the role policy on the leader: describes the members to `coord.member.elastic.roles`, and starts its steps.
+"""Runs the role policy (`coord.member.elastic.roles`) on the leader, and starts the changes that the policy chooses.
 
 Each decision is made from the current state, so a step that is rejected or lost is simply chosen again.
 """
@@ -17,14 +17,14 @@ from coord.system.logs import Log
 
 _log = Log("coord.raft")
 
-#: Heartbeats, beyond its round trip time, within which a responsive member has responded.
+#: A member is responsive if it has responded within this many heartbeats plus its round-trip time.
 _RESPONSIVE_HEARTBEATS = 3
 #: Failed leadership transfers to one voter after which no more are tried. Each can block writes for a while.
 _TRANSFERS_MAX = 2
 
 
 class RoleDriver:
-    """Applies the role policy while this member leads."""
+    """Promotes, demotes and removes members according to the role policy while this member is the leader."""
 
     def __init__(
         self, replica: Joinable, seeds: Seeds, listing: Listing, departures: Departures, roster: RosterChanges
@@ -43,12 +43,13 @@ class RoleDriver:
             self.note_membership(index, membership)
 
     def note_membership(self, index: int, membership: Membership) -> None:
-        """Record the order in which the members joined. Followers do this too, because they may lead later."""
+        """Record the order in which the members joined. Followers do this too, because they may become the leader."""
         members = [(name, record.incarnation) for name, record in membership.members.items()]
         self._joined = {member: min(index, self._joined.get(member, index)) for member in members}
 
     def run(self, spares: bool) -> None:
-        """Start the next step, if there is one and no change is in flight. `spares`: hosts wait to be admitted."""
+        """Start the next role change, unless a change is already in progress. `spares` is True if any hosts are
+        waiting to be admitted."""
         core = self._replica.core
         if core.leading is None or not core.leads_surely:
             return
@@ -126,7 +127,7 @@ class RoleDriver:
         verdict = replica.membership_requests.attempt(change)
         self._postponed = "" if verdict.index else step.name
         if verdict.index:
-            _log.info("%s: %s %s: %s", core.name, step.kind, step.name, step.reason)
+            _log.info("%s: starting membership change '%s %s': %s", core.name, step.kind, step.name, step.reason)
             if step.kind == PROMOTE:
                 counters.promotions += 1
             elif step.kind == DEMOTE:

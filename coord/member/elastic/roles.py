@@ -17,12 +17,13 @@ from coord.raft.quorum import majority
 TRANSFER = "transfer"
 #: How many members a group admits beyond its voters.
 EXTRA_MEMBERS = 4
-#: Longest election timeouts of silence after which a voter is replaced, and after which a learner is removed.
+#: How long a voter may be unresponsive before it is replaced, and a learner before it is removed. Both are multiples of
+#: the maximum election timeout.
 VOTER_SILENCE, LEARNER_SILENCE = 2, 10
 
 
 class Leaving(IntEnum):
-    """Whether a member is stopping cleanly, and how much longer it can wait for a successor."""
+    """The stage of a member's graceful shutdown, which determines how much longer it can wait for a replacement."""
 
     NO = 0
     #: It waits for a successor that is still joining, catching up or missing from DNS.
@@ -40,7 +41,7 @@ class Member(NamedTuple):
     voter: bool
     #: Higher for members that joined later.
     joined: int = 0
-    #: Time since its last response, in longest election timeouts.
+    #: Time since the member's last response, in multiples of the maximum election timeout.
     silence: float = 0.0
     #: It responded within the last few heartbeats, so a quorum can rely on it.
     responsive: bool = True
@@ -66,12 +67,12 @@ class Member(NamedTuple):
 
     @property
     def is_fit(self) -> bool:
-        """Whether it can take over a vote or the leadership now."""
+        """Whether this member is ready to become a voter or the leader."""
         return self.stays and self.responsive and self.caught_up
 
 
 class Step(NamedTuple):
-    """One change. `reason` is for the log."""
+    """A membership change or leadership transfer. `reason` is used only in log messages."""
 
     kind: str
     name: str
@@ -79,16 +80,16 @@ class Step(NamedTuple):
 
 
 def next_step(members: Sequence[Member], leader: str, target: int, spares: bool = False) -> Step | None:
-    """Return the next change towards `target` voters, or None if there is nothing to do now.
+    """Return the next change that is needed to reach `target` voters, or None if there is nothing to do now.
 
-    No other change may be in flight. `spares`: hosts are waiting to be admitted.
+    Call this only while no other change is in progress. `spares` is True if any hosts are waiting to be admitted.
     """
     newest_first = sorted(members, key=lambda member: (-member.joined, member.name))
     voters = [member for member in newest_first if member.voter]
     learners = [member for member in newest_first if not member.voter]
     for learner in learners:
         if learner.leaving:
-            return Step(REMOVE, learner.name, "it is stopping")
+            return Step(REMOVE, learner.name, "the learner is stopping")
     if any(learner.promoting and learner.is_fit for learner in learners):
         return None
     expected = spares or any(learner.stays for learner in learners)
@@ -103,18 +104,18 @@ def next_step(members: Sequence[Member], leader: str, target: int, spares: bool 
 
 
 def lacks_voters(members: Sequence[Member], target: int) -> bool:
-    """Return whether fewer than `target` voters will stay."""
+    """Return whether fewer than `target` voters would remain without those that are stopping or unresponsive."""
     return sum(member.voter and member.stays for member in members) < target
 
 
 def _remove_replaced(voters: list[Member], leader: str, target: int) -> Step | None:
-    """Remove a silent or leaving voter whose successor votes already."""
+    """Return a step that removes an unresponsive or stopping voter whose replacement has already been promoted."""
     for voter in voters:
         if voter.is_silent and len(voters) > min(target, voter.voters_then) and _has_quorum_without(voters, voter):
-            return Step(REMOVE, voter.name, "it is silent, and has been replaced")
+            return Step(REMOVE, voter.name, "the voter is unresponsive and has been replaced")
     for voter in voters:
         if voter.leaving and voter.name != leader and len(voters) > target and _has_quorum_without(voters, voter):
-            return Step(REMOVE, voter.name, "it is stopping, and has been replaced")
+            return Step(REMOVE, voter.name, "the voter is stopping and has been replaced")
     return None
 
 
@@ -124,15 +125,15 @@ def _promote(voters: list[Member], learners: list[Member], target: int) -> Step 
     fit = [learner for learner in learners if learner.is_fit]
     for learner in fit:
         if learner.listed:
-            return Step(PROMOTE, learner.name, f"fewer than {target} voters are staying")
+            return Step(PROMOTE, learner.name, f"fewer than {target} voters would remain")
     if fit and len(voters) == 1 and voters[0].leaving == Leaving.FINAL:
         # Learners cannot elect a leader, so the group would be lost with its last voter.
-        return Step(PROMOTE, fit[0].name, "DNS does not list it, but the last voter is stopping")
+        return Step(PROMOTE, fit[0].name, "the last voter is stopping, and no learner listed in DNS is ready")
     return None
 
 
 def _transfer(voters: list[Member], leader: str) -> Step | None:
-    """Move the leadership of a leaving leader to the newest voter, which a roll-out replaces last."""
+    """If the leader is stopping, transfer leadership to the newest voter, which a rolling update replaces last."""
     if any(voter.name == leader and voter.leaving for voter in voters):
         for voter in voters:
             if voter.is_fit and not voter.declines:
@@ -145,12 +146,13 @@ def _remove_silent_learner(voters: list[Member], learners: list[Member], target:
     blocks_successor = is_full and lacks_voters(voters, target)
     for learner in learners:
         if learner.silence >= LEARNER_SILENCE or (learner.is_silent and blocks_successor):
-            return Step(REMOVE, learner.name, "it is silent")
+            return Step(REMOVE, learner.name, "the learner is unresponsive")
     return None
 
 
 def _shrink(voters: list[Member], leader: str, expected: bool) -> Step | None:
-    """Remove a leaving voter that has no successor. `expected`: a successor may be ready soon."""
+    """Return a step that removes a stopping voter without replacing it. `expected` is True if a replacement may be
+    ready soon."""
     leaving = [voter for voter in voters if voter.leaving >= (Leaving.URGENT if expected else Leaving.PATIENT)]
     # The leader goes last. It removes itself only if it has failed to transfer leadership to a voter that stays.
     removable = [voter for voter in leaving if voter.name != leader]
@@ -158,12 +160,14 @@ def _shrink(voters: list[Member], leader: str, expected: bool) -> Step | None:
         removable = [voter for voter in leaving if voter.leaving >= Leaving.URGENT]
     for voter in removable:
         if _has_quorum_without(voters, voter):
-            return Step(REMOVE, voter.name, "it is stopping, and has no successor")
+            return Step(REMOVE, voter.name, "the voter is stopping and has no replacement")
     if leaving:
         # The leaving voter will stop anyway, and the remaining ones would never have a majority again.
         for voter in voters:
             if voter.is_silent and _has_quorum_without(voters, voter) and not _has_quorum_without(voters, leaving[0]):
-                return Step(REMOVE, voter.name, f"it is silent, and no majority would remain without {leaving[0].name}")
+                return Step(
+                    REMOVE, voter.name, f"the voter is unresponsive, so stopping {leaving[0].name} would break quorum"
+                )
     return None
 
 

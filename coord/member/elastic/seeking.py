@@ -1,7 +1,7 @@
-"""Finds an elastic group, or waits as a spare until the group has room.
+"""Finds an elastic group to join. If the group is full, the process waits as a spare until there is room.
 
-There may be hundreds of listed addresses, so a process asks only a few unknown ones at a time, and a spare asks only
-the leader. A process that has seen the group records that, and takes no part in a bootstrap afterwards.
+DNS may list hundreds of addresses, so a process queries only a few unknown addresses at a time, and a spare queries
+only the leader. A process that has seen the group records that fact, and never takes part in a bootstrap afterwards.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ _log = Log("coord.raft")
 _WINDOW = 16
 #: Requests per heartbeat, on average. A round with more addresses takes longer.
 _REQUESTS = 8
-#: Longest election timeouts without a leader or a new DNS answer, after which rounds become less frequent.
+#: Polling slows down after this many maximum election timeouts without a leader or a new DNS answer.
 _SLOW_AFTER = 5
-#: How often a spare asks the leader within the longest election timeout.
+#: How many times a spare polls the leader per maximum election timeout.
 _POLLS = 3
-#: Longest election timeouts for which a former member is still dialed, so that it can learn of its removal.
+#: How long a former member is still dialed so that it can learn of its removal, in maximum election timeouts.
 _FORMER = 10
 
 
 class ElasticSeeking(Seeking):
-    """`Seeking` for a member with `voters=`."""
+    """Group discovery for a member that was started with `voters=`."""
 
     def __init__(self, replica: Probing, group: str, address: str, seeds: Seeds | None) -> None:
         super().__init__(replica, group, address, seeds)
@@ -70,14 +70,14 @@ class ElasticSeeking(Seeking):
         if replica.identity.group_number or not self._bootstrap.group_exists:
             return super().why()
         if self.spare and is_fresh(replica, self._refused_at):
-            return "it is a spare, because its group has all the members that it admits"
+            return "this host is a spare because the group is full"
         if is_fresh(replica, max(self._contact_at, self._started_at)):
-            return "its group exists, and no leader has admitted it yet"
+            return "the group exists, but its leader has not admitted this host yet"
         problem = self.listing.problem(replica.now)
         return (
-            f"it has seen its group, but no member answers now{f', and {problem}' if problem else ''}. It does not "
-            "bootstrap a second group. If all members are gone, stop all hosts and start new ones, which bootstrap "
-            "an empty group"
+            f"this host has seen the group before, but no member is responding{f', and {problem}' if problem else ''}. "
+            "It will not bootstrap a second group. If all members are gone, stop all hosts and start new hosts, which "
+            "will bootstrap an empty group"
         )
 
     def _make_bootstrap(self) -> Bootstrap:
@@ -111,7 +111,8 @@ class ElasticSeeking(Seeking):
         return {address_number(address): address for address in addresses}
 
     def _fill_window(self, known: set[str]) -> list[str]:
-        """Return the other listed addresses to ask. Each keeps its place long enough to connect and respond."""
+        """Return a rotating sample of the listed addresses that are not in `known`. Each address stays in the sample
+        long enough to connect and respond."""
         replica = self._replica
         if replica.now >= self._rotate_at:
             self._window, self._rotate_at = [], replica.now + replica.options.election_timeout[1]
@@ -142,7 +143,7 @@ class ElasticSeeking(Seeking):
         if self._is_resting():
             return Standing.MEMBER, self._leader
         if self._bootstrap.group_exists:
-            return Standing.APART, "has seen a group, and does not bootstrap another until it is restarted"
+            return Standing.APART, "has seen a group and will not bootstrap a new group until it is restarted"
         return super()._without_group()
 
     def _on_response(self, sender: Identity, message: SeekResponse) -> None:
@@ -180,6 +181,6 @@ class ElasticSeeking(Seeking):
         self._contact_at = replica.now
         self.heard_group = sender.group_number or self.heard_group
         self._bootstrap.group_exists = True
-        # Unlike a static seed, a listed address is not always asked.
+        # Unlike a static seed, an address from DNS is not queried in every round.
         if leader != self._address and admission.is_address(leader):
             self._note_leader(leader)

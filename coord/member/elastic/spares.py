@@ -1,4 +1,4 @@
-"""Limits the size of an elastic group, and records the hosts that wait for room in it."""
+"""Limits the size of an elastic group, and tracks the spare hosts that are waiting to join it."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from coord.member.context import MemberContext
 from coord.member.elastic.roles import EXTRA_MEMBERS
 from coord.member.seeds import Seeds
 
-#: Longest election timeouts for which a host counts as a spare after its last request.
+#: How long a host counts as a spare after its last request, in multiples of the maximum election timeout.
 _COUNTS_FOR = 5
 _SPARES_MAX = 4096
 
 
 class Spares:
-    """The hosts that one leader has rejected because the group is full."""
+    """Tracks the hosts that this leader has rejected because the group is full."""
 
     def __init__(self, replica: MemberContext, seeds: Seeds) -> None:
         self._replica, self._members_max = replica, seeds.voters + EXTRA_MEMBERS
@@ -20,7 +20,7 @@ class Spares:
         self._rejected_at: dict[str, float] = {}
 
     def has_room_for(self, name: str) -> bool:
-        """Return whether the group can admit `name`. If not, record it as a spare."""
+        """Return whether the group can admit the host `name`. If not, record the host as a spare."""
         self._rejected_at.pop(name, None)
         if len(self._replica.core.membership.members) < self._members_max:
             return True
@@ -30,7 +30,7 @@ class Spares:
         return False
 
     def names(self) -> list[str]:
-        """Return the names of the current spares. From any thread."""
+        """Return the names of the current spares. Any thread may call this."""
         replica = self._replica
         since = replica.now - _COUNTS_FOR * replica.options.election_timeout[1]
         members = replica.core.membership.members

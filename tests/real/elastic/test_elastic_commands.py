@@ -75,4 +75,7 @@ def test_status_shows_what_a_new_process_waits_for(tmp_path):
     addresses = free_addresses()
     own, absent = next(addresses), next(addresses)
     with coord.open("a", data_dir=tmp_path, seeds=[own, absent], bind=own, voters=3, registry=None, timeout=MAX_WAIT):
-        until(lambda: "a: it waits" in run("status", "-d", str(tmp_path)).stdout, "the status has the reason")
+        until(
+            lambda: "a: this member is waiting" in run("status", "-d", str(tmp_path)).stdout,
+            "the status has the reason",
+        )

@@ -40,7 +40,9 @@ def test_all_members_know_who_led_and_why_no_more(
         assert known[2][1] == third.name and known[2][2]
         assert [change.at is not None and began - 60 < change.at <= time.time() for change in node.cluster.history()]
     logs.flush(MAX_WAIT)
-    why = f"{heir.name} leads, since term {second.term}, after {first.name}: {first.name} handed leadership over"
+    why = (
+        f"{heir.name} became leader in term {second.term}, replacing {first.name}: {first.name} handed leadership over"
+    )
     said = [record for record in caplog.records if record.getMessage().endswith(why)]
     assert {vars(record)["node"] for record in said} >= set(three.nodes)
     assert {(vars(record)["leader"], vars(record)["term"]) for record in said} == {(heir.name, second.term)}

@@ -315,7 +315,7 @@ def test_two_processes_with_one_name(durable: Group, directory: str, name: str, 
     )
     logged = durable.nodes[name]._caller.running_loop().engine.refusals._logged.copy().values()
     # While d was joining, the others may have refused it.
-    assert not [text for text in logged if "waits for 'd' to join" not in text], "the member itself is not meant"
+    assert not [text for text in logged if "is waiting for 'd' to join" not in text], "the member itself is not meant"
     durable.nodes[name].config["k"] = 6
     converged(*durable.nodes.values())
 
@@ -326,7 +326,7 @@ def test_the_addresses_of_another_group(durable: Group, directory: str, name: st
     """Where its name is taken, is free, or waits for a new member."""
     durable.leader().cluster.add("e", address(directory, "e"), learner=True)
     said = refused(durable, name, directory, group="orders", join=join)
-    assert re.search(f"refused by group 'coord': . (knows|waits for) .*'{name}'.*correct peers", said)
+    assert re.search(f"refused by group 'coord': . (knows|is waiting for) .*'{name}'.*correct the peers setting", said)
     durable.leader().config["k"] = 6
     converged(*durable.nodes.values())
 

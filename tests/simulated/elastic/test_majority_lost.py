@@ -163,7 +163,7 @@ def test_no_recovery_if_a_survivor_has_not_opted_in():
     cautious = world.add_pod(recover=False)
     world.wait_until_settled()
     survivor = next(pod for pod in lose_majority(world) if pod is not cautious)
-    assert_waits(world, survivor, "does not run with on_majority_lost='recover'")
+    assert_waits(world, survivor, "was not started with on_majority_lost='recover'")
 
 
 def test_a_partitioned_member_ignores_partial_dns_answers_for_a_while():
@@ -262,7 +262,7 @@ def test_two_candidates_with_different_dns_answers_cannot_both_get_a_shared_surv
     shared.resolver.visible = None
     world.run(LONG)
     assert len(world.checkers.groups) == 1
-    assert "no promise yet" in best.replica.elastic.why()
+    assert "to agree to the recovery" in best.replica.elastic.why()
     # Once the candidates meet, the one with the older log yields.
     second.resolver.visible = best.resolver.visible = None
     world.heal()

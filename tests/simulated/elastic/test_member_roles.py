@@ -176,7 +176,7 @@ def test_an_announcement_expires_if_the_member_restarts():
     pod = followers(world)[0]
     world.call(pod.process, pod.replica.elastic.leave)
     world.run(1)
-    assert pod.replica.elastic.why() == "it is leaving the group"
+    assert pod.replica.elastic.why() == "this member is leaving the group"
     world.restart(pod, after=0.5)
     world.run(5)
     world.kill_pod(world.running()[-1])

@@ -109,20 +109,20 @@ def test_an_answer_that_keeps_changing_prevents_the_bootstrap():
 
 def test_too_few_hosts_wait():
     world = World(1)
-    assert_waits(world, world.deploy(2)[0], "lists 2 of the 3 hosts")
+    assert_waits(world, world.deploy(2)[0], "lists 2 of the 3 expected hosts")
 
 
 def test_an_unlisted_process_does_not_bootstrap():
     world = World(1, expect=1)
     world.add_pod(expect=3)
     unlisted = world.add_pod(listed_after=math.inf)
-    assert_waits(world, unlisted, f"does not list its address {unlisted.address}")
+    assert_waits(world, unlisted, f"does not list this member's address {unlisted.address}")
 
 
 def test_a_listed_process_that_only_joins_prevents_the_bootstrap():
     world = World(1)
     pods, joiner = world.deploy(3), world.add_pod(expect=0)
-    assert_waits(world, pods[0], f"{joiner.address}: is waiting for a group")
+    assert_waits(world, pods[0], f"{joiner.address}: is waiting for an existing group")
     assert "join=True" in why(joiner)
 
 
@@ -131,7 +131,7 @@ def test_an_address_of_another_group_prevents_the_bootstrap():
     pods = world.deploy(3)
     world.group = "billing"
     other = world.add_pod()
-    assert_waits(world, pods[0], f"{other.address}: is of the group 'billing'")
+    assert_waits(world, pods[0], f"{other.address}: belongs to the group 'billing'")
 
 
 def test_two_processes_of_one_name_prevent_the_bootstrap():
@@ -140,7 +140,7 @@ def test_two_processes_of_one_name_prevent_the_bootstrap():
     world.members[twin.name] = pods[0].member
     world.starts[twin.name] = type(world.starts[twin.name])({twin.member: twin.address}, seeds=twin.seeds)
     world.start_pod(twin)
-    assert_waits(world, pods[1], f"2 listed processes have the name {twin.member!r}")
+    assert_waits(world, pods[1], f"2 processes listed in DNS have the name {twin.member!r}")
 
 
 # The agreement.
@@ -312,7 +312,7 @@ def test_spares_do_not_bootstrap_until_their_hosts_are_restarted():
         world.kill(pod.name)
         world.start_pod(pod)
     new = world.add_pod()
-    assert_waits(world, spares[0], "it has seen its group", seconds=40)
+    assert_waits(world, spares[0], "this host has seen the group before", seconds=40)
     assert f"{spares[0].address}: has seen a group" in why(new)
     for pod in spares:
         world.restart(pod)

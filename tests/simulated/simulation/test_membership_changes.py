@@ -207,7 +207,7 @@ def test_two_wiped_seeds_found_nothing_beside_the_third():
     hosts = Hosts("abc", expect=2).up("abc").vote("abc")
     hosts.wipe("a"), hosts.wipe("b")
     hosts.up("ab").wait(30)
-    assert "its group exists" in hosts.replica("a").seeking.why()
+    assert "the group exists" in hosts.replica("a").seeking.why()
 
 
 def test_the_only_seed_is_found_by_its_group_after_it_lost_its_disk():

@@ -251,7 +251,7 @@ def _fill(lab: Lab, which: str) -> None:
             lab.progress(lab.others(name))
             disk.empty()
         # It goes on by itself, in the same process.
-        lab.until(lambda: "there is room again" in log.read_text(errors="replace"), f"{name} does not go on")
+        lab.until(lambda: "the log is writable again" in log.read_text(errors="replace"), f"{name} does not go on")
         lab.progress(name)
 
 

@@ -137,6 +137,6 @@ def test_it_ends_when_asked_though_the_end_of_the_run_is_not_noted(
 
 def test_what_makes_no_sense_is_refused(node: coord.Node, folder: Path) -> None:
     at = ("-d", str(folder / "d"))
-    assert "--attempts 0" in complaint(2, "once", "run", "--attempts", "0", "report", "monday", *at, "--", "true")
+    assert "--attempts must be at least 1, got 0" in complaint(2, "once", "run", "--attempts", "0", "report", "monday", *at, "--", "true")
     assert "key=''" in complaint(2, "once", "run", "report", "", *at, "--", "true")
     assert "no-such-command" in complaint(127, "once", "run", "report", "monday", *at, "--", "no-such-command")

@@ -24,7 +24,7 @@ from coord.cli import load
 _SUMMED = 10_000_000
 
 
-def worker_lock(target: load.Target) -> load.Call:
+def worker_lock(target: load.LoadTarget) -> load.Call:
     """Return a call that acquires and releases a lock that only this process uses."""
     lock = target.lock(f"worker/{os.getpid()}")
 

@@ -17,14 +17,14 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from benchmarks.processes import LoadProcess, Ports, Process
-from coord.cli.load import Target
+from coord.cli.load import LoadTarget
 
 MEMBERS = ("a", "b", "c")
 #: Seconds for a group to elect a leader; a JVM takes its time.
 READY_SECONDS = 60.0
 
 
-class Client(Target):
+class Client(LoadTarget):
     """Asks one member of a system."""
 
     def leader(self) -> str | None:

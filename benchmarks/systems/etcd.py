@@ -118,7 +118,7 @@ class EtcdClient(Client):
         lease = dict(decode(self._grant(encode({1: LEASE_SECONDS}), timeout=ASK_SECONDS)))[2]
         return _Lock(self._lock, self._unlock, encode({1: name.encode(), 2: lease}))
 
-    def watch(self, key: str, told: Callable[[bytes], object]) -> Callable[[], object]:
+    def watch(self, key: str, callback: Callable[[bytes], object]) -> Callable[[], object]:
         requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         requests.put(encode({1: encode({1: key.encode()})}))
         answers = self._watch(iter(requests.get, None))
@@ -129,7 +129,7 @@ class EtcdClient(Client):
                 for answer in answers:
                     for number, event in decode(answer):
                         if number == 11:
-                            told(dict(decode(dict(decode(event))[2]))[5])
+                            callback(dict(decode(dict(decode(event))[2]))[5])
 
         threading.Thread(target=listen, daemon=True).start()
         return lambda: requests.put(None)

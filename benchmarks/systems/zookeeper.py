@@ -71,14 +71,14 @@ class ZooKeeperClient(Client):
         lock: contextlib.AbstractContextManager[object] = self._client.Lock(f"/{name}")
         return lock
 
-    def watch(self, key: str, told: Callable[[bytes], object]) -> Callable[[], object]:
+    def watch(self, key: str, callback: Callable[[bytes], object]) -> Callable[[], object]:
         open_ = True
         first = True
 
         def changed(value: bytes, _: object) -> bool:
             nonlocal first
             if open_ and not first:
-                told(value)
+                callback(value)
             first = False
             return open_
 

@@ -25,8 +25,8 @@ from coord.storage.offline import Stopped
 
 #: A new group's log starts this many entries after the old group's last known entry. The gap must exceed what the old
 #: group can have written since, because clients may have seen those revisions and they must not be reused.
-LEAP = 1 << 30
-_ROSTER_LEAP = 10_000
+INDEX_GAP = 1 << 30
+_ROSTER_GAP = 10_000
 
 
 def mint() -> int:
@@ -47,7 +47,7 @@ class NewGroup:
 
 
 def force_new_group(stopped: Stopped, found: Survey, group_number: int, set_epoch: bytes) -> NewGroup:
-    """Convert the stopped member into a new single-member group. See `begin_anew` for `set_epoch`."""
+    """Convert the stopped member into a new single-member group. See `derive_initial_state` for `set_epoch`."""
     replayed = found.replayed
     known = replayed.membership
     address, version = "", FIRST_PROTOCOL
@@ -62,9 +62,9 @@ def force_new_group(stopped: Stopped, found: Survey, group_number: int, set_epoc
         # Skip past any number that the old group may have used. The seat dates from roster version 0, so the member
         # keeps the values that it has accepted.
         roster = replayed.machine.roster
-        seat = Seat(roster.last_number + _ROSTER_LEAP, found.name, stopped.identity.incarnation, 0)
-        replayed.machine.roster = Roster(roster.epoch + _ROSTER_LEAP, (seat,), (seat.number,), (), seat.number)
-    cut = begin_anew(replayed.machine, stopped.hard_state.term, LEAP, set_epoch)
+        seat = Seat(roster.last_number + _ROSTER_GAP, found.name, stopped.identity.incarnation, 0)
+        replayed.machine.roster = Roster(roster.epoch + _ROSTER_GAP, (seat,), (seat.number,), (), seat.number)
+    cut = derive_initial_state(replayed.machine, stopped.hard_state.term, INDEX_GAP, set_epoch)
     meta = describe(cut, stopped.hard_state.term, membership)
     stopped.take_over(meta, cut.chunks())
     return NewGroup(meta, found.name, replayed.machine.epoch, before)
@@ -84,17 +84,17 @@ def next_epoch(epoch: int) -> int:
     return following
 
 
-def begin_anew(machine: Machine, term: int, leap: int, set_epoch: bytes) -> Cut:
+def derive_initial_state(machine: Machine, term: int, gap: int, set_epoch: bytes) -> Cut:
     """Return the initial state of a new group, given the old group's last state in `machine`.
 
-    The index advances by `leap` entries, the command `set_epoch` raises the epoch, and every session ends. Ordinary log
+    The index advances by `gap` entries, the command `set_epoch` raises the epoch, and every session ends. Ordinary log
     commands make these changes, so the result is the same on every machine. Sessions expire and their ephemeral keys
     are deleted. A held lock stays unavailable for its lock-delay, because its holder may still be running.
     """
     machine.transactions.id_prefix = 0  # the old group's transactions must not be mistaken for the new group's
-    index, time, old_epoch = machine.applied_index + leap, machine.time, machine.epoch
+    index, time, old_epoch = machine.applied_index + gap, machine.time, machine.epoch
     machine.skip(index, time)
-    for payload in _commands_to_begin(machine, term, set_epoch):
+    for payload in _initial_commands(machine, term, set_epoch):
         index += 1
         machine.apply(index, term, time, payload)
     assert not machine.sessions and machine.epoch > old_epoch
@@ -105,7 +105,7 @@ def begin_anew(machine: Machine, term: int, leap: int, set_epoch: bytes) -> Cut:
     return Cut(replace(state, store=store))
 
 
-def _commands_to_begin(machine: Machine, term: int, set_epoch: bytes) -> Iterator[bytes]:
+def _initial_commands(machine: Machine, term: int, set_epoch: bytes) -> Iterator[bytes]:
     yield set_epoch
     for session in sorted(machine.sessions):
         yield commands.expire_session(session, term)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from hashlib import blake2b
 
-from coord.backup.new_group import LEAP, begin_anew, describe, mint, next_epoch
+from coord.backup.new_group import INDEX_GAP, derive_initial_state, describe, mint, next_epoch
 from coord.control.errors import CommandError
 from coord.machine import commands
 from coord.machine.roster import Roster
@@ -24,7 +24,7 @@ ATTEMPTS_MAX = 99
 
 
 @dataclass(slots=True)
-class Founding:
+class RestoredGroup:
     """A group that is restored from a backup.
 
     With several members, every field except `epoch` is deterministic, so the members agree without communicating.
@@ -75,9 +75,9 @@ class Founding:
         make_directory(path, identity, meta, self.chunks, HardState(meta.term + 1 + len(names)), [batch], mint=mint)
 
 
-def found(
+def plan_restore(
     digest: str, state: State, term: int, version: int, group: str, peers: Mapping[str, str], attempt: int
-) -> Founding:
+) -> RestoredGroup:
     """Build the group to restore from a backup. `digest` identifies the backup, and `attempt` numbers the restore.
 
     `state`, `term` and the cluster protocol `version` come from the backup. Raises IdentityError if a newer release
@@ -91,11 +91,11 @@ def found(
     epoch = machine.epoch + attempt
     if epoch > commands.EPOCH_MAX:
         raise CommandError(f"Cannot issue fencing tokens above epoch {machine.epoch}, because no epochs are left.")
-    cut = begin_anew(machine, term + 1, attempt * LEAP, commands.set_epoch(epoch))
+    cut = derive_initial_state(machine, term + 1, attempt * INDEX_GAP, commands.set_epoch(epoch))
     parts = [digest, group, str(attempt), *(f"{name}={peers[name]}" for name in sorted(peers))]
     framed = b"".join(len(part.encode()).to_bytes(4, "little") + part.encode() for part in parts)
     number = int.from_bytes(blake2b(framed, digest_size=8, person=b"coord restored").digest(), "little") or 1
     if len(peers) == 1:
         number = mint()  # a single member need not agree with others, so the number can be random
     membership = replace(membership_of(peers), group_number=number, protocol=version)
-    return Founding(group, describe(cut, term + 1, membership), list(cut.chunks()), next_epoch(epoch - 1))
+    return RestoredGroup(group, describe(cut, term + 1, membership), list(cut.chunks()), next_epoch(epoch - 1))

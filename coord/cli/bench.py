@@ -24,13 +24,13 @@ CALLS = {"put": load.puts, "read": load.reads, "lock": load.own_lock}
 #: Prefix of all keys and locks that the benchmark uses. It deletes the keys at the end.
 PREFIX = "coord/bench/"
 #: Number of keys to delete per transaction.
-_DELETED = 100
+_DELETE_BATCH_KEYS = 100
 _QUANTILES = (0.5, 0.99, 0.999)
 _CALLERS_MAX = 1000
 #: Default thresholds, which a group meets even on the slowest disks that are reasonable for production.
-_LEAST_RATE, _MOST_P99_SECONDS = 100.0, 0.1
+_MIN_RATE, _MAX_P99_SECONDS = 100.0, 0.1
 #: Default threshold with --rate: the fraction of the requested rate that the group must sustain.
-_KEPT_UP = 0.9
+_MIN_RATE_FRACTION = 0.9
 #: Upper bounds of the histogram buckets, in seconds.
 _STEPS = [step * 10.0**power for power in range(-6, 3) for step in (1, 2, 5)]
 _BAR_WIDTH = 40
@@ -67,15 +67,15 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         "--min-rate",
         type=_positive,
         metavar="N",
-        help=f"fail if throughput is below N responses per second; default: {_LEAST_RATE:g}, or {100 * _KEPT_UP:g}%% "
-        "of --rate",
+        help=f"fail if throughput is below N responses per second; default: {_MIN_RATE:g}, "
+        f"or {100 * _MIN_RATE_FRACTION:g}%% of --rate",
     )
     parser.add_argument(
         "--max-p99",
         type=seconds,
-        default=_MOST_P99_SECONDS,
+        default=_MAX_P99_SECONDS,
         metavar="SECONDS",
-        help=f"fail if the p99 latency is higher than this; default: {_MOST_P99_SECONDS:g}",
+        help=f"fail if the p99 latency is higher than this; default: {_MAX_P99_SECONDS:g}",
     )
     add_node_arguments(parser)
     add_timeout(parser)
@@ -96,7 +96,7 @@ def measure(args: argparse.Namespace) -> int:
                 result = _load(args, client)
         finally:
             _clean_up(client)
-    bounds = _judge(args, result)
+    bounds = _check_thresholds(args, result)
     if args.output == "json":
         _print_json(args.call, result, bounds)
     else:
@@ -114,8 +114,8 @@ class Bound:
     kept: bool
 
 
-def _judge(args: argparse.Namespace, result: Result) -> list[Bound]:
-    least = args.min_rate or (_KEPT_UP * args.rate if args.rate else _LEAST_RATE)
+def _check_thresholds(args: argparse.Namespace, result: Result) -> list[Bound]:
+    least = args.min_rate or (_MIN_RATE_FRACTION * args.rate if args.rate else _MIN_RATE)
     p99, failed = result.took.quantile(0.99), result.failed.total()
     return [
         Bound("rate", result.rate, least, result.rate >= least),
@@ -180,11 +180,11 @@ def _steps(took: Histogram) -> list[tuple[float, int]]:
 @contextmanager
 def _progress(call: str, duration: float) -> Iterator[None]:
     """Draw a progress bar while the `with` block runs, if stderr is a terminal; stdout is for the results."""
-    canvas, over, begun = Canvas(sys.stderr), threading.Event(), clock()
+    canvas, over, started_at = Canvas(sys.stderr), threading.Event(), clock()
 
     def draw() -> None:
         while not over.wait(_DRAW_SECONDS):
-            passed = min(duration, clock() - begun)
+            passed = min(duration, clock() - started_at)
             filled = bar(passed / duration, _BAR_WIDTH, sys.stderr)
             canvas.draw([f"{call}  {filled}  {style(f'{passed:.1f} of {duration:g} s', DIM, sys.stderr)}"])
 
@@ -211,9 +211,9 @@ def _load(args: argparse.Namespace, client: Client) -> Result:
 
 def _clean_up(client: Client) -> None:
     keys = client.config.keys(PREFIX)
-    for start in range(0, len(keys), _DELETED):
+    for start in range(0, len(keys), _DELETE_BATCH_KEYS):
         with client.config.transaction() as change:
-            for key in keys[start : start + _DELETED]:
+            for key in keys[start : start + _DELETE_BATCH_KEYS]:
                 change.delete(key)
 
 

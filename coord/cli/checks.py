@@ -21,7 +21,7 @@ import msgpack
 
 from coord._version import __version__
 from coord.cli.measure import (
-    Answer,
+    ProbeResult,
     arguments_of,
     descriptors_of,
     environment_of,
@@ -44,7 +44,7 @@ from coord.transports.address import explain_bind, is_lent, is_local, leads_to, 
 from coord.transports.probe import somebody_listens
 from coord.wire import version
 
-FINE, DOUBTFUL, WRONG = "ok", "warning", "wrong"
+PASSED, WARNING, ERROR = "ok", "warning", "wrong"
 
 
 @dataclass(frozen=True)
@@ -60,7 +60,7 @@ class Finding:
 
 
 @dataclass(frozen=True)
-class Place:
+class MemberSetup:
     """The environment and settings of a member that is running or about to be started."""
 
     data_dir: str
@@ -85,7 +85,7 @@ class Place:
     #: PID of the process that runs the member; None if there is no such process or it is not visible.
     pid: int | None = None
     #: The settings that the running member reports; None if no member responds to commands.
-    says: Mapping[str, Any] | None = None
+    reported: Mapping[str, Any] | None = None
 
 
 def ms(seconds: float) -> str:
@@ -100,16 +100,16 @@ def mib(size: int) -> str:
 # The directory and its disk.
 
 
-def check_directory(place: Place) -> Finding:
+def check_directory(setup: MemberSetup) -> Finding:
     why = "The directory holds the log, votes and snapshots. A member that loses them must be replaced."
-    path = place.data_dir
+    path = setup.data_dir
     if not os.path.isdir(path):
         parent = existing_parent(path)
         if os.path.isdir(parent) and os.access(parent, os.W_OK | os.X_OK):
-            return Finding("directory", FINE, f"{path} will be created when the member first starts", why)
+            return Finding("directory", PASSED, f"{path} will be created when the member first starts", why)
         return Finding(
             "directory",
-            WRONG,
+            ERROR,
             f"{path} is not a directory and cannot be created",
             why,
             f"Create the directory, owned by user {os.geteuid()}.",
@@ -118,7 +118,7 @@ def check_directory(place: Place) -> Finding:
     if owner != os.geteuid() or not os.access(path, os.R_OK | os.W_OK | os.X_OK):
         return Finding(
             "directory",
-            WRONG,
+            ERROR,
             f"{path} is owned by user {owner}, and this command is running as user {os.geteuid()}",
             "The member needs write access to the directory, and anyone with write access can act as the member.",
             f"Run this command and the member as user {owner}, or run: chown -R {os.geteuid()} {path}",
@@ -128,32 +128,32 @@ def check_directory(place: Place) -> Finding:
     except (DamagedIdentity, OSError, CoordError) as error:
         return Finding(
             "directory",
-            WRONG,
+            ERROR,
             f"{path}: the identity file cannot be read: {error}",
             why,
             "Treat this as a lost disk. See docs/operations/recovery.md.",
         )
     if identity is None:
-        return Finding("directory", FINE, f"{path} contains no member data yet", why)
+        return Finding("directory", PASSED, f"{path} contains no member data yet", why)
     whose = f"{path} belongs to member {identity.name!r} of group {identity.group!r}"
-    if place.name is None and place.says is None and identity.name != ALONE and not place.wanted_voters:
+    if setup.name is None and setup.reported is None and identity.name != ALONE and not setup.wanted_voters:
         return Finding(
             "directory",
-            DOUBTFUL,
-            f"{whose}. The member is not {'accepting commands' if place.pid else 'running'}, "
+            WARNING,
+            f"{whose}. The member is not {'accepting commands' if setup.pid else 'running'}, "
             "and no settings were passed",
             "Without the member's settings, the group-related checks assume a single-member group.",
             f"Pass the member's settings to this command: --name {identity.name}, --bind, --peers ...",
         )
-    if place.name not in (None, identity.name) or identity.group != place.group:
+    if setup.name not in (None, identity.name) or identity.group != setup.group:
         return Finding(
             "directory",
-            WRONG,
-            f"{whose}, not {place.name or identity.name!r} of {place.group!r}",
+            ERROR,
+            f"{whose}, not {setup.name or identity.name!r} of {setup.group!r}",
             "A member refuses to start with another member's data.",
             "Give each member its own directory, or correct --name and --group.",
         )
-    return Finding("directory", FINE, whose + (f", run by process {place.pid}" if place.pid else ""), why)
+    return Finding("directory", PASSED, whose + (f", run by process {setup.pid}" if setup.pid else ""), why)
 
 
 def existing_parent(path: str) -> str:
@@ -164,20 +164,20 @@ def existing_parent(path: str) -> str:
     return path
 
 
-def check_room(place: Place) -> Finding:
+def check_free_space(setup: MemberSetup) -> Finding:
     """Check the free disk space."""
     why = "A member with a full disk cannot acknowledge writes or lead until space is freed."
-    disk = os.statvfs(existing_parent(place.data_dir))
+    disk = os.statvfs(existing_parent(setup.data_dir))
     free = disk.f_bavail * disk.f_frsize
-    options = place.options
+    options = setup.options
     # Three log segments: the active one, the preallocated one, and one more while a snapshot is taken. Two snapshots
     # can exist at a time, each as large as the application's quota plus the quota for jobs.
     least = 3 * options.wal_segment_bytes
     most = least + 2 * (1 + JOB_QUOTA_FACTOR) * options.max_state_bytes
     found = f"{mib(free)} free; the log and snapshots take up to {mib(most)}"
     if free >= most:
-        return Finding("room", FINE, found, why)
-    return Finding("room", DOUBTFUL if free >= least else WRONG, found, why, "Free up space, or lower max_state_bytes.")
+        return Finding("room", PASSED, found, why)
+    return Finding("room", WARNING if free >= least else ERROR, found, why, "Free up space, or lower max_state_bytes.")
 
 
 _VOLATILE = ("tmpfs", "ramfs", "rootfs")
@@ -185,20 +185,20 @@ _LAYERS = ("overlay", "aufs")
 _REMOTE = re.compile(r"nfs|cifs|smb|9p$|ceph|gluster|lustre|fuse\.(sshfs|s3fs|gcsfuse|rclone)")
 
 
-def check_file_system(place: Place, mounts: Sequence[str] | None = None) -> Finding | None:
+def check_file_system(setup: MemberSetup, mounts: Sequence[str] | None = None) -> Finding | None:
     """Check the type of the file system. Returns None if the type is unknown."""
-    kind = file_system_of(existing_parent(place.data_dir), mounts)
+    kind = file_system_of(existing_parent(setup.data_dir), mounts)
     if not kind:
         return None
-    found = f"{place.data_dir} is on {kind}"
-    if place.wanted_voters and kind in (*_VOLATILE, *_LAYERS):
+    found = f"{setup.data_dir} is on {kind}"
+    if setup.wanted_voters and kind in (*_VOLATILE, *_LAYERS):
         return Finding(
-            "file system", FINE, found, "An elastic group automatically replaces a member that loses its data."
+            "file system", PASSED, found, "An elastic group automatically replaces a member that loses its data."
         )
     if kind in _VOLATILE:
         return Finding(
             "file system",
-            WRONG,
+            ERROR,
             f"{found}, an in-memory file system",
             "A reboot erases the member's votes, so the group will reject the member afterwards.",
             "Put --data-dir on a disk.",
@@ -206,7 +206,7 @@ def check_file_system(place: Place, mounts: Sequence[str] | None = None) -> Find
     if _REMOTE.match(kind):
         return Finding(
             "file system",
-            WRONG,
+            ERROR,
             f"{found}, a network file system",
             "File locks may be unreliable on a network file system, and a network outage stalls the member.",
             "Put --data-dir on a local disk.",
@@ -214,71 +214,71 @@ def check_file_system(place: Place, mounts: Sequence[str] | None = None) -> Find
     if kind in _LAYERS:
         return Finding(
             "file system",
-            DOUBTFUL,
+            WARNING,
             f"{found}, the container's writable layer",
             "The member's data is lost when the container is removed.",
             "Mount a volume at this path.",
         )
-    return Finding("file system", FINE, found, "The file system must survive a reboot and support file locks.")
+    return Finding("file system", PASSED, found, "The file system must survive a reboot and support file locks.")
 
 
-def check_disk(place: Place, seconds: float) -> tuple[Finding, float]:
+def check_disk(setup: MemberSetup, seconds: float) -> tuple[Finding, float]:
     """Measure the fsync latency. Returns the finding and the p99 latency in seconds."""
     why = "Every write waits until it is durable on a majority of the members."
     try:
-        times = sorted(sync_times(existing_parent(place.data_dir), seconds))
+        times = sorted(sync_times(existing_parent(setup.data_dir), seconds))
     except OSError as error:
-        problem = f"{place.data_dir} cannot be written: {error.strerror}"
-        return Finding("disk", WRONG, problem, why, "Check the permissions, the mount options and the free space."), 0.0
+        problem = f"{setup.data_dir} cannot be written: {error.strerror}"
+        return Finding("disk", ERROR, problem, why, "Check the permissions, the mount options and the free space."), 0.0
     most = times[math.ceil(0.99 * len(times)) - 1]
     found = f"fsync latency over {len(times)} writes: p99 {ms(most)}, max {ms(times[-1])}"
-    stall = place.options.disk_stall_timeout
+    stall = setup.options.disk_stall_timeout
     fix = "Use a faster disk, or one that is not shared with other busy processes."
     if most >= stall:
         why = f"A leader whose disk stalls for disk_stall_timeout={stall:g} s transfers leadership."
-        return Finding("disk", WRONG, found, why, fix), most
+        return Finding("disk", ERROR, found, why, fix), most
     # The answer to one heartbeat would come after the next heartbeat is due.
-    if most > place.options.heartbeat:
-        return Finding("disk", DOUBTFUL, found, why, fix), most
-    return Finding("disk", FINE, found, why), most
+    if most > setup.options.heartbeat:
+        return Finding("disk", WARNING, found, why, fix), most
+    return Finding("disk", PASSED, found, why), most
 
 
 # ---------------------------------------------------------------------------------------------------------------------
 # Time.
 
 
-def check_lag(place: Place, lag: float) -> Finding:
+def check_lag(setup: MemberSetup, lag: float) -> Finding:
     """Check the scheduling delay. `lag` is the longest time, in seconds, by which a thread woke up late."""
-    running = place.says is not None
+    running = setup.reported is not None
     found = f"{'the member' if running else 'a test thread'} had a scheduling delay of up to {ms(lag)}"
     why = "Scheduling delays hold up heartbeats and responses, which causes elections and expired leases."
-    shortest = place.options.election_timeout[0]
+    shortest = setup.options.election_timeout[0]
     if lag <= shortest / 4:
-        return Finding("lag", FINE, found, why)
+        return Finding("lag", PASSED, found, why)
     fix = "Give the process more CPU time." + (
         ' Alternatively, run the member in its own process with mode="process" or coord node.' if running else ""
     )
-    return Finding("lag", WRONG if lag >= shortest else DOUBTFUL, found, why, fix)
+    return Finding("lag", ERROR if lag >= shortest else WARNING, found, why, fix)
 
 
-def check_clock(place: Place, error: float, seconds: float) -> Finding:
+def check_clock(setup: MemberSetup, error: float, seconds: float) -> Finding:
     """Check the clock rate. `error` is the relative error of the rate, measured over `seconds`."""
-    drift = place.options.clock_drift
+    drift = setup.options.clock_drift
     found = f"the clock's rate was corrected by {100 * abs(error):.4f} % over {seconds:.1f} s"
     why = f"Leases assume that clock rates differ by at most clock_drift={100 * drift:g} %. Clock skew is harmless."
     if abs(error) <= drift:
-        return Finding("clock", FINE, found, why)
+        return Finding("clock", PASSED, found, why)
     fix = "Make the time service slew the clock more slowly (chrony: maxslewrate), or raise clock_drift on all members."
-    return Finding("clock", WRONG, found, why, fix)
+    return Finding("clock", ERROR, found, why, fix)
 
 
-def check_timeouts(place: Place, disk: float, lag: float, round_trip: float) -> Finding:
+def check_timeouts(setup: MemberSetup, disk: float, lag: float, round_trip: float) -> Finding:
     """Compare the election timeout with the measured delays.
 
     `disk` is the p99 fsync latency, `lag` the worst scheduling delay, and `round_trip` the slowest response of a
     member.
     """
-    shortest, longest = place.options.election_timeout
+    shortest, longest = setup.options.election_timeout
     answer = disk + lag + round_trip
     found = (
         f"election_timeout=({shortest:g}, {longest:g}), and responding to the leader takes up to {ms(answer)}: "
@@ -286,35 +286,35 @@ def check_timeouts(place: Place, disk: float, lag: float, round_trip: float) -> 
     )
     why = "If heartbeats arrive too late, followers replace a healthy leader."
     if shortest >= 10 * answer:
-        return Finding("timeouts", FINE, found, why)
+        return Finding("timeouts", PASSED, found, why)
     wanted = math.ceil(100 * answer) / 10
     fix = (
         "Find the cause of the delay, or start all members with "
         f"--option election_timeout=[{wanted:g},{2 * wanted:g}] "
-        f"--option session_ttl={max(place.options.session_ttl, math.ceil(4 * wanted + 2)):g}"
+        f"--option session_ttl={max(setup.options.session_ttl, math.ceil(4 * wanted + 2)):g}"
     )
-    return Finding("timeouts", WRONG if shortest < 2 * answer else DOUBTFUL, found, why, fix)
+    return Finding("timeouts", ERROR if shortest < 2 * answer else WARNING, found, why, fix)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
 # The network and the other members.
 
 
-def check_port(place: Place) -> Finding:
+def check_port(setup: MemberSetup) -> Finding:
     why = "Other members and clients connect to this address."
-    if place.bind is None:
-        return Finding("port", FINE, "no listen address is set, so this is a local, single-member group", why)
+    if setup.bind is None:
+        return Finding("port", PASSED, "no listen address is set, so this is a local, single-member group", why)
     try:
-        address = parse_bind(place.bind)
-        if place.pid is not None and listens(place.pid, address):
-            return Finding("port", FINE, f"{place.bind} is in use by this member, process {place.pid}", why)
-        target = look_up(parse_bind(place.bind.replace("//*", "//0.0.0.0")))[0]
+        address = parse_bind(setup.bind)
+        if setup.pid is not None and listens(setup.pid, address):
+            return Finding("port", PASSED, f"{setup.bind} is in use by this member, process {setup.pid}", why)
+        target = look_up(parse_bind(setup.bind.replace("//*", "//0.0.0.0")))[0]
         if address.path:
             taken = somebody_listens(target)
             parent = os.path.dirname(address.path)
             if not taken and not address.path.startswith("@") and not os.access(parent, os.W_OK | os.X_OK):
-                found = f"{place.bind} cannot be created: {parent} is not a directory writable by user {os.geteuid()}"
-                return Finding("port", WRONG, found, why, "Create the directory, or choose another path for --bind.")
+                found = f"{setup.bind} cannot be created: {parent} is not a directory writable by user {os.geteuid()}"
+                return Finding("port", ERROR, found, why, "Create the directory, or choose another path for --bind.")
         else:
             taken = False
             with socket.socket(target.family, socket.SOCK_STREAM) as listener:
@@ -323,26 +323,26 @@ def check_port(place: Place) -> Finding:
                 listener.bind(target.sockaddr)
                 listener.listen(1)
     except ConfigurationError as error:
-        return Finding("port", WRONG, str(error), why, "Correct --bind.")
+        return Finding("port", ERROR, str(error), why, "Correct --bind.")
     except OSError as error:
         found, _, fix = explain_bind(address, "bind", error.errno, str(error)).partition("; ")
-        return Finding("port", WRONG, found.removeprefix("bind: "), why, fix or "see --bind")
+        return Finding("port", ERROR, found.removeprefix("bind: "), why, fix or "see --bind")
     if taken:
         return Finding(
             "port",
-            WRONG,
-            f"another process is listening on {place.bind}",
+            ERROR,
+            f"another process is listening on {setup.bind}",
             why,
             "Stop that process, or choose another path.",
         )
     if is_lent(address.port):
-        found = f"{place.bind} is free now, but the port is in the ephemeral range used for outgoing connections"
+        found = f"{setup.bind} is free now, but the port is in the ephemeral range used for outgoing connections"
         fix = f"Choose a lower port, or reserve this one: sysctl net.ipv4.ip_local_reserved_ports={address.port}"
-        return Finding("port", DOUBTFUL, found, why, fix)
-    return Finding("port", FINE, f"{place.bind} is free", why)
+        return Finding("port", WARNING, found, why, fix)
+    return Finding("port", PASSED, f"{setup.bind} is free", why)
 
 
-def check_addresses(place: Place, hosts: Mapping[str, Sequence[str]]) -> Finding | None:
+def check_addresses(setup: MemberSetup, hosts: Mapping[str, Sequence[str]]) -> Finding | None:
     """Check that the members' addresses resolve correctly. Returns None for fewer than two members.
 
     `hosts` maps each member to the IP addresses that its address resolves to on this machine.
@@ -352,123 +352,128 @@ def check_addresses(place: Place, hosts: Mapping[str, Sequence[str]]) -> Finding
     why = "Each member connects to all other members at these addresses, from its own machine."
     unknown = [name for name, found in hosts.items() if not found]
     if unknown:
-        found = ", ".join(f"{place.peers[name]} of {name}" for name in unknown)
+        found = ", ".join(f"{setup.peers[name]} of {name}" for name in unknown)
         fix = "Correct --peers or the DNS records, or use IP addresses."
-        return Finding("addresses", WRONG, f"cannot resolve the host name: {found}", why, fix)
+        return Finding("addresses", ERROR, f"cannot resolve the host name: {found}", why, fix)
     near = [name for name, found in hosts.items() if all(ipaddress.ip_address(host).is_loopback for host in found)]
     if near and len(near) < len(hosts):
         # Debian's /etc/hosts gives a machine's own name the address 127.0.1.1.
-        found = ", ".join(f"{name} is {place.peers[name]}, which resolves to {hosts[name][0]} here" for name in near)
+        found = ", ".join(f"{name} is {setup.peers[name]}, which resolves to {hosts[name][0]} here" for name in near)
         fix = "Use an address that the other machines can reach, and check /etc/hosts."
-        return Finding("addresses", WRONG, f"{found}. Other machines cannot reach a loopback address", why, fix)
-    told = ", ".join(f"{name} {found[0]}" for name, found in hosts.items())
-    return Finding("addresses", FINE, told, why)
+        return Finding("addresses", ERROR, f"{found}. Other machines cannot reach a loopback address", why, fix)
+    listed = ", ".join(f"{name} {found[0]}" for name, found in hosts.items())
+    return Finding("addresses", PASSED, listed, why)
 
 
-def check_dialled(place: Place) -> Finding | None:
+def check_advertised_address(setup: MemberSetup) -> Finding | None:
     """Return a warning if the address that peers connect to differs from the member's listen address, or None."""
-    dialled = place.peers.get(place.name or "")
+    dialled = setup.peers.get(setup.name or "")
     try:
-        if place.bind is None or not dialled or leads_to(dialled, place.bind):
+        if setup.bind is None or not dialled or leads_to(dialled, setup.bind):
             return None
     except ConfigurationError:
         return None  # the settings check or the port check reports it
-    found = f"the other members connect to {dialled}, but this member listens on {place.bind}"
+    found = f"the other members connect to {dialled}, but this member listens on {setup.bind}"
     why = "The member is reachable only if connections are forwarded to its listen address."
-    return Finding("dialled", DOUBTFUL, found, why, "Unless you use forwarding, correct --bind or --peers.")
+    return Finding("dialled", WARNING, found, why, "Unless you use forwarding, correct --bind or --peers.")
 
 
-def check_members(place: Place, answers: Mapping[str, Answer]) -> Finding:
+def check_members(setup: MemberSetup, answers: Mapping[str, ProbeResult]) -> Finding:
     """Check that the other members are reachable. `answers` holds the result of querying each of them."""
     why = "Every write needs a majority of the voters."
     if not answers:
-        return Finding("members", FINE, "there are no other members", why)
+        return Finding("members", PASSED, "there are no other members", why)
     silent = {name: answer.problem for name, answer in answers.items() if answer.round_trip is None}
     trips = [f"{name} {ms(each.round_trip)}" for name, each in answers.items() if each.round_trip is not None]
     if not silent:
-        return Finding("members", FINE, f"slowest round trips: {', '.join(trips)}", why)
+        return Finding("members", PASSED, f"slowest round trips: {', '.join(trips)}", why)
     found = "; ".join([*(f"{name} is unavailable: {problem}" for name, problem in silent.items()), *trips])
-    if place.encrypted and place.keys is None:
+    if setup.encrypted and setup.keys is None:
         return Finding(
             "members",
-            DOUBTFUL,
+            WARNING,
             "the other members cannot be checked without a key, because the group is encrypted",
             why,
             "Pass --key, and --allowed if the group uses a key list.",
         )
     fix = "Start the members. If they are running, check routes, firewalls, keys and the group name."
-    if not trips and place.says is None:
+    if not trips and setup.reported is None:
         return Finding(
-            "members", DOUBTFUL, f"no member is responding, which is normal for a new group: {found}", why, fix
+            "members", WARNING, f"no member is responding, which is normal for a new group: {found}", why, fix
         )
-    return Finding("members", WRONG, found, why, fix)
+    return Finding("members", ERROR, found, why, fix)
 
 
-def check_group(place: Place, answers: Mapping[str, Answer]) -> Finding | None:
+def check_group(setup: MemberSetup, answers: Mapping[str, ProbeResult]) -> Finding | None:
     """Check whether a second group has the same name. Returns None if no such group is detected."""
     why = "Two groups with the same name can grant the same lock twice and run the same job twice."
-    if conflict := read_conflict(OsFiles(), place.data_dir):
-        return Finding("group", WRONG, conflict, why, "Keep only one group. This check passes once the member starts.")
+    if conflict := read_conflict(OsFiles(), setup.data_dir):
+        return Finding("group", ERROR, conflict, why, "Keep only one group. This check passes once the member starts.")
     try:
-        identity = read_identity(OsFiles(), place.data_dir)
+        identity = read_identity(OsFiles(), setup.data_dir)
     except (DamagedIdentity, OSError, CoordError):
         return None  # `check_directory` reports it
     own = identity.group_number if identity is not None else 0
     others = [name for name, answer in answers.items() if own and answer.group_number not in (0, own)]
     if not others:
         return None
-    found = f"another group named {place.group!r} is responding at the address of {', '.join(others)}"
-    return Finding("group", WRONG, found, why, "Keep only one group. See docs/operations/members.md.")
+    found = f"another group named {setup.group!r} is responding at the address of {', '.join(others)}"
+    return Finding("group", ERROR, found, why, "Keep only one group. See docs/operations/members.md.")
 
 
-def check_software(place: Place) -> Finding:
+def check_software(setup: MemberSetup) -> Finding:
     """Compare the installed software with the release that the member is running."""
     why = "A member keeps running the release it was started with until it is restarted."
     names = "pyzmq", "msgpack", "prometheus-client", "cronsim"
     libraries = ", ".join(f"{name} {metadata.version(name)}" for name in names)
     found = f"coord {__version__}, Python {platform.python_version()}, {libraries}"
-    runs = __version__ if place.says is None else place.says["release"]
+    runs = __version__ if setup.reported is None else setup.reported["release"]
     if runs != __version__:
         found = f"the member is running coord {runs}, but this machine has {found}"
         return Finding(
-            "software", DOUBTFUL, found, why, "Restart the members one at a time. See docs/operations/upgrade.md."
+            "software", WARNING, found, why, "Restart the members one at a time. See docs/operations/upgrade.md."
         )
     if msgpack.Packer.__module__ == "msgpack.fallback":
         why = "msgpack encodes every message and command, and is much slower without its C extension."
         return Finding(
-            "software", DOUBTFUL, f"{found}; msgpack has no C extension", why, "Install a binary wheel of msgpack."
+            "software", WARNING, f"{found}; msgpack has no C extension", why, "Install a binary wheel of msgpack."
         )
-    return Finding("software", FINE, found, why)
+    return Finding("software", PASSED, found, why)
 
 
-def check_versions(place: Place) -> Finding | None:
+def check_versions(setup: MemberSetup) -> Finding | None:
     """Check the protocol versions. Returns None unless a running member reports them."""
-    if place.says is None or "speaks" not in place.says:
+    if setup.reported is None or "speaks" not in setup.reported:
         return None
-    force, speaks = place.says["protocol"], {name: number for name, number in place.says["speaks"].items() if number}
-    told = ", ".join(f"{name} {number}" for name, number in speaks.items())
-    found = f"the cluster protocol version is {force}; highest version per member: {told or 'not yet known'}"
+    cluster_version, max_versions = (
+        setup.reported["protocol"],
+        {name: number for name, number in setup.reported["speaks"].items() if number},
+    )
+    listed = ", ".join(f"{name} {number}" for name, number in max_versions.items())
+    found = (
+        f"the cluster protocol version is {cluster_version}; highest version per member: {listed or 'not yet known'}"
+    )
     why = "New protocol features are enabled only when every member supports them."
-    if problem := version.objection(force, version.NEWEST):
+    if problem := version.objection(cluster_version, version.NEWEST):
         return Finding(
             "protocol",
-            WRONG,
+            ERROR,
             f"{found}; this command is from an incompatible release: {problem}",
             why,
             "Upgrade coord.",
         )
-    if len(set(speaks.values())) > 1:
-        return Finding("protocol", DOUBTFUL, found, why, "Finish the upgrade. See docs/operations/upgrade.md.")
-    return Finding("protocol", FINE, found, why)
+    if len(set(max_versions.values())) > 1:
+        return Finding("protocol", WARNING, found, why, "Finish the upgrade. See docs/operations/upgrade.md.")
+    return Finding("protocol", PASSED, found, why)
 
 
-def check_voters(place: Place) -> Finding:
-    count, wanted = place.voters, place.wanted_voters
+def check_voters(setup: MemberSetup) -> Finding:
+    count, wanted = setup.voters, setup.wanted_voters
     if not count:
         why = "A process has no member list while it is a spare or is still waiting for its group."
         return Finding(
             "voters",
-            DOUBTFUL,
+            WARNING,
             "this process is not a member",
             why,
             "Check this process's log or /readyz, or run this command on a member.",
@@ -477,34 +482,34 @@ def check_voters(place: Place) -> Finding:
     found = f"{count} voter{'s' * (count != 1)}; failures tolerated: {spare or 'none'}"
     if count < wanted:
         why = f"voters={wanted} requires that many running replicas. With DNS seeds, DNS must list all of them."
-        return Finding("voters", DOUBTFUL, found, why, "Start more replicas, unless this size is intended.")
+        return Finding("voters", WARNING, found, why, "Start more replicas, unless this size is intended.")
     why = "An odd number of voters is best: 4 voters tolerate no more failures than 3, and have more ways to fail."
     if count % 2:
-        return Finding("voters", FINE, found, why)
+        return Finding("voters", PASSED, found, why)
     fix = f"Add a voter with coord member add, or shrink the group to {count - 1} with coord member remove."
-    return Finding("voters", DOUBTFUL, found, why, fix)
+    return Finding("voters", WARNING, found, why, fix)
 
 
-def check_encryption(place: Place) -> Finding:
+def check_encryption(setup: MemberSetup) -> Finding:
     why = "Without keys, anyone who can connect can read and write all data."
-    if place.key_problem:
-        return Finding("keys", WRONG, place.key_problem, why, "Correct the --key or --allowed file or its permissions.")
-    if place.encrypted or place.keys is not None:
+    if setup.key_problem:
+        return Finding("keys", ERROR, setup.key_problem, why, "Correct the --key or --allowed file or its permissions.")
+    if setup.encrypted or setup.keys is not None:
         try:
-            generated = place.name is None and place.wanted_voters > 0
-            check_keys(place.keys, generate_name() if generated else place.name, generated=generated)
+            generated = setup.name is None and setup.wanted_voters > 0
+            check_keys(setup.keys, generate_name() if generated else setup.name, generated=generated)
         except ConfigurationError as error:
-            return Finding("keys", WRONG, str(error), why, "Correct the --allowed file.")
-        return Finding("keys", FINE, "connections are encrypted, and unknown peers are rejected", why)
-    if place.bind is None or is_local(place.bind):
-        return Finding("keys", FINE, "no keys are configured, but only this machine can connect", why)
+            return Finding("keys", ERROR, str(error), why, "Correct the --allowed file.")
+        return Finding("keys", PASSED, "connections are encrypted, and unknown peers are rejected", why)
+    if setup.bind is None or is_local(setup.bind):
+        return Finding("keys", PASSED, "no keys are configured, but only this machine can connect", why)
     fix = "Create a key with coord keygen, and give it to all members and clients. See docs/operations/security.md."
-    if place.insecure or place.says is not None:
-        return Finding("keys", DOUBTFUL, f"no keys are configured, and other machines can reach {place.bind}", why, fix)
+    if setup.insecure or setup.reported is not None:
+        return Finding("keys", WARNING, f"no keys are configured, and other machines can reach {setup.bind}", why, fix)
     return Finding(
         "keys",
-        WRONG,
-        f"the member will not start, because it has no keys and other machines could reach {place.bind}",
+        ERROR,
+        f"the member will not start, because it has no keys and other machines could reach {setup.bind}",
         why,
         fix,
     )
@@ -514,63 +519,63 @@ def check_encryption(place: Place) -> Finding:
 # The process.
 
 
-def check_descriptors(place: Place) -> Finding:
+def check_descriptors(setup: MemberSetup) -> Finding:
     """Check the file descriptor limit of the member's process.
 
     If that limit is unknown, use this process's limit, which a member started from here would inherit.
     """
     own = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    found = descriptors_of(place.pid) if place.pid is not None else None
+    found = descriptors_of(setup.pid) if setup.pid is not None else None
     allowed = own if found is None else found
-    clients = place.options.max_clients
-    needed = clients + DESCRIPTORS if place.bind is not None else DESCRIPTORS
-    whose = f"process {place.pid}" if found is not None else "a process started here"
+    clients = setup.options.max_clients
+    needed = clients + DESCRIPTORS if setup.bind is not None else DESCRIPTORS
+    whose = f"process {setup.pid}" if found is not None else "a process started here"
     text = f"{whose} has a limit of {allowed} file descriptors; max_clients={clients} needs {needed}"
     why = "A member that runs out of file descriptors cannot accept clients or open its log."
     if allowed == resource.RLIM_INFINITY or allowed >= needed:
-        return Finding("ulimit", FINE, text, why)
+        return Finding("ulimit", PASSED, text, why)
     fix = f"Run ulimit -n {needed}, set LimitNOFILE={needed} in the systemd unit, or lower the max_clients option."
-    return Finding("ulimit", WRONG, text, why, fix)
+    return Finding("ulimit", ERROR, text, why, fix)
 
 
-def check_metrics(place: Place, environment: Mapping[str, str]) -> Finding | None:
+def check_metrics(setup: MemberSetup, environment: Mapping[str, str]) -> Finding | None:
     """Check the multiprocess directory of prometheus_client. Returns None if multiprocess mode is off.
 
     `environment` is this process's environment, which is used if the member's process is unknown.
     """
-    told = environment_of(place.pid) if place.pid is not None else environment
-    path = told.get("PROMETHEUS_MULTIPROC_DIR")
+    variables = environment_of(setup.pid) if setup.pid is not None else environment
+    path = variables.get("PROMETHEUS_MULTIPROC_DIR")
     if not path:
         return None
     why = "prometheus_client stores each process's metrics in this directory, and aggregates all files in it."
     if not os.path.isdir(path) or not os.access(path, os.R_OK | os.W_OK | os.X_OK):
         found = f"PROMETHEUS_MULTIPROC_DIR={path} is not a directory writable by user {os.geteuid()}"
-        return Finding("metrics", WRONG, found, why, "Create the directory before the first process starts.")
+        return Finding("metrics", ERROR, found, why, "Create the directory before the first process starts.")
     owners = {int(match[1]) for name in os.listdir(path) if (match := re.fullmatch(r".*_(\d+)\.db", name))}
     gone = sorted(pid for pid in owners if not os.path.exists(f"/proc/{pid}")) if os.path.exists("/proc/self") else []
     found = f"{path} holds metrics of {len(owners)} processes, of which {len(gone)} have exited"
     if not gone:
-        return Finding("metrics", FINE, found, why)
+        return Finding("metrics", PASSED, found, why)
     fix = "Empty the directory when the service starts. Call multiprocess.mark_process_dead(pid) when a worker exits."
-    return Finding("metrics", DOUBTFUL, found, why, fix)
+    return Finding("metrics", WARNING, found, why, fix)
 
 
-def check_host(place: Place) -> Finding | None:
+def check_framework(setup: MemberSetup) -> Finding | None:
     """Check for uWSGI or gevent in the member's process. Returns None if neither is found or no member is running."""
-    if place.pid is None:
+    if setup.pid is None:
         return None
-    arguments = arguments_of(place.pid)
+    arguments = arguments_of(setup.pid)
     if arguments and os.path.basename(arguments[0]).startswith("uwsgi"):
-        found = f"process {place.pid} is uWSGI"
+        found = f"process {setup.pid} is uWSGI"
         why = "Without thread support, uWSGI workers run the member only while they are handling a request."
         given = {argument.partition("=")[0] for argument in arguments}
         if "--enable-threads" in given:
-            return Finding("host", FINE, f"{found}, with threads", why)
+            return Finding("host", PASSED, f"{found}, with threads", why)
         fix = "Start uWSGI with --enable-threads, and with --py-call-uwsgi-fork-hooks or --lazy-apps."
-        return Finding("host", DOUBTFUL, f"{found}, and its arguments do not enable threads", why, fix)
-    if has_loaded(place.pid, "gevent"):
-        found = f"process {place.pid} has loaded gevent and is running the member in-process"
+        return Finding("host", WARNING, f"{found}, and its arguments do not enable threads", why, fix)
+    if has_loaded(setup.pid, "gevent"):
+        found = f"process {setup.pid} has loaded gevent and is running the member in-process"
         why = "If gevent replaces threads with greenlets, every CPU-bound greenlet blocks the member."
         fix = "Call gevent.monkey.patch_all() before starting coord, so that the member runs in its own process."
-        return Finding("host", DOUBTFUL, found, why, fix)
+        return Finding("host", WARNING, found, why, fix)
     return None

@@ -2,7 +2,7 @@
 
 The command runs in its own Unix session and process group. Our signals therefore reach all of its descendants, and
 signals from the terminal reach only this process. Two mechanisms work even after this process dies. A watchdog process
-(`_Guard`) kills the process group at the deadline, or when this process exits. On Linux, the kernel also kills the
+(`_Watchdog`) kills the process group at the deadline, or when this process exits. On Linux, the kernel also kills the
 command, but not its descendants, as soon as this process exits.
 
 `coord.cli.supervisor` decides when a command may run.
@@ -31,7 +31,7 @@ NOT_FOUND, NOT_RUNNABLE = 127, 126
 #: Termination signals. A signal that is ignored at startup, as under nohup or in a background job, stays ignored.
 _ENDING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 #: A message to the watchdog: the deadline, and the process group to kill.
-_ORDER = struct.Struct("<dq")
+_DEADLINE_MESSAGE = struct.Struct("<dq")
 _PR_SET_PDEATHSIG = 1
 
 
@@ -40,7 +40,7 @@ class Signals:
 
     def __init__(self) -> None:
         #: The number of termination signals received, and the most recent signal.
-        self.asked = 0
+        self.received = 0
         self.number = 0
         self._before: dict[int, Callable[[int, FrameType | None], object] | int | None] = {}
 
@@ -51,7 +51,7 @@ class Signals:
         self._wakeup_before = signal.set_wakeup_fd(self._write, warn_on_full_buffer=False)
         for number in _ENDING:
             if signal.getsignal(number) is not signal.SIG_IGN:
-                self._before[number] = signal.signal(number, self._ask)
+                self._before[number] = signal.signal(number, self._on_signal)
         # SIGCHLD only needs to wake this process. SIGTSTP must not suspend it, because the command would keep running
         # while its lease runs out.
         for number in (signal.SIGCHLD, signal.SIGTSTP):
@@ -79,13 +79,13 @@ class Signals:
     def wait(self, seconds: float) -> bool:
         """Wait up to `seconds` for a termination signal, and return whether one was received."""
         deadline = clock() + seconds
-        while not self.asked and (left := deadline - clock()) > 0:
+        while not self.received and (left := deadline - clock()) > 0:
             wait_readable([self._read], left)
             self.drain()
-        return self.asked > 0
+        return self.received > 0
 
-    def _ask(self, number: int, frame: object) -> None:
-        self.asked += 1
+    def _on_signal(self, number: int, frame: object) -> None:
+        self.received += 1
         self.number = number
 
 
@@ -108,32 +108,32 @@ class Child:
         self.started_at = clock()
         self._group = 0
         self._code: int | None = None
-        self._told = math.inf
+        self._deadline = math.inf
         try:
-            self._guard = _Guard()
+            self._watchdog = _Watchdog()
             try:
                 self._process = subprocess.Popen(
                     command,
                     env={**os.environ, **environment},
                     start_new_session=True,
-                    preexec_fn=_dying_with(os.getpid()),
+                    preexec_fn=_kill_on_parent_exit(os.getpid()),
                 )
             except OSError:
-                self._guard.dismiss()
+                self._watchdog.stop()
                 raise
         except OSError as error:
             code = NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_RUNNABLE
             raise CommandError(f"{command[0]}: cannot be run: {error.strerror}", code) from error
         self._group = self._process.pid
 
-    def must_end_by(self, at: float) -> None:
+    def set_kill_deadline(self, at: float) -> None:
         """Set the deadline at which the command is killed, even if this process is paused.
 
         `at` is a time on `coord.system.clock`. Each call replaces the previous deadline.
         """
-        if at != self._told:
-            self._guard.order(at, self._group)
-            self._told = at
+        if at != self._deadline:
+            self._watchdog.set_deadline(at, self._group)
+            self._deadline = at
 
     def terminate(self) -> None:
         self._signal(signal.SIGTERM)
@@ -149,7 +149,7 @@ class Child:
         if self._code is None and _has_ended(self._process):
             # The process group id cannot be reused until the command is reaped.
             self.kill()
-            self._guard.dismiss()
+            self._watchdog.stop()
             code = self._process.wait()
             self._code = 128 - code if code < 0 else code
         return self._code
@@ -171,7 +171,7 @@ def _has_ended(process: subprocess.Popen[bytes]) -> bool:
     return os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
 
 
-def _dying_with(parent: int) -> Callable[[], None] | None:
+def _kill_on_parent_exit(parent: int) -> Callable[[], None] | None:
     """Return a `preexec_fn` that makes Linux kill the child when `parent` exits. Returns None on other platforms."""
     if not sys.platform.startswith("linux"):
         return None
@@ -186,7 +186,7 @@ def _dying_with(parent: int) -> Callable[[], None] | None:
     return arrange
 
 
-class _Guard:
+class _Watchdog:
     """A watchdog process that kills a process group at a deadline, or when this process exits."""
 
     def __init__(self) -> None:
@@ -195,25 +195,25 @@ class _Guard:
         self._pid = os.fork()
         if self._pid == 0:
             try:
-                _watch_over(read)
+                _run_watchdog(read)
             finally:
                 os._exit(0)
         os.close(read)
 
-    def order(self, at: float, group: int) -> None:
+    def set_deadline(self, at: float, group: int) -> None:
         # The watchdog may have been killed, or paused for so long that its pipe is full. That is tolerable, because it
         # is needed only if this process fails too.
         with contextlib.suppress(BrokenPipeError, BlockingIOError):
-            os.write(self._write, _ORDER.pack(at, group))
+            os.write(self._write, _DEADLINE_MESSAGE.pack(at, group))
 
-    def dismiss(self) -> None:
+    def stop(self) -> None:
         """Stop the watchdog. Once this method returns, the watchdog can no longer kill anything."""
         os.kill(self._pid, signal.SIGKILL)
         os.waitpid(self._pid, 0)
         os.close(self._write)
 
 
-def _watch_over(orders: int) -> None:
+def _run_watchdog(pipe: int) -> None:
     """Run the watchdog's main loop."""
     signal.set_wakeup_fd(-1)
     for number in (*_ENDING, signal.SIGQUIT, signal.SIGTSTP, signal.SIGCHLD):
@@ -221,15 +221,15 @@ def _watch_over(orders: int) -> None:
     os.setsid()
     # Close everything inherited from the parent: other processes wait for these pipes and sockets to be closed.
     for name in os.listdir("/dev/fd"):
-        if int(name) != orders:
+        if int(name) != pipe:
             with contextlib.suppress(OSError):
                 os.close(int(name))
     at, group = math.inf, 0
     while True:
-        if wait_readable([orders], max(0.0, at - clock())):
-            data = os.read(orders, _ORDER.size)
-            if len(data) == _ORDER.size:
-                at, group = _ORDER.unpack(data)
+        if wait_readable([pipe], max(0.0, at - clock())):
+            data = os.read(pipe, _DEADLINE_MESSAGE.size)
+            if len(data) == _DEADLINE_MESSAGE.size:
+                at, group = _DEADLINE_MESSAGE.unpack(data)
                 continue
         if group:
             os.killpg(group, signal.SIGKILL)

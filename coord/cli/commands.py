@@ -9,7 +9,6 @@ from coord.cli import (
     bench,
     completion,
     config,
-    demo,
     doctor,
     group,
     hash,
@@ -30,6 +29,7 @@ from coord.cli import (
     txn,
     wal,
 )
+from coord.cli.demo import command as demo
 from coord.cli.output import EXIT_CODES
 from coord.cli.parser import Parser
 

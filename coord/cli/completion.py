@@ -107,7 +107,7 @@ _coord_next() {{
 }}
 
 # Arguments: the word being completed, the previous word, and all words between `coord` and the current word.
-_coord_look() {{
+_coord_complete() {{
     local current=$1 before=$2
     shift 2
     local place=$1
@@ -130,7 +130,7 @@ _coord() {
     # Readline treats the "=" in --output=json as a separate word.
     [[ $current == "=" ]] && current=
     [[ $before == "=" ]] && before=${COMP_WORDS[COMP_CWORD - 2]}
-    _coord_look "$current" "$before" "${COMP_WORDS[@]:1:COMP_CWORD - 1}"
+    _coord_complete "$current" "$before" "${COMP_WORDS[@]:1:COMP_CWORD - 1}"
     COMPREPLY=()
     while IFS= read -r word; do
         COMPREPLY+=("$word")
@@ -147,7 +147,7 @@ _coord() {
         before=${current%%=*} current=
         compset -P '*='
     fi
-    _coord_look "$current" "$before" "${(@)words[2,CURRENT-1]}"
+    _coord_complete "$current" "$before" "${(@)words[2,CURRENT-1]}"
     case $names in
     f) _files ;;
     d) _files -/ ;;

@@ -146,8 +146,8 @@ def delete(args: argparse.Namespace) -> int:
 def ls(args: argparse.Namespace) -> int:
     with reader_of(args) as client:
         if args.values:
-            return _show_items(dict(client.stream("items", patience=60.0, prefix=args.prefix)), args.output)
-        keys = [key for page in client.stream("ls", patience=60.0, prefix=args.prefix) for key in page]
+            return _show_items(dict(client.stream("items", reply_timeout=60.0, prefix=args.prefix)), args.output)
+        keys = [key for page in client.stream("ls", reply_timeout=60.0, prefix=args.prefix) for key in page]
     if args.output == "json":
         print_json(keys)
     else:
@@ -169,7 +169,7 @@ def watch(args: argparse.Namespace) -> int:
     arguments = {"prefix": args.prefix, "from_revision": args.from_revision, "initial": not args.changes_only}
     try:
         with client_of(args) as client:
-            for event in client.stream("watch", patience=args.timeout, **arguments):
+            for event in client.stream("watch", reply_timeout=args.timeout, **arguments):
                 if args.exact and event["key"] != args.prefix:
                     continue
                 if args.output == "json":

@@ -14,10 +14,10 @@ from dataclasses import asdict, fields, replace
 
 import coord.peer_list as peer_list
 from coord.cli import checks
-from coord.cli.checks import DOUBTFUL, FINE, WRONG, Finding, Place
+from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
 from coord.cli.control import seconds
 from coord.cli.dns_check import check_dns
-from coord.cli.measure import ClockRate, ask_members, holder_of, host_lag, hosts_of, member_lag
+from coord.cli.measure import ClockRate, holder_of, host_lag, hosts_of, member_lag, probe_members
 from coord.cli.node import make
 from coord.cli.output import DIM, GREEN, RED, YELLOW, can_show, print_json, printable, style
 from coord.cli.settings import NodeSettings, add_arguments, settings_of
@@ -33,10 +33,10 @@ from coord.security.keys import Keys
 from coord.system.clock import clock
 from coord.transports.address import Address
 
-_MARKS = {FINE: "✓", DOUBTFUL: "!", WRONG: "✗"}
+_MARKS = {PASSED: "✓", WARNING: "!", ERROR: "✗"}
 #: Fallback for terminals and files whose encoding lacks these symbols.
-_PLAIN_MARKS = {FINE: "ok", DOUBTFUL: "!", WRONG: "X"}
-_COLOURS = {FINE: GREEN, DOUBTFUL: YELLOW, WRONG: RED}
+_PLAIN_MARKS = {PASSED: "ok", WARNING: "!", ERROR: "X"}
+_COLOURS = {PASSED: GREEN, WARNING: YELLOW, ERROR: RED}
 _NAME_WIDTH = 12
 _WIDTH_MAX = 120
 #: How long to wait for name servers, and for each of the other members.
@@ -65,83 +65,83 @@ def doctor(args: argparse.Namespace) -> int:
     logging.getLogger("coord").addHandler(logging.NullHandler())
     settings = settings_of(args, os.environ)
     control = control_address(settings.control, settings.data_dir)
-    place = _look_around(settings, control)
+    setup = _collect_setup(settings, control)
     findings = []
-    for finding in _findings(settings, place, control, args.seconds):
+    for finding in _findings(settings, setup, control, args.seconds):
         findings.append(finding)
         if args.output == "table":
             _show(finding)
     counts = {mark: sum(finding.mark == mark for finding in findings) for mark in _MARKS}
     if args.output == "json":
-        verdict = next(mark for mark in (WRONG, DOUBTFUL, FINE) if counts[mark])
+        verdict = next(mark for mark in (ERROR, WARNING, PASSED) if counts[mark])
         print_json({"verdict": verdict, "findings": [asdict(finding) for finding in findings]})
     else:
-        print(f"\npassed: {counts[FINE]}, warnings: {counts[DOUBTFUL]}, failed: {counts[WRONG]}")
-    return FAILED if counts[WRONG] else OK
+        print(f"\npassed: {counts[PASSED]}, warnings: {counts[WARNING]}, failed: {counts[ERROR]}")
+    return FAILED if counts[ERROR] else OK
 
 
-def _findings(settings: NodeSettings, place: Place, control: Address, duration: float) -> Iterator[Finding]:
+def _findings(settings: NodeSettings, setup: MemberSetup, control: Address, duration: float) -> Iterator[Finding]:
     """Run the checks, and yield each finding as soon as it is available."""
-    yield from _some(_check_settings(settings, place))
-    yield checks.check_directory(place)
-    yield from _some(checks.check_file_system(place))
-    yield checks.check_room(place)
-    finding, disk = checks.check_disk(place, duration / 2)
+    yield from _some(_check_settings(settings, setup))
+    yield checks.check_directory(setup)
+    yield from _some(checks.check_file_system(setup))
+    yield checks.check_free_space(setup)
+    finding, disk = checks.check_disk(setup, duration / 2)
     yield finding
-    rate, began = ClockRate(), clock()
+    rate, started_at = ClockRate(), clock()
     try:
-        lag = host_lag(duration) if place.says is None else member_lag(control, duration)
+        lag = host_lag(duration) if setup.reported is None else member_lag(control, duration)
     except CommandError:
         # The member has stopped or hangs, and the remaining checks may explain why.
-        place, lag = replace(place, says=None), host_lag(duration)
-    yield checks.check_lag(place, lag)
-    yield checks.check_clock(place, rate.error(), clock() - began)
-    yield checks.check_port(place)
-    yield from _some(checks.check_dialled(place))
-    addresses = {name: address for name, address in place.peers.items() if address}
-    yield from _some(checks.check_addresses(place, hosts_of(addresses, _ANSWER_SECONDS)))
-    addresses.pop(place.name or "", None)
-    answers = ask_members(addresses, place.group, place.keys, _ANSWER_SECONDS)
-    yield checks.check_members(place, answers)
+        setup, lag = replace(setup, reported=None), host_lag(duration)
+    yield checks.check_lag(setup, lag)
+    yield checks.check_clock(setup, rate.error(), clock() - started_at)
+    yield checks.check_port(setup)
+    yield from _some(checks.check_advertised_address(setup))
+    addresses = {name: address for name, address in setup.peers.items() if address}
+    yield from _some(checks.check_addresses(setup, hosts_of(addresses, _ANSWER_SECONDS)))
+    addresses.pop(setup.name or "", None)
+    answers = probe_members(addresses, setup.group, setup.keys, _ANSWER_SECONDS)
+    yield checks.check_members(setup, answers)
     running = {name: addresses[name] for name, answer in answers.items() if answer.round_trip is not None}
-    yield from _some(check_dns(place, running, _ANSWER_SECONDS))
-    yield from _some(checks.check_group(place, answers))
-    yield checks.check_software(place)
-    yield from _some(checks.check_versions(place))
+    yield from _some(check_dns(setup, running, _ANSWER_SECONDS))
+    yield from _some(checks.check_group(setup, answers))
+    yield checks.check_software(setup)
+    yield from _some(checks.check_versions(setup))
     round_trip = max((answer.round_trip or 0.0 for answer in answers.values()), default=0.0)
-    yield checks.check_timeouts(place, disk, lag, round_trip)
-    yield checks.check_voters(place)
-    yield checks.check_encryption(place)
-    yield checks.check_descriptors(place)
-    yield from _some(checks.check_metrics(place, os.environ))
-    yield from _some(checks.check_host(place))
+    yield checks.check_timeouts(setup, disk, lag, round_trip)
+    yield checks.check_voters(setup)
+    yield checks.check_encryption(setup)
+    yield checks.check_descriptors(setup)
+    yield from _some(checks.check_metrics(setup, os.environ))
+    yield from _some(checks.check_framework(setup))
 
 
 def _some(finding: Finding | None) -> list[Finding]:
     return [] if finding is None else [finding]
 
 
-def _check_settings(settings: NodeSettings, place: Place) -> Finding | None:
+def _check_settings(settings: NodeSettings, setup: MemberSetup) -> Finding | None:
     """Check that `coord node` would accept the settings. Returns None if the member is already running."""
-    if place.says is not None:
+    if setup.reported is not None:
         return None
     why = "A member does not start with conflicting settings."
     try:
         # A separate check covers keys and unencrypted access.
         make(replace(settings, insecure=True), None)
     except ConfigurationError as error:
-        return Finding("settings", WRONG, str(error), why, "Correct the setting. See coord node --help.")
-    return Finding("settings", FINE, "the settings are consistent", why)
+        return Finding("settings", ERROR, str(error), why, "Correct the setting. See coord node --help.")
+    return Finding("settings", PASSED, "the settings are consistent", why)
 
 
-def _look_around(settings: NodeSettings, control: Address) -> Place:
+def _collect_setup(settings: NodeSettings, control: Address) -> MemberSetup:
     """Collect the member's settings. Values reported by a running member override the command-line settings."""
     keys, key_problem = None, ""
     try:
         keys = Keys.load(settings.key, settings.allowed) if settings.key else None
     except ConfigurationError as error:
         key_problem = str(error)
-    here = Place(
+    here = MemberSetup(
         settings.data_dir,
         keys=keys,
         key_problem=key_problem,
@@ -151,7 +151,7 @@ def _look_around(settings: NodeSettings, control: Address) -> Place:
     )
     try:
         with ControlClient(control) as client:
-            status, says = client.call("status"), client.call("settings")
+            status, reported = client.call("status"), client.call("settings")
     except CommandError:
         # No member is running here, or its control socket is at another address.
         peers = _addresses(settings)
@@ -169,38 +169,38 @@ def _look_around(settings: NodeSettings, control: Address) -> Place:
         return _with_dns_defaults(described, settings)
     peers = {member["name"]: member["address"] for member in status["members"]}
     # A member of a newer release may have more options.
-    options = {**says["options"], **says.get("later_options", {})}
+    options = {**reported["options"], **reported.get("later_options", {})}
     return replace(
         here,
         options=Options(**{field.name: options[field.name] for field in fields(Options) if field.name in options}),
         name=status["name"],
         group=status["group"],
-        bind=says["bind"],
+        bind=reported["bind"],
         peers=peers,
         voters=sum(member["voter"] for member in status["members"]),
-        encrypted=says["encrypted"],
-        wanted_voters=says.get("voters", 0),
-        dns=parse_dns(says.get("dns"), "seeds"),
-        expect=says.get("expect", 0),
+        encrypted=reported["encrypted"],
+        wanted_voters=reported.get("voters", 0),
+        dns=parse_dns(reported.get("dns"), "seeds"),
+        expect=reported.get("expect", 0),
         advertise=peers.get(status["name"]),
-        says=says,
+        reported=reported,
     )
 
 
-def _with_dns_defaults(place: Place, settings: NodeSettings) -> Place:
-    """Return `place` with any DNS seeds filled in, along with the addresses that the member would choose."""
+def _with_dns_defaults(setup: MemberSetup, settings: NodeSettings) -> MemberSetup:
+    """Return `setup` with any DNS seeds filled in, along with the addresses that the member would choose."""
     try:
         make(replace(settings, insecure=True), None)
     except ConfigurationError:
-        return place  # `_check_settings` reports this error
+        return setup  # `_check_settings` reports this error
     dns = parse_dns(settings.seeds, "seeds")
     if dns is None:
-        return place
+        return setup
     config = MemberConfig(seeds=settings.seeds, bind=settings.bind, advertise=settings.advertise)
     with suppress(Unavailable):  # the DNS check reports it
         config, _ = locate(config, _ANSWER_SECONDS)
     return replace(
-        place,
+        setup,
         dns=dns,
         bind=config.bind or f"tcp://0.0.0.0:{dns.port}",
         advertise=config.advertise,

@@ -49,12 +49,12 @@ def compare(args: argparse.Namespace) -> int:
     hashes: Hashes = {}
     complained: set[str] = set()
     while True:
-        replies = _ask(addresses, args.timeout, complained)
+        replies = _query(addresses, args.timeout, complained)
         for reply in replies:
             _gather(hashes, reply)
         best = max(replies, key=lambda reply: int(reply["applied_index"]))
         members, voters = list(best["members"]), list(best["voters"])
-        odd = odd_ones(hashes, voters)
+        odd = diverged_members(hashes, voters)
         missing = [] if odd else not_compared(hashes, members)
         if odd or not missing or len(addresses) == 1 or clock() >= deadline:
             break
@@ -66,7 +66,7 @@ def compare(args: argparse.Namespace) -> int:
     return code
 
 
-def _ask(addresses: Sequence[Address], timeout: float, complained: set[str]) -> list[dict[str, Any]]:
+def _query(addresses: Sequence[Address], timeout: float, complained: set[str]) -> list[dict[str, Any]]:
     """Return the replies of all reachable members.
 
     Raises CommandError if no member is reachable, or if the members belong to different groups.
@@ -94,23 +94,23 @@ def _ask(addresses: Sequence[Address], timeout: float, complained: set[str]) -> 
 
 def _gather(hashes: Hashes, reply: Mapping[str, Any]) -> None:
     hashes.setdefault(reply["applied_index"], {})[reply["name"]] = reply["state_hash"]
-    for index, told in reply["reports"]:
-        hashes.setdefault(index, {}).update(told)
+    for index, reported in reply["reports"]:
+        hashes.setdefault(index, {}).update(reported)
 
 
-def odd_ones(hashes: Hashes, voters: Sequence[str]) -> dict[str, int]:
+def diverged_members(hashes: Hashes, voters: Sequence[str]) -> dict[str, int]:
     """Return the members that disagree with a majority of `voters`, mapped to the last index at which they disagree.
 
     If no hash has a majority at an index, all members that reported a hash there count as diverged.
     """
     odd: dict[str, int] = {}
-    for index, told in sorted(hashes.items()):
-        values = set(told.values())
+    for index, reported in sorted(hashes.items()):
+        values = set(reported.values())
         if len(values) < 2:
             continue
-        backing = {value: sum(told.get(voter) == value for voter in voters) for value in values}
+        backing = {value: sum(reported.get(voter) == value for voter in voters) for value in values}
         right = [value for value in values if backing[value] >= majority(len(voters))]
-        odd.update({name: index for name, value in told.items() if value not in right})
+        odd.update({name: index for name, value in reported.items() if value not in right})
     return odd
 
 
@@ -122,10 +122,10 @@ def not_compared(hashes: Hashes, members: Sequence[str]) -> list[str]:
     if len(members) == 1:
         return []
     together: list[set[str]] = []
-    for told in hashes.values():
-        joined = set(told)
-        apart = [others for others in together if not others & joined]
-        together = [*apart, joined.union(*(others for others in together if others & joined))]
+    for reported in hashes.values():
+        joined = set(reported)
+        disjoint = [others for others in together if not others & joined]
+        together = [*disjoint, joined.union(*(others for others in together if others & joined))]
     largest = max(together, key=lambda others: len(others & set(members)), default=set())
     return [name for name in members if name not in largest or len(largest) == 1]
 
@@ -140,7 +140,9 @@ def _show(
 ) -> None:
     alone = 0 if len(best["members"]) == 1 else 1
     newest = {
-        name: max((index for index, told in hashes.items() if name in told and len(told) > alone), default=None)
+        name: max(
+            (index for index, reported in hashes.items() if name in reported and len(reported) > alone), default=None
+        )
         for name in best["members"]
     }
     shown = {name: odd.get(name, index) for name, index in newest.items()}
@@ -157,7 +159,7 @@ def _show(
                     name: {"index": index, "state_hash": None if index is None else hashes[index][name]}
                     for name, index in shown.items()
                 },
-                "hashes": {str(index): told for index, told in sorted(hashes.items()) if len(told) > 1},
+                "hashes": {str(index): reported for index, reported in sorted(hashes.items()) if len(reported) > 1},
             }
         )
         return

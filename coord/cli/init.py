@@ -17,7 +17,7 @@ _FORWARDED = {
 }
 
 
-def leave_process_1() -> None:
+def fork_if_pid_1() -> None:
     """Continue in a forked child if this process is PID 1. Call this before starting any thread.
 
     PID 1 then forwards signals to the child, reaps orphans, and exits when the child does.

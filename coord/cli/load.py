@@ -31,10 +31,10 @@ WINDOW = 512
 #: Number of watchers in `fan_out`, which waits until each has received a write.
 WATCHERS = 100
 #: Seconds that `fan_out` waits for a watcher to be notified.
-TOLD_SECONDS = 30.0
+NOTIFY_SECONDS = 30.0
 
 #: A caller that waits for its next call checks at this interval whether another caller has failed.
-_LOOK_SECONDS = 0.1
+_POLL_SECONDS = 0.1
 
 _clock = time.perf_counter
 
@@ -143,8 +143,8 @@ def closed_loop(make: Callable[[], Call], callers: int, seconds: float) -> Resul
     """
     took = [array("d") for _ in range(callers)]
 
-    def work(caller: int, call: Call, begun: float, problems: Sized) -> None:
-        mine, number, end = took[caller], caller, begun + seconds
+    def work(caller: int, call: Call, started_at: float, problems: Sized) -> None:
+        mine, number, end = took[caller], caller, started_at + seconds
         before = _clock()
         # On an overloaded machine, a thread may first be scheduled after the end time.
         while (before < end or not mine) and not problems:
@@ -153,8 +153,8 @@ def closed_loop(make: Callable[[], Call], callers: int, seconds: float) -> Resul
             mine.append(now - before)
             before, number = now, number + callers
 
-    begun, ended = _in_threads(make, callers, work)
-    return Result(ended - begun, _histogram(took))
+    started_at, ended = _in_threads(make, callers, work)
+    return Result(ended - started_at, _histogram(took))
 
 
 def open_loop(make: Callable[[], Call], rate: float, callers: int, seconds: float) -> Result:
@@ -169,13 +169,13 @@ def open_loop(make: Callable[[], Call], rate: float, callers: int, seconds: floa
     # `next` on a counter is atomic, so no two callers get the same number.
     numbers = itertools.count()
 
-    def work(caller: int, call: Call, begun: float, problems: Sized) -> None:
+    def work(caller: int, call: Call, started_at: float, problems: Sized) -> None:
         for number in numbers:
-            due = begun + number / rate
-            if due >= begun + seconds:
+            due = started_at + number / rate
+            if due >= started_at + seconds:
                 return
             while (early := due - _clock()) > 0 and not problems:
-                time.sleep(min(early, _LOOK_SECONDS))
+                time.sleep(min(early, _POLL_SECONDS))
             if problems:
                 return
             try:
@@ -187,11 +187,11 @@ def open_loop(make: Callable[[], Call], rate: float, callers: int, seconds: floa
                 took[caller].append(now - due)
                 answered[caller].append(now)
 
-    begun, ended = _in_threads(make, callers, work)
+    started_at, ended = _in_threads(make, callers, work)
     # No call starts after `seconds`. A gap after that time counts only if a late response ends it.
-    moments = sorted([begun, begun + seconds, *itertools.chain.from_iterable(answered)])
+    moments = sorted([started_at, started_at + seconds, *itertools.chain.from_iterable(answered)])
     gap = max(later - earlier for earlier, later in itertools.pairwise(moments))
-    return Result(ended - begun, _histogram(took), sum(failed, Counter()), gap)
+    return Result(ended - started_at, _histogram(took), sum(failed, Counter()), gap)
 
 
 def pipelined(
@@ -203,38 +203,38 @@ def pipelined(
     its response. Responses are collected in order, and a call's latency lasts until its response is collected.
     """
     took = array("d")
-    under_way: deque[tuple[float, Callable[[], object]]] = deque()
+    in_flight: deque[tuple[float, Callable[[], object]]] = deque()
 
     def finish() -> None:
-        since, wait = under_way.popleft()
+        since, wait = in_flight.popleft()
         wait()
         took.append(_clock() - since)
 
-    begun, number = _clock(), 0
-    while number < calls and (now := _clock()) < begun + seconds:
-        if len(under_way) >= window:
+    started_at, number = _clock(), 0
+    while number < calls and (now := _clock()) < started_at + seconds:
+        if len(in_flight) >= window:
             finish()
-        under_way.append((now, begin(number)))
+        in_flight.append((now, begin(number)))
         number += 1
-    while under_way:
+    while in_flight:
         finish()
-    return Result(_clock() - begun, _histogram([took]))
+    return Result(_clock() - started_at, _histogram([took]))
 
 
 def _in_threads(
     make: Callable[[], Call], callers: int, work: Callable[[int, Call, float, Sized], None]
 ) -> tuple[float, float]:
-    """Run `work(caller, call, begun, problems)` in threads that start together, and return the start and end times.
+    """Run `work(caller, call, started_at, problems)` in threads that start together. Returns the start and end times.
 
     Re-raises the first exception from any thread, or KeyboardInterrupt. `work` must return as soon as `problems` is not
     empty.
     """
     problems: list[BaseException] = []
-    begun = 0.0
+    started_at = 0.0
 
     def begin() -> None:
-        nonlocal begun
-        begun = _clock()
+        nonlocal started_at
+        started_at = _clock()
 
     ready = threading.Barrier(callers, action=begin)
 
@@ -242,7 +242,7 @@ def _in_threads(
         try:
             call = make()
             ready.wait()
-            work(caller, call, begun, problems)
+            work(caller, call, started_at, problems)
         except BaseException as problem:
             problems.append(problem)
             # Release the threads at the barrier, which would otherwise wait forever. Their errors are appended later,
@@ -261,7 +261,7 @@ def _in_threads(
             thread.join()
     if problems:
         raise problems[0]
-    return begun, _clock()
+    return started_at, _clock()
 
 
 def _histogram(took: Iterable[Iterable[float]]) -> Histogram:
@@ -275,7 +275,7 @@ def _histogram(took: Iterable[Iterable[float]]) -> Histogram:
 # The calls.
 
 
-class Target:
+class LoadTarget:
     """The operations to measure. A subclass overrides only those that its system supports."""
 
     def put(self, key: str, value: bytes) -> object:
@@ -298,12 +298,12 @@ class Target:
         """Return a new, reusable lock handle."""
         raise NotImplementedError
 
-    def watch(self, key: str, told: Callable[[bytes], object]) -> Callable[[], object]:
-        """Call `told` with each new value of `key`. Returns a function that cancels the watch."""
+    def watch(self, key: str, callback: Callable[[bytes], object]) -> Callable[[], object]:
+        """Call `notified` with each new value of `key`. Returns a function that cancels the watch."""
         raise NotImplementedError
 
 
-class CoordTarget(Target):
+class CoordTarget(LoadTarget):
     """A coord group, accessed through a node or a client."""
 
     def __init__(self, coordinator: Coordinator, prefix: str = "") -> None:
@@ -327,11 +327,11 @@ class CoordTarget(Target):
     def lock(self, name: str) -> contextlib.AbstractContextManager[object]:
         return self._coordinator.lock(self._prefix + name, fenced=True)
 
-    def watch(self, key: str, told: Callable[[bytes], object]) -> Callable[[], object]:
-        def tell(event: Event) -> None:
-            told(event.value)
+    def watch(self, key: str, callback: Callable[[bytes], object]) -> Callable[[], object]:
+        def forward(event: Event) -> None:
+            callback(event.value)
 
-        return self._config.watch(self._prefix + key, initial=False, conflate=False, callback=tell).close
+        return self._config.watch(self._prefix + key, initial=False, conflate=False, callback=forward).close
 
 
 def value_of(number: int) -> bytes:
@@ -342,35 +342,35 @@ def key_of(number: int) -> str:
     return f"k{number:07}"
 
 
-def async_puts(target: Target, keys: int = KEYS) -> Callable[[int], Callable[[], object]]:
+def async_puts(target: LoadTarget, keys: int = KEYS) -> Callable[[int], Callable[[], object]]:
     return lambda number: target.put_async(key_of(number % keys), value_of(number))
 
 
-def puts(target: Target) -> Call:
+def puts(target: LoadTarget) -> Call:
     return lambda number: target.put(key_of(number % KEYS), value_of(number))
 
 
-def reads(target: Target) -> Call:
+def reads(target: LoadTarget) -> Call:
     return lambda number: target.read(key_of(number % KEYS))
 
 
-def local_reads(target: Target) -> Call:
+def local_reads(target: LoadTarget) -> Call:
     return lambda number: target.read_local(key_of(number % KEYS))
 
 
-def mixed(target: Target) -> Call:
+def mixed(target: LoadTarget) -> Call:
     """Return a workload with nine linearizable reads per write."""
     put, read = puts(target), reads(target)
-    turns = itertools.count()
-    return lambda number: read(number) if next(turns) % 10 else put(number)
+    counter = itertools.count()
+    return lambda number: read(number) if next(counter) % 10 else put(number)
 
 
-def own_lock(target: Target) -> Call:
+def own_lock(target: LoadTarget) -> Call:
     """Return a call that acquires and releases an uncontended lock."""
     return _lock(target.lock(f"own/{threading.get_ident()}"))
 
 
-def shared_lock(target: Target) -> Call:
+def shared_lock(target: LoadTarget) -> Call:
     """Return a call that acquires and releases a single lock that all callers contend for."""
     return _lock(target.lock("shared"))
 
@@ -384,16 +384,16 @@ def _lock(lock: contextlib.AbstractContextManager[object]) -> Call:
 
 
 @contextlib.contextmanager
-def fan_out(target: Target, watchers: int = WATCHERS) -> Iterator[Call]:
+def fan_out(target: LoadTarget, watchers: int = WATCHERS) -> Iterator[Call]:
     """Yield a function that writes a key and blocks until all watchers are notified. Call it from one thread only."""
-    told = threading.Semaphore(0)
-    closes = [target.watch("watched", lambda _: told.release()) for _ in range(watchers)]
+    notified = threading.Semaphore(0)
+    closes = [target.watch("watched", lambda _: notified.release()) for _ in range(watchers)]
 
     def call(number: int) -> None:
         target.put("watched", value_of(number))
         for missing in range(watchers, 0, -1):
-            if not told.acquire(timeout=TOLD_SECONDS):
-                raise TimeoutError(f"{missing} of {watchers} watchers were not notified within {TOLD_SECONDS:g} s")
+            if not notified.acquire(timeout=NOTIFY_SECONDS):
+                raise TimeoutError(f"{missing} of {watchers} watchers were not notified within {NOTIFY_SECONDS:g} s")
 
     try:
         yield call

@@ -9,12 +9,11 @@ from typing import Any
 
 from coord.cli.child import Child, Signals, find
 from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
-from coord.cli.init import leave_process_1
+from coord.cli.init import fork_if_pid_1
 from coord.cli.output import complain, print_json, table
-from coord.cli.session import HOW_IT_ENDS as HOW_A_SESSION_ENDS
-from coord.cli.session import end_all, sessions
+from coord.cli.session import SESSION_END_HELP, end_all, sessions
 from coord.cli.stopped import reader_of
-from coord.cli.supervisor import HOW_IT_ENDS, Lost, Supervisor, add_grace, ask_for_hold, say
+from coord.cli.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
 from coord.control.errors import FAILED, OK, CommandError
 
 #: Extra seconds to wait for the node's response, beyond the request's timeout.
@@ -46,8 +45,9 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         help="run a command while holding a lock",
         usage="coord lock run [options] NAME -- COMMAND [ARGUMENT ...]",
         description=_DESCRIPTION,
-        epilog=f"{HOW_IT_ENDS}\n\nexit codes: the command's exit code, or 128 plus the signal number if it was killed; "
-        "1 the lock was lost;\n2 usage error; 3 no quorum; 5 not granted in time; 126 or 127 the command cannot be run",
+        epilog=f"{TERMINATION_HELP}\n\nexit codes: the command's exit code, or 128 plus the signal number if it was "
+        "killed; 1 the lock was lost;\n2 usage error; 3 no quorum; 5 not granted in time; "
+        "126 or 127 the command cannot be run",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("name", metavar="NAME")
@@ -74,7 +74,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         "release",
         help="force the release of a lock held by a hung program",
         description="End the sessions of the lock's holders.",
-        epilog=HOW_A_SESSION_ENDS,
+        epilog=SESSION_END_HELP,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("name", metavar="NAME")
@@ -85,7 +85,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
 def release(args: argparse.Namespace) -> int:
     with client_of(args) as client:
-        locks = [lock for page in client.stream("locks", patience=60.0, prefix=args.name) for lock in page]
+        locks = [lock for page in client.stream("locks", reply_timeout=60.0, prefix=args.name) for lock in page]
         holders = {holder["session"] for lock in locks if lock["name"] == args.name for holder in lock["holders"]}
         if not holders:
             raise CommandError(f"Lock {args.name!r} is not held. `coord lock ls` lists the locks.", FAILED)
@@ -95,7 +95,7 @@ def release(args: argparse.Namespace) -> int:
 
 def ls(args: argparse.Namespace) -> int:
     with reader_of(args) as client:
-        locks = [lock for page in client.stream("locks", patience=60.0, prefix=args.prefix) for lock in page]
+        locks = [lock for page in client.stream("locks", reply_timeout=60.0, prefix=args.prefix) for lock in page]
     if args.output == "json":
         print_json(locks)
         return OK
@@ -123,7 +123,7 @@ def _rows(lock: dict[str, Any]) -> list[list[str]]:
 
 
 def run(args: argparse.Namespace) -> int:
-    leave_process_1()
+    fork_if_pid_1()
     find(args.command[0])
     timeout = _ANSWER_SECONDS if args.no_wait else args.timeout
 
@@ -132,7 +132,7 @@ def run(args: argparse.Namespace) -> int:
         return Child(args.command, names)
 
     with Signals() as signals, client_of(args) as client:
-        ask_for_hold(
+        request_hold(
             client,
             "lock",
             args.name,
@@ -148,7 +148,7 @@ def run(args: argparse.Namespace) -> int:
             signals,
             start,
             grace=args.term_grace,
-            patience=math.inf if timeout is None else timeout + _MARGIN_SECONDS,
+            reply_timeout=math.inf if timeout is None else timeout + _MARGIN_SECONDS,
             waiting=_show_holder(args.name),
         )
         try:
@@ -165,6 +165,6 @@ def _show_holder(name: str) -> Any:
 
     def show(holder: str) -> None:
         if sys.stderr.isatty():
-            say(f"waiting for lock {name!r}, held by {holder}")
+            print_notice(f"waiting for lock {name!r}, held by {holder}")
 
     return show

@@ -26,8 +26,8 @@ from coord.transports.address import Address, look_up, parse_bind
 #: Size and number of the test writes. Like a member's log writes, they go to a preallocated file.
 _SYNCED_BYTES, _SYNCS = 512, 300
 #: Polling intervals, in seconds, for the clock and for a member.
-_WAKE_SECONDS, _LOOK_SECONDS = 0.01, 0.05
-_QUESTIONS = 10
+_WAKE_SECONDS, _POLL_SECONDS = 0.01, 0.05
+_QUERIES = 10
 
 
 def sync_times(directory: str, seconds: float) -> list[float]:
@@ -69,7 +69,7 @@ def member_lag(control: Address, seconds: float) -> float:
     with ControlClient(control) as client:
         while clock() < end:
             worst = max(worst, client.call("status")["loop_lag"])
-            time.sleep(_LOOK_SECONDS)
+            time.sleep(_POLL_SECONDS)
     return worst
 
 
@@ -77,15 +77,15 @@ class ClockRate:
     """Compares the rate of the lease clock with the machine's raw clock, which NTP does not adjust."""
 
     def __init__(self) -> None:
-        self._began = self._look()
+        self._initial = self._read_clocks()
 
     def error(self) -> float:
         """Return the lease clock's relative rate error since this object was created. Positive means too fast."""
-        corrected, raw = (now - before for now, before in zip(self._look(), self._began, strict=True))
+        corrected, raw = (now - before for now, before in zip(self._read_clocks(), self._initial, strict=True))
         return corrected / raw - 1
 
     @staticmethod
-    def _look() -> tuple[float, float]:
+    def _read_clocks() -> tuple[float, float]:
         """Read both clocks at the same moment.
 
         The thread may be preempted between the readings, so this uses the fastest of several attempts.
@@ -125,7 +125,7 @@ def hosts_of(addresses: Mapping[str, str], timeout: float) -> dict[str, list[str
 
 
 @dataclass(frozen=True)
-class Answer:
+class ProbeResult:
     """The result of querying a member."""
 
     #: The slowest of several round trips, in seconds; None if the member did not respond.
@@ -135,29 +135,31 @@ class Answer:
     group_number: int = 0
 
 
-def ask_members(addresses: Mapping[str, str], group: str, keys: Keys | None, timeout: float) -> dict[str, Answer]:
+def probe_members(
+    addresses: Mapping[str, str], group: str, keys: Keys | None, timeout: float
+) -> dict[str, ProbeResult]:
     """Query all members concurrently, each through its own client."""
     if not addresses:
         return {}
     with ThreadPoolExecutor(len(addresses)) as pool:
-        answers = pool.map(lambda name: _ask_member(name, addresses[name], group, keys, timeout), addresses)
+        answers = pool.map(lambda name: _probe_member(name, addresses[name], group, keys, timeout), addresses)
         return dict(zip(addresses, answers, strict=True))
 
 
-def _ask_member(name: str, address: str, group: str, keys: Keys | None, timeout: float) -> Answer:
+def _probe_member(name: str, address: str, group: str, keys: Keys | None, timeout: float) -> ProbeResult:
     client = Client([address], group=group, keys=keys)
     try:
         client.start(timeout)
         times = []
-        for _ in range(_QUESTIONS):
+        for _ in range(_QUERIES):
             before = clock()
             client.config.revision  # noqa: B018  # reading the property queries the member
             times.append(clock() - before)
         if client.home != name:
-            return Answer(None, f"{address} belongs to {client.home!r}, or redirected the client to that member")
-        return Answer(max(times), group_number=int(client.status().cluster_id[16:], 16))
+            return ProbeResult(None, f"{address} belongs to {client.home!r}, or redirected the client to that member")
+        return ProbeResult(max(times), group_number=int(client.status().cluster_id[16:], 16))
     except CoordError as error:
-        return Answer(None, str(error))
+        return ProbeResult(None, str(error))
     finally:
         client.stop(1.0)
 

@@ -25,10 +25,10 @@ from coord.runtime.extras import loading_etcd
 from coord.system.clock import clock
 
 if TYPE_CHECKING:
-    from coord.cli.move_target import Claim, Key, Target
+    from coord.cli.move_target import EtcdTarget, Key, NamespaceClaim
 
 #: Seconds between checks for remaining holds.
-_LOOK_SECONDS = 0.5
+_POLL_SECONDS = 0.5
 #: Seconds allowed for receiving all keys from the member, which already has them in memory.
 _KEYS_SECONDS = 600.0
 
@@ -78,7 +78,7 @@ class _Mover:
 
     def __init__(self, args: argparse.Namespace) -> None:
         self._args = args
-        self._seen = self._ask()
+        self._seen = self._query()
         self._attempt = self._seen.attempt
         with client_of(args) as client:
             status = client.call("status")
@@ -102,17 +102,17 @@ class _Mover:
                 raise CommandError("The move is incomplete because its marker key in etcd was modified. Run it again.")
         return self._seen.to
 
-    def _close(self, target: Target) -> None:
+    def _close(self, target: EtcdTarget) -> None:
         self._check_registers()
         # Claim before closing: callers switch to etcd once the group is closed, while others may still hold locks here.
         claim = target.claim(self._source, self._attempt)
         self._check_attempt(claim)
-        if claim.opened and self._ask().stage == OPEN:
+        if claim.opened and self._query().stage == OPEN:
             raise CommandError(f"{target.address} has data from a copy of this group. Nothing was changed.")
         self._step(CLOSED, target.address, claim.id)
         self._check_attempt(claim)
 
-    def _hand_over(self, target: Target, claim: Claim) -> None:
+    def _hand_over(self, target: EtcdTarget, claim: NamespaceClaim) -> None:
         try:
             self._await_holds()
             if (self._seen.attempt, self._seen.stage) != (self._attempt, CLOSED):
@@ -126,27 +126,27 @@ class _Mover:
             raise CommandError(f"{error}. The group stays closed. Repeat the move, or pass --undo.", code) from error
 
     def _await_holds(self) -> None:
-        deadline, said = clock() + self._args.wait, ""
+        deadline, reported = clock() + self._args.wait, ""
         while self._seen.attempt == self._attempt and (awaited := _awaited(self._seen)):
             if clock() >= deadline:
                 raise CommandError(f"Timed out after {self._args.wait:g} s waiting for {awaited}", TIMEOUT)
-            if awaited != said:
-                complain(f"the group is closed; waiting for {(said := awaited)}")
-            time.sleep(_LOOK_SECONDS)
-            self._seen = self._ask()
+            if awaited != reported:
+                complain(f"the group is closed; waiting for {(reported := awaited)}")
+            time.sleep(_POLL_SECONDS)
+            self._seen = self._query()
 
     def _keys(self) -> list[Key]:
         # The cluster time was read before this clock, so no key expires early.
         now, then, timeout = clock(), self._seen.time, self._args.timeout
         with client_of(self._args) as client:
-            rows = client.stream("move_keys", patience=timeout + _KEYS_SECONDS, timeout=timeout)
+            rows = client.stream("move_keys", reply_timeout=timeout + _KEYS_SECONDS, timeout=timeout)
             return [(key, value, now + (end - then) / 1e9 if end else None) for key, value, end in rows]
 
     def undo(self) -> None:
         while self._seen.attempt == self._attempt:
             if self._seen.stage == HANDED_OVER:
                 with closing(self._target()) as target:
-                    if target.begin_anew(target.find(self._seen.claim), self._source, self._attempt + 1).opened:
+                    if target.reset_claim(target.find(self._seen.claim), self._source, self._attempt + 1).opened:
                         raise CommandError(f"The move is complete and cannot be undone. Use {target.address}.")
             # Do this even if the group is open, because another `coord move` may be about to close it.
             self._step(OPEN)
@@ -162,11 +162,11 @@ class _Mover:
             with closing(self._target()) as target:
                 claim = target.read_claim()
                 if claim is not None and (claim.id == self._seen.claim or claim.source == self._source):
-                    target.begin_anew(claim, self._source, self._attempt + 1)
+                    target.reset_claim(claim, self._source, self._attempt + 1)
         except (CommandError, CoordError) as error:
             complain(f"Copied keys may remain in etcd until the next move, or until you run --undo with --to: {error}")
 
-    def _check_attempt(self, claim: Claim) -> None:
+    def _check_attempt(self, claim: NamespaceClaim) -> None:
         if self._seen.attempt != self._attempt:
             raise CommandError("The move was undone while this command was running. To move the group, run it again.")
         if claim.attempt != self._attempt:
@@ -181,18 +181,18 @@ class _Mover:
 
     def _step(self, after: str, to: str = "", claim: str = "") -> None:
         """Advance the move to the stage `after`, unless another process has changed the stage since it was read."""
-        self._seen = self._ask(self._attempt, self._seen.stage, after, to, claim)
+        self._seen = self._query(self._attempt, self._seen.stage, after, to, claim)
 
-    def _ask(self, *step: int | str) -> Progress:
+    def _query(self, *step: int | str) -> Progress:
         with client_of(self._args) as client:
             return Progress(*client.call("move", self._args.timeout, step=step))
 
-    def _target(self) -> Target:
+    def _target(self) -> EtcdTarget:
         # Imported here because it needs the etcd extra, which other commands must work without.
         with loading_etcd():
-            from coord.cli.move_target import Target
+            from coord.cli.move_target import EtcdTarget
 
-        return Target(self._args.to or self._seen.to, self.group, self._args.timeout)
+        return EtcdTarget(self._args.to or self._seen.to, self.group, self._args.timeout)
 
 
 def _awaited(seen: Progress) -> str:

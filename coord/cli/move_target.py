@@ -29,7 +29,7 @@ _BATCH_KEYS, _BATCH_BYTES = 100, 256 << 10
 Key = tuple[str, bytes, float | None]
 
 
-class Claim(NamedTuple):
+class NamespaceClaim(NamedTuple):
     #: A random id that stays the same across attempts.
     id: str
     #: The cluster id of the old group.
@@ -44,7 +44,7 @@ class Claim(NamedTuple):
         return to_json({"id": self.id, "source": self.source, "attempt": self.attempt})
 
 
-class Target:
+class EtcdTarget:
     """One group's namespace in etcd. Each request blocks for up to `timeout` seconds, then raises Unavailable."""
 
     def __init__(self, address: str, group: str, timeout: float) -> None:
@@ -57,13 +57,13 @@ class Target:
     def close(self) -> None:
         self._gateway.close()
 
-    def read_claim(self) -> Claim | None:
+    def read_claim(self) -> NamespaceClaim | None:
         moved, moving = kv.read(self._gateway, [kv.one(self._moved), self._moving], self._deadline())[1]
         if not (moved or moving):
             return None
         (pair,) = moved or moving
         with suppress(ValueError, TypeError, RecursionError):
-            claim = Claim(**json.loads(pair.value), revision=pair.revision, opened=bool(moved))
+            claim = NamespaceClaim(**json.loads(pair.value), revision=pair.revision, opened=bool(moved))
             if type(claim.id) is type(claim.source) is str and type(claim.attempt) is int:
                 return claim
         raise CommandError(
@@ -71,14 +71,14 @@ class Target:
             "Check whether another application uses this key."
         )
 
-    def claim(self, source: str, attempt: int) -> Claim:
+    def claim(self, source: str, attempt: int) -> NamespaceClaim:
         """Reserve the namespace, so that clients cannot open sessions in it.
 
         The namespace must be empty, except for keys that were copied from `source` earlier.
         """
         layout = self._layout
         spans = [self._moving, kv.one(self._moved), *map(kv.under, (layout.config, layout.sessions, layout.locks))]
-        put = kv.put(layout.moving, Claim(secrets.token_hex(16), source, attempt).encode())
+        put = kv.put(layout.moving, NamespaceClaim(secrets.token_hex(16), source, attempt).encode())
         self._write([kv.compare(span, "VERSION", 0) for span in spans], [put])
         claim = self.read_claim()
         if claim is None or claim.source != source:
@@ -87,22 +87,22 @@ class Target:
                 "Nothing was changed. "
                 f"Use another etcd cluster, or delete the keys under {layout.root.decode()} if they are not needed."
             )
-        return self.begin_anew(claim, source, attempt)
+        return self.reset_claim(claim, source, attempt)
 
-    def begin_anew(self, claim: Claim, source: str, attempt: int) -> Claim:
+    def reset_claim(self, claim: NamespaceClaim, source: str, attempt: int) -> NamespaceClaim:
         """Cancel earlier attempts and delete their copied keys, unless the namespace is open. Returns the new claim.
 
         The claim is kept, because callers that were redirected here must not find an empty group that grants locks.
         """
         retries = self._gateway.retries("replace the claim of an earlier move")
         while claim.attempt < attempt and not claim.opened:
-            put = kv.put(self._layout.moving, Claim(claim.id, source, attempt).encode())
+            put = kv.put(self._layout.moving, NamespaceClaim(claim.id, source, attempt).encode())
             if not self._write(self._requiring(claim), [put, kv.delete(kv.under(self._layout.config))]):
                 retries.failed()
             claim = self.find(claim.id)
         return claim
 
-    def find(self, id: str) -> Claim:
+    def find(self, id: str) -> NamespaceClaim:
         """Return the namespace's claim. Raises CommandError if there is no claim with this id."""
         claim = self.read_claim()
         if claim is None or claim.id != id:
@@ -111,11 +111,11 @@ class Target:
             )
         return claim
 
-    def copy(self, claim: Claim, keys: Sequence[Key]) -> bool:
+    def copy(self, claim: NamespaceClaim, keys: Sequence[Key]) -> bool:
         """Copy the keys. Returns False if another process has opened the namespace, or the move was undone."""
         return all(self._put(claim, keys[start : start + _BATCH_KEYS]) for start in range(0, len(keys), _BATCH_KEYS))
 
-    def _put(self, claim: Claim, keys: Sequence[Key]) -> bool:
+    def _put(self, claim: NamespaceClaim, keys: Sequence[Key]) -> bool:
         if len(keys) == 1 or sum(len(value) for _, value, _ in keys) <= _BATCH_BYTES:
             try:
                 puts = [kv.put(self._layout.key(key), to_etcd(value), self._lease(end)) for key, value, end in keys]
@@ -135,11 +135,11 @@ class Target:
     def raise_epoch(self, above: int) -> None:
         raise_epoch(self._gateway, self._layout, above + 1, self._deadline())
 
-    def open(self, claim: Claim) -> None:
+    def open(self, claim: NamespaceClaim) -> None:
         """Open the namespace to sessions, unless the claim has changed."""
         self._write(self._requiring(claim), [kv.delete(self._moving), kv.put(self._moved, claim.encode())])
 
-    def _requiring(self, claim: Claim) -> list[Json]:
+    def _requiring(self, claim: NamespaceClaim) -> list[Json]:
         return [kv.compare(self._moving, "MOD", claim.revision)]
 
     def _write(self, compares: Sequence[Json], operations: Sequence[Json]) -> bool:

@@ -51,7 +51,7 @@ def node(args: argparse.Namespace) -> int:
     _log_to_console()
     systemd.notify(member)
     with member.start():
-        _say_hello(member, settings, address)
+        _print_startup_line(member, settings, address)
         problem = _wait(member, endings)
         # Commands that run under this member's locks or leaderships must exit before those are released.
         timeout = settings.options.lease + _STOP_SECONDS
@@ -94,13 +94,13 @@ def _catch_signals() -> _Endings:
     """Install SIGTERM and SIGINT handlers that request a clean shutdown. A repeated signal kills the process."""
     endings: _Endings = queue.SimpleQueue()
 
-    def ask(number: int, frame: object) -> None:
+    def on_signal(number: int, frame: object) -> None:
         signal.signal(number, signal.SIG_DFL)
         # SimpleQueue is the only queue whose `put` is safe in a signal handler.
         endings.put(None)
 
-    signal.signal(signal.SIGTERM, ask)
-    signal.signal(signal.SIGINT, ask)
+    signal.signal(signal.SIGTERM, on_signal)
+    signal.signal(signal.SIGINT, on_signal)
     return endings
 
 
@@ -117,7 +117,7 @@ def _wait(member: Node, endings: _Endings) -> CoordError | None:
     return endings.get()
 
 
-def _say_hello(member: Node, settings: NodeSettings, control: Address) -> None:
+def _print_startup_line(member: Node, settings: NodeSettings, control: Address) -> None:
     listens = f"listening on {settings.bind}, " if settings.bind else ""
     if settings.voters is None:
         count = len(member.status().members)

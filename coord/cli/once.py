@@ -19,17 +19,17 @@ from coord.api.job_records import DONE, GIVEN_UP, LOCK, RESTING, RETRY_SECONDS, 
 from coord.api.job_rules import Check, Period, Start, Update
 from coord.cli.child import Child, Signals, find
 from coord.cli.control import add_node_arguments, data_dir_of, seconds
-from coord.cli.init import leave_process_1
+from coord.cli.init import fork_if_pid_1
 from coord.cli.once_connection import connect
 from coord.cli.once_ls import ls
 from coord.cli.output import complain
-from coord.cli.supervisor import HOW_IT_ENDS, Lost, Supervisor, add_grace, ask_for_hold, say
+from coord.cli.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
 from coord.control.client import ControlClient, Unreachable
 from coord.control.errors import FAILED, NO_QUORUM, OK, TIMEOUT, USAGE, CommandError
 from coord.transports.address import Address
 
 #: In seconds: the timeout of one request, how long to retry recording a run's result, and the retry delay.
-_ANSWER_SECONDS, _NOTE_SECONDS, _PAUSE_SECONDS = 10.0, 60.0, 0.5
+_ANSWER_SECONDS, _RECORD_SECONDS, _PAUSE_SECONDS = 10.0, 60.0, 0.5
 #: The start of a run conflicts only with calls that restore a finished record, which is rare.
 _CONFLICTS_MAX = 10
 #: The record fields that identify a run. The other fields change when the run's period is superseded.
@@ -65,9 +65,9 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         help="run a command unless it has already succeeded in this period",
         usage="coord once run [options] NAME KEY -- COMMAND [ARGUMENT ...]",
         description=_DESCRIPTION,
-        epilog=f"{HOW_IT_ENDS}\n\nexit codes: 0 if there was nothing to do; otherwise the command's exit code, or 128 "
-        "plus the signal number if it\nwas killed; 1 the lock was lost; 2 usage error; 3 no quorum; 126 or 127 the "
-        "command cannot be run",
+        epilog=f"{TERMINATION_HELP}\n\nexit codes: 0 if there was nothing to do; otherwise the command's exit code, or "
+        "128 plus the signal number if it\nwas killed; 1 the lock was lost; 2 usage error; 3 no quorum; 126 or 127 "
+        "the command cannot be run",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("name", metavar="NAME")
@@ -109,7 +109,7 @@ def _is_settled(period: Period, client: ControlClient) -> bool:
     return check.done and check.renewal is None
 
 
-class _Records:
+class _JobRecordStore:
     """Reads and writes job records through a node.
 
     Each request has its own connection, because the node closes idle connections while the job runs.
@@ -166,17 +166,17 @@ class _Records:
             return client.call(operation, _ANSWER_SECONDS, **arguments)
 
 
-class _Run:
+class _CommandRun:
     """Records one run of a job."""
 
-    def __init__(self, period: Period, command: list[str], records: _Records, signals: Signals) -> None:
+    def __init__(self, period: Period, command: list[str], records: _JobRecordStore, signals: Signals) -> None:
         self._period = period
         self._command = command
         self._records = records
         self._signals = signals
         self._record: dict[str, Any] = {}
         self._sequencer = ""
-        self._began_at = 0.0
+        self._started_at = 0.0
 
     def is_done(self) -> bool:
         check = job_rules.check(self._period, self._records.read, timestamp())
@@ -205,7 +205,7 @@ class _Run:
             raise CommandError(f"job {period.name!r} was not started: {error}", code) from error
         if isinstance(start, str):
             raise _NothingToDo(_WHY_NOT[start])
-        self._record, self._began_at = start.record, time.monotonic()
+        self._record, self._started_at = start.record, time.monotonic()
         names = {"COORD_JOB_NAME": period.name, "COORD_JOB_KEY": period.key, "COORD_LOCK_TOKEN": str(token)}
         return Child(self._command, names)
 
@@ -225,8 +225,8 @@ class _Run:
 
         Raises CommandError if the result cannot be recorded, for example because the lock was lost.
         """
-        now, give_up_at = timestamp(), time.monotonic() + _NOTE_SECONDS
-        self._records.count_run(self._period.name, time.monotonic() - self._began_at, failed=code != 0)
+        now, give_up_at = timestamp(), time.monotonic() + _RECORD_SECONDS
+        self._records.count_run(self._period.name, time.monotonic() - self._started_at, failed=code != 0)
         while True:
             try:
                 self._end(f"exit code {code}" if code else None, now)
@@ -256,7 +256,7 @@ class _Run:
 
 
 def run(args: argparse.Namespace) -> int:
-    leave_process_1()
+    fork_if_pid_1()
     find(args.command[0])
     check_name(args.name, "job", NAME_BYTES_MAX)
     check_key(args.key)
@@ -266,36 +266,38 @@ def run(args: argparse.Namespace) -> int:
     with Signals() as signals:
         client = connect(args, period, signals, partial(_is_settled, period))
         if client is None:
-            return _nothing(args, "already done")
+            return _report_skipped(args, "already done")
         with client:
             return _run_job(args, period, client, signals)
 
 
 def _run_job(args: argparse.Namespace, period: Period, client: ControlClient, signals: Signals) -> int:
-    job = _Run(period, args.command, _Records(client.address, is_local=data_dir_of(args) is not None), signals)
+    job = _CommandRun(
+        period, args.command, _JobRecordStore(client.address, is_local=data_dir_of(args) is not None), signals
+    )
     if job.is_done():
-        return _nothing(args, "already done")
-    ask_for_hold(client, "lock", LOCK + args.name, wait=False, timeout=_ANSWER_SECONDS)
+        return _report_skipped(args, "already done")
+    request_hold(client, "lock", LOCK + args.name, wait=False, timeout=_ANSWER_SECONDS)
     supervisor = Supervisor(
-        client, signals, job.start, grace=args.term_grace, patience=2 * _ANSWER_SECONDS, ended=job.end
+        client, signals, job.start, grace=args.term_grace, reply_timeout=2 * _ANSWER_SECONDS, ended=job.end
     )
     try:
         outcome = supervisor.run()
     except _NothingToDo as error:
-        return _nothing(args, str(error))
+        return _report_skipped(args, str(error))
     except Lost as error:
         raise CommandError(f"job {args.name!r} was not started because its lock was lost: {error}", FAILED) from error
     except CommandError as error:
         if error.code == TIMEOUT and not isinstance(error, Unreachable):
-            return _nothing(args, str(error))
+            return _report_skipped(args, str(error))
         raise
     if outcome.lost:
         complain(f"job {args.name!r} was about to lose its lock, so the command was terminated: {outcome.why}")
     return outcome.exit_code(signals)
 
 
-def _nothing(args: argparse.Namespace, why: str) -> int:
+def _report_skipped(args: argparse.Namespace, why: str) -> int:
     """Report a skipped run, but only on a terminal, because cron would send an email every minute."""
     if sys.stderr.isatty():
-        say(f"job {args.name!r} was skipped for {args.key!r}: {why}")
+        print_notice(f"job {args.name!r} was skipped for {args.key!r}: {why}")
     return OK

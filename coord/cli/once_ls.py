@@ -57,7 +57,9 @@ def ls(args: argparse.Namespace) -> int:
 
 def _items(client: ControlClient, prefix: str, name: str | None) -> Iterator[tuple[str, Any]]:
     """Yield the keys and values under `prefix` that belong to job `name`, or to all jobs if `name` is None."""
-    for path, value in client.stream("items", patience=60.0, prefix=prefix if name is None else f"{prefix}{name}/"):
+    for path, value in client.stream(
+        "items", reply_timeout=60.0, prefix=prefix if name is None else f"{prefix}{name}/"
+    ):
         if name is None or path.rpartition("/")[0] == prefix + name:
             yield path, value
 

@@ -59,18 +59,18 @@ def recover(args: argparse.Namespace) -> int:
     stopped = open_stopped(path, mint=mint)
     try:
         found = survey(stopped)
-        _say(args, _survey_lines(found), _survey_row(found))
+        _print(args, _survey_lines(found), _survey_row(found))
         if not args.dry_run:
             _confirm(found.group, args.yes_i_know)
             copy = "" if args.no_backup else _keep_copy(stopped, args.backup)
             done = force_new_group(stopped, found, mint(), set_epoch(next_epoch(found.replayed.machine.epoch)))
-            _say(args, _result_lines(done, copy), {**_result_row(done), "copy": copy or None})
+            _print(args, _result_lines(done, copy), {**_result_row(done), "copy": copy or None})
     finally:
         stopped.close()
     return OK
 
 
-def _say(args: argparse.Namespace, lines: Iterable[str], row: dict[str, object]) -> None:
+def _print(args: argparse.Namespace, lines: Iterable[str], row: dict[str, object]) -> None:
     if args.output == "json":
         print_json(row)
     else:

@@ -54,8 +54,10 @@ def put(args: argparse.Namespace) -> int:
 
 def ls(args: argparse.Namespace) -> int:
     with client_of(args) as client:
-        asked = {"prefix": args.prefix, "decisions": args.decisions, "timeout": args.timeout}
-        names = [name for page in client.stream("registers", patience=args.timeout + 5.0, **asked) for name in page]
+        arguments = {"prefix": args.prefix, "decisions": args.decisions, "timeout": args.timeout}
+        names = [
+            name for page in client.stream("registers", reply_timeout=args.timeout + 5.0, **arguments) for name in page
+        ]
     if args.output == "json":
         print_json(names)
     elif names:

@@ -41,7 +41,7 @@ class _UnwatchedBackend(ClientBackend):
         return remote
 
 
-def attach(endpoints: str, *, group: str | None, key: str | None, allowed: str | None) -> Attached:
+def attach(endpoints: str, *, group: str | None, key: str | None, allowed: str | None) -> InProcessConnection:
     """Connect to the members at `endpoints`, which are separated by commas. Raises the errors of `Client.start`."""
     if allowed and key is None:
         raise ConfigurationError("--key is missing. A client with a list of allowed keys needs its own key.")
@@ -56,20 +56,20 @@ def attach(endpoints: str, *, group: str | None, key: str | None, allowed: str |
     return start_within_limit(make, _START_SECONDS)
 
 
-def start_within_limit(make: Callable[[Options], Client], timeout: float, ttl_max: int = 0) -> Attached:
+def start_within_limit(make: Callable[[Options], Client], timeout: float, ttl_max: int = 0) -> InProcessConnection:
     """Start the client that `make` returns. If the group requires a shorter `session_ttl`, retry with a new client.
 
     `timeout` is in seconds, for each start. `ttl_max` is the group's limit in nanoseconds, if it is already known.
     """
     options = _options_within(ttl_max)
-    attached = Attached(make(options), timeout)
+    attached = InProcessConnection(make(options), timeout)
     remote = caller_of(attached.client).running_loop().engine
     assert isinstance(remote, Remote)
     allowed = _options_within(remote.connection.settings.get("ttl_max", 0))
     if options.session_ttl <= allowed.session_ttl:
         return attached
     attached.close()
-    return Attached(make(allowed), timeout)
+    return InProcessConnection(make(allowed), timeout)
 
 
 def _options_within(ttl_max: int) -> Options:
@@ -78,7 +78,7 @@ def _options_within(ttl_max: int) -> Options:
     return Options(session_ttl=min(defaults.session_ttl, ttl_max / NANOSECONDS)) if ttl_max else defaults
 
 
-class Attached(ControlClient):
+class InProcessConnection(ControlClient):
     """A control connection to an in-process client of the group. Closing the connection stops the client."""
 
     def __init__(self, client: Client, timeout: float) -> None:

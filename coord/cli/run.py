@@ -7,8 +7,16 @@ from dataclasses import dataclass
 
 from coord.cli.child import NOT_RUNNABLE, Child, Signals, find
 from coord.cli.control import add_node_arguments, client_of
-from coord.cli.init import leave_process_1
-from coord.cli.supervisor import HOW_IT_ENDS, Lost, Outcome, Supervisor, add_grace, ask_for_hold, say
+from coord.cli.init import fork_if_pid_1
+from coord.cli.supervisor import (
+    TERMINATION_HELP,
+    CommandResult,
+    Lost,
+    Supervisor,
+    add_grace,
+    print_notice,
+    request_hold,
+)
 from coord.control.errors import OK, USAGE, CommandError
 
 #: A command that exits sooner than this may be failing, so the restart delay increases.
@@ -16,7 +24,7 @@ _STEADY_SECONDS = 10.0
 
 
 @dataclass
-class Pauses:
+class RestartBackoff:
     """Exponential backoff: the delay doubles after each attempt, and is reset by a success."""
 
     first: float
@@ -27,7 +35,7 @@ class Pauses:
         self._last = min(self.longest, self._last * 2 or self.first)
         return self._last
 
-    def went_well(self) -> None:
+    def reset(self) -> None:
         self._last = 0.0
 
 
@@ -45,9 +53,9 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         help="run a command while this machine is the leader of an election",
         usage="coord run-if-leader [options] -- COMMAND [ARGUMENT ...]",
         description=_DESCRIPTION,
-        epilog=f"{HOW_IT_ENDS}\n\nexit codes: 0 after SIGTERM or Ctrl-C; 1 no node is reachable; 2 usage error; 126 or "
-        "127 the command cannot be run.\nWith --once: the command's exit code, 128 plus the signal number if it was "
-        "killed, or 1 if leadership was lost.",
+        epilog=f"{TERMINATION_HELP}\n\nexit codes: 0 after SIGTERM or Ctrl-C; 1 no node is reachable; 2 usage error; "
+        "126 or 127 the command cannot be run.\nWith --once: the command's exit code, 128 plus the signal number if "
+        "it was killed, or 1 if leadership was lost.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("command", metavar="COMMAND", nargs="+")
@@ -63,39 +71,39 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
 
 def run_if_leader(args: argparse.Namespace) -> int:
-    leave_process_1()
+    fork_if_pid_1()
     find(args.command[0])
     # Fail immediately if no node is reachable at startup. Later outages are retried.
     with client_of(args):
         pass
-    after_runs, after_failures = Pauses(1.0, 60.0), Pauses(0.2, 5.0)
+    after_runs, after_failures = RestartBackoff(1.0, 60.0), RestartBackoff(0.2, 5.0)
     complaint = ""
     with Signals() as signals:
         while True:
             try:
-                outcome = _stand(args, signals)
+                outcome = _campaign(args, signals)
             except (CommandError, Lost) as error:
                 if isinstance(error, CommandError) and (error.code == USAGE or args.once):
                     raise
                 if str(error) != complaint:
-                    say(complaint := str(error))
+                    print_notice(complaint := str(error))
                 cannot_run = isinstance(error, CommandError) and error.code >= NOT_RUNNABLE
                 pause = (after_runs if cannot_run else after_failures).next()
             else:
-                after_failures.went_well()
+                after_failures.reset()
                 complaint = ""
                 if outcome.code is not None:
-                    say(_describe(args, outcome))
+                    print_notice(_describe(args, outcome))
                 if args.once:
                     return outcome.exit_code(signals)
                 if outcome.seconds >= _STEADY_SECONDS:
-                    after_runs.went_well()
+                    after_runs.reset()
                 pause = after_runs.next()
             if signals.wait(pause):
                 return 128 + signals.number if args.once else OK
 
 
-def _stand(args: argparse.Namespace, signals: Signals) -> Outcome:
+def _campaign(args: argparse.Namespace, signals: Signals) -> CommandResult:
     """Wait to be elected, and run the command once."""
 
     def start(token: int, sequencer: str) -> Child:
@@ -103,17 +111,19 @@ def _stand(args: argparse.Namespace, signals: Signals) -> Outcome:
         return Child(args.command, names)
 
     with client_of(args) as client:
-        ask_for_hold(client, "election", args.election, priority=args.priority, value=args.value)
+        request_hold(client, "election", args.election, priority=args.priority, value=args.value)
         return Supervisor(
             client,
             signals,
             start,
             grace=args.term_grace,
-            waiting=lambda holder: say(f"waiting for election {args.election!r}, currently led by {holder}"),
-            holding=lambda token: say(f"elected in {args.election!r} with token {token}: running {args.command[0]}"),
+            waiting=lambda holder: print_notice(f"waiting for election {args.election!r}, currently led by {holder}"),
+            holding=lambda token: print_notice(
+                f"elected in {args.election!r} with token {token}: running {args.command[0]}"
+            ),
         ).run()
 
 
-def _describe(args: argparse.Namespace, outcome: Outcome) -> str:
+def _describe(args: argparse.Namespace, outcome: CommandResult) -> str:
     why = f" (terminated: {outcome.why})" if outcome.why else ""
     return f"{args.command[0]} exited after {outcome.seconds:.1f} s with exit code {outcome.code}{why}"

@@ -11,7 +11,7 @@ from coord.cli.stopped import reader_of
 from coord.control.client import ControlClient
 from coord.control.errors import FAILED, OK, CommandError
 
-HOW_IT_ENDS = """\
+SESSION_END_HELP = """\
 The group stops renewing the session. Its locks can be granted again after the session TTL (10 seconds by default)
 plus the lock-delay, so an owner that is still alive learns of the loss first. Everything that the session holds is
 released. The owner then opens a new session."""
@@ -33,7 +33,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         "end",
         help="end the session of a hung program",
         description="End the session of a process that is alive but no longer making progress.",
-        epilog=HOW_IT_ENDS,
+        epilog=SESSION_END_HELP,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("who", metavar="OWNER|SESSION", help="an owner or a session id from coord session ls")
@@ -77,7 +77,7 @@ def end(args: argparse.Namespace) -> int:
 
 
 def sessions(client: ControlClient) -> list[dict[str, Any]]:
-    return [row for page in client.stream("sessions", patience=60.0, timeout=60.0) for row in page]
+    return [row for page in client.stream("sessions", reply_timeout=60.0, timeout=60.0) for row in page]
 
 
 def end_all(args: argparse.Namespace, client: ControlClient, rows: list[dict[str, Any]]) -> None:

@@ -79,7 +79,7 @@ def _read_sets(client: ControlClient, prefix: str) -> list[StoredSet]:
     # The member sends only values. `read_set` expects a worker's key to be ephemeral, so use a placeholder session id.
     rows = [
         (key, Record(encode_value(value), 0, 0, 0, 1, 0, 0))
-        for key, value in client.stream("items", patience=_TIMEOUT, prefix=prefix)
+        for key, value in client.stream("items", reply_timeout=_TIMEOUT, prefix=prefix)
     ]
     return [stored for name in shard_layout.names(key for key, _ in rows) if (stored := read_set(name, rows))]
 
@@ -90,12 +90,12 @@ def _summarize(client: ControlClient, stored: StoredSet) -> ShardSummary:
 
 
 def _holds(client: ControlClient, name: str) -> dict[str, dict[str, Any]]:
-    pages = client.stream("locks", patience=_TIMEOUT, prefix=shard_layout.lock_prefix(name))
+    pages = client.stream("locks", reply_timeout=_TIMEOUT, prefix=shard_layout.lock_prefix(name))
     return {lock["name"]: lock["holders"][0] for page in pages for lock in page if lock["holders"]}
 
 
 def _keys(client: ControlClient, prefix: str) -> list[str]:
-    return [key for page in client.stream("ls", patience=_TIMEOUT, prefix=prefix) for key in page]
+    return [key for page in client.stream("ls", reply_timeout=_TIMEOUT, prefix=prefix) for key in page]
 
 
 def _set_row(summary: ShardSummary) -> list[str]:

@@ -26,13 +26,13 @@ import msgpack
 
 import coord.peer_list as peer_list
 from coord.backup.new_group import describe, mint
-from coord.backup.restore import ATTEMPTS_MAX, found
+from coord.backup.restore import ATTEMPTS_MAX, plan_restore
 from coord.backup.survey import replay, survey
 from coord.cli.control import add_timeout, addresses_of, data_dir_of
 from coord.cli.output import print_json, printable, table
 from coord.control.client import ControlClient, Unreachable
 from coord.control.errors import OK, USAGE, CommandError
-from coord.control.state_export import FORMAT_VERSION, Saved
+from coord.control.state_export import FORMAT_VERSION, BackupMetadata
 from coord.machine.state_snapshot import DamagedState, State, read_state
 from coord.node import Node
 from coord.raft.membership import read_membership
@@ -45,7 +45,7 @@ _TRAILER = struct.Struct("<II8s")
 _DESCRIPTION_BYTES_MAX = 16 << 20
 _READ_BYTES = 1 << 20
 #: Suffix of the file next to a backup that records which groups were restored from it on this machine.
-NOTES_SUFFIX = ".restores"
+HISTORY_SUFFIX = ".restores"
 #: How long the transfer of the state may take, beyond the timeout for the group's answer.
 _TRANSFER_SECONDS = 600.0
 
@@ -112,7 +112,7 @@ def _add_restore(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -
         "members. The old group's sessions are ended, which releases their locks and deletes their ephemeral keys. "
         "Fencing tokens and revisions continue above those of the old group, and its members are rejected.",
         epilog="Each group restored from the same file needs its own --attempt number. Restores on this machine are "
-        f"recorded in FILE{NOTES_SUFFIX}. By default, a member joins the latest attempt if it has not been restored "
+        f"recorded in FILE{HISTORY_SUFFIX}. By default, a member joins the latest attempt if it has not been restored "
         "for that attempt yet. Otherwise a new attempt starts.",
     )
     parser.add_argument("file", metavar="FILE")
@@ -142,7 +142,7 @@ def _add_output(parser: argparse.ArgumentParser) -> None:
 # Files.
 
 
-def write_file(path: str, saved: Saved, content: Iterable[bytes]) -> Saved:
+def write_file(path: str, saved: BackupMetadata, content: Iterable[bytes]) -> BackupMetadata:
     """Write the backup atomically, and return `saved` with its size and sha256. Raises CommandError on failure."""
     temporary = f"{path}.{os.getpid()}.tmp"
     try:
@@ -162,7 +162,7 @@ def write_file(path: str, saved: Saved, content: Iterable[bytes]) -> Saved:
     return saved
 
 
-def _write_all(file: Any, saved: Saved, content: Iterable[bytes]) -> Saved:
+def _write_all(file: Any, saved: BackupMetadata, content: Iterable[bytes]) -> BackupMetadata:
     file.write(_HEADER.pack(MAGIC, FORMAT_VERSION))
     digest, size = sha256(), 0
     for piece in content:
@@ -184,7 +184,7 @@ def _sync_directory(path: str) -> None:
 
 
 @contextmanager
-def open_file(path: str) -> Iterator[tuple[Saved, State]]:
+def open_file(path: str) -> Iterator[tuple[BackupMetadata, State]]:
     """Open and verify a backup, and yield its metadata and state.
 
     The file stays locked until the block exits, so that two restores from it never overlap.
@@ -200,7 +200,7 @@ def open_file(path: str) -> Iterator[tuple[Saved, State]]:
         yield saved, state
 
 
-def _read_description(path: str, file: Any) -> Saved:
+def _read_description(path: str, file: Any) -> BackupMetadata:
     total = file.seek(0, os.SEEK_END)
     if total < _HEADER.size + _TRAILER.size:
         raise DamagedFile(f"{path} is not a coord backup: it has only {total} bytes")
@@ -231,7 +231,7 @@ def _read_description(path: str, file: Any) -> Saved:
     return saved
 
 
-def _decode(path: str, encoded: bytes) -> Saved:
+def _decode(path: str, encoded: bytes) -> BackupMetadata:
     try:
         version, group, cluster, member, index, term, time, members, at, size, digest, state_hash = msgpack.unpackb(
             encoded
@@ -243,10 +243,10 @@ def _decode(path: str, encoded: bytes) -> Saved:
     fits = all(type(text) is str for text in texts) and all(type(n) is int and n >= 0 for n in numbers)
     if version != FORMAT_VERSION or not fits or type(digest) is not bytes:
         raise DamagedFile(f"{path} is damaged: its metadata has values of the wrong type")
-    return Saved(group, cluster, member, index, term, time, membership, at, size, digest, state_hash)
+    return BackupMetadata(group, cluster, member, index, term, time, membership, at, size, digest, state_hash)
 
 
-def _read_content(path: str, file: Any, saved: Saved) -> State:
+def _read_content(path: str, file: Any, saved: BackupMetadata) -> State:
     file.seek(_HEADER.size)
     digest, left = sha256(), saved.size
 
@@ -303,11 +303,11 @@ def save(args: argparse.Namespace) -> int:
     return OK
 
 
-def _save_running(args: argparse.Namespace, client: ControlClient) -> Saved:
+def _save_running(args: argparse.Namespace, client: ControlClient) -> BackupMetadata:
     if not args.without_registers and client.call("settings", args.timeout).get("registers"):
         raise CommandError(_HAS_REGISTERS)
     items = client.stream(
-        "snapshot", patience=args.timeout + _TRANSFER_SECONDS, linearizable=not args.local, timeout=args.timeout
+        "snapshot", reply_timeout=args.timeout + _TRANSFER_SECONDS, linearizable=not args.local, timeout=args.timeout
     )
     first = next(items, None)
     if not isinstance(first, bytes):
@@ -328,7 +328,7 @@ def _checked(items: Iterator[Any]) -> Iterator[bytes]:
         yield piece
 
 
-def _save_stopped(file: str, path: str, without_registers: bool) -> Saved:
+def _save_stopped(file: str, path: str, without_registers: bool) -> BackupMetadata:
     stopped = open_stopped(path, mint=mint)
     try:
         survey_of = survey(stopped)
@@ -341,7 +341,7 @@ def _save_stopped(file: str, path: str, without_registers: bool) -> Saved:
             )
         identity, cut = stopped.identity, replayed.machine.cut()
         described = describe(cut, replayed.term, replayed.membership)
-        saved = Saved(
+        saved = BackupMetadata(
             group=survey_of.group,
             cluster_id=f"{identity.fingerprint:016x}{identity.group_number:016x}",
             member=identity.name,
@@ -377,7 +377,7 @@ def inspect(args: argparse.Namespace) -> int:
     return OK
 
 
-def _row(saved: Saved) -> dict[str, Any]:
+def _row(saved: BackupMetadata) -> dict[str, Any]:
     return {
         "group": saved.group,
         "cluster_id": saved.cluster_id,
@@ -420,27 +420,27 @@ def restore(args: argparse.Namespace) -> int:
         # This node is never started: it only checks the settings, as the member itself will.
         Node(args.name, bind=peers.get(args.name), peers=peers, group=group, registry=None, insecure=True)
         key = {"snapshot": saved.digest, "group": group, "peers": dict(sorted(peers.items()))}
-        notes = Notes.read(f"{args.file}{NOTES_SUFFIX}", key, must=args.attempt is None)
-        attempt = notes.attempt_for(args.name) if args.attempt is None else args.attempt
-        founding = found(saved.digest, state, saved.term, saved.membership.protocol, group, peers, attempt)
-        founding.epoch = max(founding.epoch, notes.least_epoch(attempt))
-        founding.make(args.data_dir, args.name, fingerprint(group, peers or [args.name]))
-        notes.add(attempt, args.name, founding.epoch, must=args.attempt is None)
+        history = RestoreHistory.read(f"{args.file}{HISTORY_SUFFIX}", key, required=args.attempt is None)
+        attempt = history.attempt_for(args.name) if args.attempt is None else args.attempt
+        restored = plan_restore(saved.digest, state, saved.term, saved.membership.protocol, group, peers, attempt)
+        restored.epoch = max(restored.epoch, history.least_epoch(attempt))
+        restored.make(args.data_dir, args.name, fingerprint(group, peers or [args.name]))
+        history.add(attempt, args.name, restored.epoch, required=args.attempt is None)
     if args.output == "json":
-        print_json({"data_dir": args.data_dir, "name": args.name, "attempt": attempt, **founding.row()})
+        print_json({"data_dir": args.data_dir, "name": args.name, "attempt": attempt, **restored.row()})
         return OK
     print(
         f"restored {printable(args.data_dir)} as member {args.name} of a new group {printable(group)}, with the "
         f"state at entry {saved.index}"
     )
     print(f"attempt {attempt}: restore all members with the same attempt number, file and --peers")
-    print(f"revisions continue above {founding.meta.index}, and tokens start at epoch {founding.epoch} or later")
-    if not founding.has_unique_ids:
+    print(f"revisions continue above {restored.meta.index}, and tokens start at epoch {restored.epoch} or later")
+    if not restored.has_unique_ids:
         print(_SHARED_IDS)
     return OK
 
 
-class Notes:
+class RestoreHistory:
     """The history of restores from a backup on this machine, which is stored in a file next to the backup.
 
     A later group needs a different group number and higher tokens than earlier groups, even within the same minute.
@@ -452,18 +452,18 @@ class Notes:
         self._key = key
 
     @staticmethod
-    def read(path: str, key: dict[str, Any], *, must: bool) -> Notes:
+    def read(path: str, key: dict[str, Any], *, required: bool) -> RestoreHistory:
         """Load the restore history from `path`.
 
-        `key` identifies a restored group, apart from its attempt number. With `must`, raises CommandError if the
+        `key` identifies a restored group, apart from its attempt number. With `required`, raises CommandError if the
         history is unreadable or its directory is not writable.
         """
         try:
-            rows = _read_notes(path)
+            rows = _read_history(path)
             if not os.access(os.path.dirname(os.path.abspath(path)), os.W_OK):
                 raise PermissionError("the backup file's directory is not writable")
         except (OSError, ValueError, TypeError, KeyError) as error:
-            if must:
+            if required:
                 raise CommandError(
                     f"{path} cannot be used: {error}. This file distinguishes groups that are restored from the same "
                     "backup. Copy the backup to a writable directory, or pass --attempt (1 if this backup was never "
@@ -471,7 +471,7 @@ class Notes:
                     USAGE,
                 ) from error
             rows = []
-        return Notes(path, rows, key)
+        return RestoreHistory(path, rows, key)
 
     def attempt_for(self, name: str) -> int:
         """Return the attempt number for restoring member `name`.
@@ -490,7 +490,7 @@ class Notes:
         """Return the lowest token epoch that exceeds those of all earlier attempts, even if the clock was set back."""
         return max((row["epoch"] + 1 for row in self._of_this_file() if row["attempt"] < attempt), default=0)
 
-    def add(self, attempt: int, name: str, epoch: int, *, must: bool) -> None:
+    def add(self, attempt: int, name: str, epoch: int, *, required: bool) -> None:
         wanted = {**self._key, "attempt": attempt}
         row = next((row for row in self._rows if all(row[key] == value for key, value in wanted.items())), None)
         if row is None:
@@ -507,7 +507,7 @@ class Notes:
             os.rename(temporary, self._path)
             _sync_directory(self._path)
         except OSError as error:
-            if must:
+            if required:
                 raise CommandError(
                     f"The data directory was created, but {self._path} could not be written: {error}. If you restore "
                     f"another group from this backup, pass --attempt {attempt + 1}."
@@ -517,7 +517,7 @@ class Notes:
         return [row for row in self._rows if row["snapshot"] == self._key["snapshot"]]
 
 
-def _read_notes(path: str) -> list[dict[str, Any]]:
+def _read_history(path: str) -> list[dict[str, Any]]:
     try:
         with open(path, encoding="utf-8") as file:
             rows: list[dict[str, Any]] = json.load(file)

@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 
 from coord.api.coordinator import set_backend
-from coord.cli.stopped import Stored, read_directory
+from coord.cli.stopped import StoppedMember, read_directory
 from coord.client import Client
 from coord.engine.loop import Loop
 from coord.errors import CoordError, Unavailable
@@ -52,7 +52,7 @@ def is_standby(path: str) -> bool:
     return any(name.startswith(lives.PREFIX + _PREFIX) for name in os.listdir(path))
 
 
-def require_single(stored: Stored) -> None:
+def require_single(stored: StoppedMember) -> None:
     """Raise Unavailable unless the stored member is the only member of its group."""
     name, members = stored.coordinator.name, list(stored.coordinator.membership.members)
     if members != [name]:
@@ -71,8 +71,8 @@ class _StandbyMember(HostMember):
         assert directory is not None
         # The application may have an older release, which could not open the directory after a protocol upgrade. This
         # liveness lock counts as a worker of that release.
-        life = lives.LifeLock(directory.path, f"{_PREFIX}{rng.getrandbits(64):016x}", self._protocol)
-        loop.at_end.append(life.release)
+        liveness = lives.LifeLock(directory.path, f"{_PREFIX}{rng.getrandbits(64):016x}", self._protocol)
+        loop.at_end.append(liveness.release)
         return super()._build(loop, rng, directory)
 
     def serves_application(self) -> bool:

@@ -26,7 +26,7 @@ _NUMBERS = frozenset(("TERM", "MATCH", "LAG", "APPLIED"))
 #: Shown for values that the queried node cannot know.
 UNKNOWN = "-"
 #: A node that does not answer within this many seconds is overloaded.
-_PATIENCE_SECONDS = 15.0
+_REPLY_SECONDS = 15.0
 _INTERVAL_MIN_SECONDS = 0.1
 
 Reply = dict[str, Any]
@@ -58,23 +58,23 @@ def _interval(text: str) -> float:
 
 
 def status(args: argparse.Namespace) -> int:
-    asked = [Asked(address) for address in addresses_of(args.data_dir or [], args.control or [])]
-    ask(asked, clock() + _PATIENCE_SECONDS)
-    problems = [each.problem for each in asked if each.problem is not None]
-    if len(problems) == len(asked):
+    pollers = [StatusPoller(address) for address in addresses_of(args.data_dir or [], args.control or [])]
+    poll_all(pollers, clock() + _REPLY_SECONDS)
+    problems = [each.problem for each in pollers if each.problem is not None]
+    if len(problems) == len(pollers):
         raise problems[0]
     if args.watch:
         try:
-            _watch(asked, args)
+            _watch(pollers, args)
         except KeyboardInterrupt:
             return OK
     for problem in problems:
         complain(problem)
-    _print([each.reply for each in asked if each.reply is not None], args.output)
+    _print([each.reply for each in pollers if each.reply is not None], args.output)
     return problems[0].code if problems else OK
 
 
-class Asked:
+class StatusPoller:
     """Polls one node for its status without blocking."""
 
     def __init__(self, address: Address) -> None:
@@ -85,11 +85,11 @@ class Asked:
         self._client: ControlClient | None = None
 
     @property
-    def owes(self) -> bool:
+    def is_pending(self) -> bool:
         """Whether a request is in flight."""
         return self._client is not None
 
-    def ask(self) -> None:
+    def send_request(self) -> None:
         """Send a request unless one is in flight. Each request reconnects, because the node may have restarted."""
         if self._client is None:
             try:
@@ -98,7 +98,7 @@ class Asked:
             except CommandError as error:
                 self._settle(None, error)
 
-    def hear(self) -> None:
+    def receive(self) -> None:
         """Process the responses that have arrived."""
         assert self._client is not None
         try:
@@ -107,7 +107,7 @@ class Asked:
         except CommandError as error:
             self._settle(None, error)
 
-    def miss(self) -> None:
+    def time_out(self) -> None:
         """Record that the node did not respond in time. The response may still arrive."""
         self.reply = None
         self.problem = CommandError(
@@ -124,27 +124,27 @@ class Asked:
         self._client, self.reply, self.problem = None, reply, problem
 
 
-def ask(asked: Sequence[Asked], deadline: float) -> None:
+def poll_all(pollers: Sequence[StatusPoller], deadline: float) -> None:
     """Query all nodes, and wait for responses until `deadline`.
 
     Raises CommandError if the nodes belong to different groups.
     """
-    for each in asked:
-        each.ask()
-    while owing := [each for each in asked if each.owes]:
-        ready, _, _ = select.select(owing, [], [], max(0.0, deadline - clock()))
+    for each in pollers:
+        each.send_request()
+    while pending := [each for each in pollers if each.is_pending]:
+        ready, _, _ = select.select(pending, [], [], max(0.0, deadline - clock()))
         for each in ready:
-            each.hear()
+            each.receive()
         if not ready:
-            for each in owing:
-                each.miss()
+            for each in pending:
+                each.time_out()
             break
-    groups = {(each.reply["group"], each.reply["cluster_id"][:16]) for each in asked if each.reply is not None}
+    groups = {(each.reply["group"], each.reply["cluster_id"][:16]) for each in pollers if each.reply is not None}
     if len(groups) > 1:
         raise CommandError(f"The nodes are in different groups: {', '.join(sorted(name for name, _ in groups))}", USAGE)
 
 
-def _watch(asked: Sequence[Asked], args: argparse.Namespace) -> None:
+def _watch(pollers: Sequence[StatusPoller], args: argparse.Namespace) -> None:
     """Show the status until Ctrl-C. Unresponsive nodes are retried while the other nodes' responses are shown."""
     canvas = Canvas(sys.stdout)
     draws = canvas.live and args.output == "table"
@@ -153,8 +153,8 @@ def _watch(asked: Sequence[Asked], args: argparse.Namespace) -> None:
     try:
         while True:
             due = clock() + args.interval
-            replies = [each.reply for each in asked if each.reply is not None]
-            problems = {number: each.problem for number, each in enumerate(asked) if each.problem is not None}
+            replies = [each.reply for each in pollers if each.reply is not None]
+            problems = {number: each.problem for number, each in enumerate(pollers) if each.problem is not None}
             if draws:
                 shown = _lines(replies) if replies else shown
                 why = [style(f"{printable(str(problem))} (retrying)", RED) for problem in problems.values()]
@@ -167,7 +167,7 @@ def _watch(asked: Sequence[Asked], args: argparse.Namespace) -> None:
                     _print(replies, args.output)
                     print(end="" if args.output == "json" else "\n", flush=True)
             time.sleep(max(0.0, due - clock()))
-            ask(asked, clock() + args.interval)
+            poll_all(pollers, clock() + args.interval)
     finally:
         if draws:
             canvas.finish()
@@ -211,13 +211,13 @@ def _row(member: dict[str, Any], seen_by: Reply, own: Reply | None) -> list[str]
         role = "leader"
     elif seen_by["leader"] is not None:
         role = "follower" if member["voter"] else "learner"
-    knows_life = leads or own is not None or name == seen_by["leader"]
+    knows_liveness = leads or own is not None or name == seen_by["leader"]
     alive = "yes" if member["alive"] or own is not None else "NO"
     return [
         name,
         role,
         UNKNOWN if own is None else str(own["term"]),
-        alive if knows_life else UNKNOWN,
+        alive if knows_liveness else UNKNOWN,
         str(member["match_index"]) if leads else UNKNOWN,
         str(member["lag"]) if leads else UNKNOWN,
         UNKNOWN if own is None else str(own["applied_index"]),

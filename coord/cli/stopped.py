@@ -19,9 +19,9 @@ from coord.backup.survey import replay
 from coord.cli.control import client_of, data_dir_of
 from coord.cli.output import complain
 from coord.control.client import ControlClient, Unreachable, control_address
-from coord.control.held_locks import Holds
-from coord.control.protocol import Gone
-from coord.control.requests import Request
+from coord.control.held_locks import CommandHolds
+from coord.control.protocol import ConnectionClosed
+from coord.control.requests import ControlRequest
 from coord.control.server import answer_next
 from coord.control.stored_state import StoredCoordinator
 from coord.errors import StorageError
@@ -34,7 +34,7 @@ _UNITS = (("days", 86_400), ("hours", 3600), ("minutes", 60))
 
 
 @dataclass(frozen=True)
-class Stored:
+class StoppedMember:
     """The contents of a data directory."""
 
     path: str
@@ -68,7 +68,7 @@ def reader_of(args: argparse.Namespace) -> ControlClient:
     return StoredClient(stored)
 
 
-def read_directory(path: str) -> Stored | None:
+def read_directory(path: str) -> StoppedMember | None:
     """Read the data directory `path`. Returns None if it contains no member data that this user can read.
 
     Raises StorageError if the data is damaged, and IdentityError if a newer release wrote it.
@@ -81,14 +81,14 @@ def read_directory(path: str) -> Stored | None:
     return _read(path)
 
 
-def _read(path: str) -> Stored | None:
+def _read(path: str) -> StoppedMember | None:
     try:
         with closing(read_stopped(path)) as stopped:
             membership, index = stopped.membership, stopped.final_index
             if membership is None or not index:
                 return None
             coordinator = StoredCoordinator(stopped.identity, membership, replay(stopped, index).machine)
-            return Stored(path, coordinator, stopped.last_index - index, last_written(path))
+            return StoppedMember(path, coordinator, stopped.last_index - index, last_written(path))
     except FileNotFoundError as error:
         raise StorageError(f"Cannot read {path!r}: {error}. A member may be starting there. Try again.") from error
 
@@ -106,7 +106,7 @@ class StoredClient(ControlClient):
     It needs no socket file, so it works on a read-only file system.
     """
 
-    def __init__(self, stored: Stored) -> None:
+    def __init__(self, stored: StoppedMember) -> None:
         self._coordinator = stored.coordinator
         super().__init__(control_address(None, stored.path))
 
@@ -118,8 +118,8 @@ class StoredClient(ControlClient):
 
     def _serve(self, connection: socket.socket) -> None:
         caller = caller_of(self._coordinator)
-        request = Request(self._coordinator, caller, Holds(caller, None), None, False, dict, connection)
-        with connection, suppress(Gone, OSError):
+        request = ControlRequest(self._coordinator, caller, CommandHolds(caller, None), None, False, dict, connection)
+        with connection, suppress(ConnectionClosed, OSError):
             while True:
                 answer_next(request)
 

@@ -39,7 +39,7 @@ _LINE_BYTES = select.PIPE_BUF
 #: Default number of seconds between SIGTERM and SIGKILL.
 _GRACE_SECONDS = 10.0
 
-HOW_IT_ENDS = """\
+TERMINATION_HELP = """\
 The command runs in its own process group. If the lock or leadership is about to be lost because the node or the
 cluster has stopped responding, the process group gets SIGTERM, and then SIGKILL before another client can acquire it.
 
@@ -52,7 +52,7 @@ kills the command when coord dies. Processes that leave the process group or swi
 The command can use the terminal, but without job control."""
 
 #: The termination reason when this process receives a signal.
-_ASKED = "coord received a signal"
+_SIGNALLED = "coord received a signal"
 #: Starts the command, given the fencing token and the sequencer.
 Start = Callable[[int, str], Child]
 
@@ -67,7 +67,7 @@ def add_grace(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def ask_for_hold(
+def request_hold(
     client: ControlClient,
     kind: str,
     name: str,
@@ -100,7 +100,7 @@ class Lost(Exception):
 
 
 @dataclass(frozen=True)
-class Outcome:
+class CommandResult:
     """The result of a command. `code` is None if a termination signal arrived before the command was started."""
 
     code: int | None
@@ -119,7 +119,7 @@ class Outcome:
 
 
 @dataclass
-class _Hold:
+class _HoldState:
     """The state of the lock or leadership, as reported by the node."""
 
     token: int = 0
@@ -175,7 +175,7 @@ class Supervisor:
         start: Start,
         *,
         grace: float,
-        patience: float = math.inf,
+        reply_timeout: float = math.inf,
         waiting: Callable[[str], None] = lambda holder: None,
         holding: Callable[[int], None] = lambda token: None,
         ended: Callable[[int], None] = lambda code: None,
@@ -183,7 +183,7 @@ class Supervisor:
         """Create a supervisor.
 
         grace: seconds from SIGTERM to SIGKILL, if the lease allows it.
-        patience: seconds to wait for the node's response.
+        reply_timeout: seconds to wait for the node's response.
         waiting: called with the current holder while the node is waiting for the lock or leadership.
         holding: called with the token, once the command has been started.
         ended: called with the command's exit code, before the hold is released.
@@ -192,33 +192,33 @@ class Supervisor:
         self._signals = signals
         self._start = start
         self._grace = grace
-        self._patience = patience
+        self._reply_timeout = reply_timeout
         self._waiting = waiting
         self._holding = holding
         self._ended = ended
-        self._hold = _Hold()
+        self._hold = _HoldState()
         self._child: Child | None = None
         #: Why the command was sent SIGTERM, and when it gets SIGKILL if it is still running.
         self._why = ""
         self._grace_ends = math.inf
         self._killed = False
 
-    def run(self) -> Outcome:
+    def run(self) -> CommandResult:
         """Wait for the lock or leadership, then run the command.
 
         Raises CommandError or Lost if the command was not started.
         """
         try:
-            if not self._wait_for_it():
-                return Outcome(None)
+            if not self._wait_for_grant():
+                return CommandResult(None)
             self._child = child = self._start(self._hold.token, self._hold.sequencer)
         except CommandError:
             self._release()
             raise
         try:
-            child.must_end_by(self._hold.kill_at)
+            child.set_kill_deadline(self._hold.kill_at)
             self._holding(self._hold.token)
-            code = self._attend(child)
+            code = self._supervise(child)
         finally:
             # The command has already exited, unless a bug in this module raised an exception.
             child.kill()
@@ -230,17 +230,17 @@ class Supervisor:
             self._ended(code)
         finally:
             self._release()
-        return Outcome(code, self._why, now - child.started_at, bool(self._why) and self._why != _ASKED)
+        return CommandResult(code, self._why, now - child.started_at, bool(self._why) and self._why != _SIGNALLED)
 
     # -- before the command runs
 
-    def _wait_for_it(self) -> bool:
+    def _wait_for_grant(self) -> bool:
         """Block until the lock is granted with enough lease time left. Returns False on a termination signal."""
         hold = self._hold
-        give_up_at = clock() + self._patience
+        give_up_at = clock() + self._reply_timeout
         while True:
             now = clock()
-            if self._signals.asked:
+            if self._signals.received:
                 self._release()
                 return False
             if hold.problem is not None:
@@ -257,7 +257,7 @@ class Supervisor:
 
     # -- while the command runs
 
-    def _attend(self, child: Child) -> int:
+    def _supervise(self, child: Child) -> int:
         """Supervise the command until it exits, and return its exit code."""
         while (code := child.ended()) is None:
             now = clock()
@@ -270,13 +270,13 @@ class Supervisor:
                 child.kill()
                 self._killed = True
             self._listen(math.inf if self._killed else self._kill_at if self._why else self._hold.jeopardy_at)
-            child.must_end_by(self._hold.kill_at)
+            child.set_kill_deadline(self._hold.kill_at)
         return code
 
     def _reason_to_end(self, now: float) -> str:
         hold = self._hold
-        if self._signals.asked:
-            return _ASKED
+        if self._signals.received:
+            return _SIGNALLED
         if hold.lost or hold.released:
             return hold.lost or "the node released the lock"
         if hold.ending:
@@ -288,7 +288,7 @@ class Supervisor:
     @property
     def _kill_at(self) -> float:
         """The time at which to kill the command, based on the latest lease."""
-        if self._hold.lost or self._hold.released or self._signals.asked > 1:
+        if self._hold.lost or self._hold.released or self._signals.received > 1:
             return -math.inf
         return min(self._grace_ends, self._hold.kill_at)
 
@@ -302,13 +302,13 @@ class Supervisor:
         hold = self._hold
         if hold.problem is not None or hold.lost or hold.released:
             return
-        asked = self._signals.asked
+        received = self._signals.received
         give_up_at = clock() + _RELEASE_SECONDS
         try:
-            self._client.tell([RELEASE])
+            self._client.send([RELEASE])
         except CommandError as error:
             hold.problem = error
-        while not (hold.problem or hold.released) and clock() < give_up_at and self._signals.asked <= asked + 1:
+        while not (hold.problem or hold.released) and clock() < give_up_at and self._signals.received <= received + 1:
             self._listen(give_up_at)
 
     # -- at any time
@@ -334,7 +334,7 @@ class Supervisor:
             hold.problem = CommandError("the node sent a lock update in an unknown format")
 
 
-def say(text: str) -> None:
+def print_notice(text: str) -> None:
     """Print a line on stderr, or drop it if writing would block. A slow reader must not delay killing the command."""
     line = f"coord: {printable(' '.join(text.split()))}"[: _LINE_BYTES // 4] + "\n"
     # A closed or missing stderr must not terminate the command.

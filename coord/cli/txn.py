@@ -9,7 +9,7 @@ from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, printable, table
 from coord.control.errors import FAILED, OK, CommandError
 
-BY_HAND = """\
+_RESOLVE_HELP = """\
 Without options, this command is always safe. Use the options only if no worker can reach a database any more, or if
 the group cannot know the outcome, for example after a restore. Incorrect values break atomicity."""
 _FOREIGN = (
@@ -32,7 +32,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         add_node_arguments(parser)
         add_timeout(parser)
         parser.set_defaults(func=func)
-    parser.epilog = BY_HAND
+    parser.epilog = _RESOLVE_HELP
     parser.add_argument(
         "--outcome", choices=("committed", "aborted"), help="set the outcome if the state is 'intent' or 'in doubt'"
     )
@@ -47,7 +47,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
 def ls(args: argparse.Namespace) -> int:
     with client_of(args) as client:
-        found = list(client.stream("transactions", patience=args.timeout + 5.0, timeout=args.timeout))
+        found = list(client.stream("transactions", reply_timeout=args.timeout + 5.0, timeout=args.timeout))
     if args.output == "json":
         print_json(found)
         return OK

@@ -69,7 +69,7 @@ def verify(args: argparse.Namespace) -> int:
     files = OsFiles()
     if not _is_data_directory(files, args.directory):
         return USAGE
-    report = _again_if_gone(lambda: _examine(files, args.directory))
+    report = _retry_if_deleted(lambda: _examine(files, args.directory))
     if args.output == "json":
         print(json.dumps(report))
     else:
@@ -91,7 +91,7 @@ def _is_data_directory(files: Files, directory: str) -> bool:
     return False
 
 
-def _again_if_gone(action: Callable[[], Row]) -> Row:
+def _retry_if_deleted(action: Callable[[], Row]) -> Row:
     for _ in range(_ATTEMPTS - 1):
         try:
             return action()

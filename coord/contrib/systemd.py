@@ -41,8 +41,8 @@ def notify(coordinator: Coordinator | coord.aio.Coordinator) -> None:
     sync = coordinator if isinstance(coordinator, Coordinator) else coordinator.sync
 
     def begin(loop: Loop) -> None:
-        teller = _Teller(sync, address, _watchdog_seconds())
-        loop.post(lambda: teller.look(loop))
+        notifier = _Notifier(sync, address, _watchdog_seconds())
+        loop.post(lambda: notifier.update(loop))
 
     caller_of(sync).at_each_start(begin)
 
@@ -54,7 +54,7 @@ def _watchdog_seconds() -> float:
     return int(microseconds) / 1e6 if meant and microseconds.isascii() and microseconds.isdigit() else 0.0
 
 
-class _Teller:
+class _Notifier:
     def __init__(self, coordinator: Coordinator, address: str, watchdog: float) -> None:
         self._health = coordinator.health()
         self._name = coordinator.name
@@ -64,7 +64,7 @@ class _Teller:
         self._ready = False
         self._status = ""
 
-    def look(self, loop: Loop) -> None:
+    def update(self, loop: Loop) -> None:
         """Send any updates to systemd, and schedule the next check. Runs on the background thread."""
         why_not = self._health.ready()
         status = why_not or ("leads its group" if not self._health.leads() else "follows its leader")
@@ -78,10 +78,10 @@ class _Teller:
         if self._watched:
             lines.append("WATCHDOG=1")
         if lines:
-            self._tell("\n".join(lines))
-        loop.later(self._pause, lambda: self.look(loop))
+            self._send("\n".join(lines))
+        loop.later(self._pause, lambda: self.update(loop))
 
-    def _tell(self, text: str) -> None:
+    def _send(self, text: str) -> None:
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as stream:
                 stream.setblocking(False)

@@ -17,8 +17,8 @@ from coord.control.protocol import (
     ITEM,
     VERSION,
     BadControlFrame,
+    ConnectionClosed,
     FrameReader,
-    Gone,
     receive_frame,
     send_frame,
 )
@@ -79,7 +79,7 @@ class ControlClient:
             connection.connect(target.sockaddr)
         except OSError as error:
             connection.close()
-            raise Unreachable(self._nobody(error)) from error
+            raise Unreachable(self._connect_error(error)) from error
         return connection
 
     def __enter__(self) -> ControlClient:
@@ -100,16 +100,16 @@ class ControlClient:
         """
         if operation != "status":
             arguments["timeout"] = timeout
-        *_, (kind, value) = self._ask(operation, arguments, timeout + _MARGIN_SECONDS)
+        *_, (kind, value) = self._request(operation, arguments, timeout + _MARGIN_SECONDS)
         assert kind == DONE
         return value
 
-    def stream(self, operation: str, *, patience: float | None = None, **arguments: Any) -> Iterator[Any]:
+    def stream(self, operation: str, *, reply_timeout: float | None = None, **arguments: Any) -> Iterator[Any]:
         """Send a request and yield the response items.
 
-        Raises CommandError if the response is not complete after `patience` seconds. None means no limit.
+        Raises CommandError if the response is not complete after `reply_timeout` seconds. None means no limit.
         """
-        for kind, value in self._ask(operation, arguments, patience):
+        for kind, value in self._request(operation, arguments, reply_timeout):
             if kind == ITEM:
                 yield value
 
@@ -117,12 +117,12 @@ class ControlClient:
 
     def begin(self, operation: str, **arguments: Any) -> None:
         """Send a request without waiting for the response, and make the connection non-blocking."""
-        with self._explained():
+        with self._translate_errors():
             send_frame(self._socket, [VERSION, operation, arguments])
         self._socket.setblocking(False)
 
-    def tell(self, message: object) -> None:
-        with self._explained():
+    def send(self, message: object) -> None:
+        with self._translate_errors():
             send_frame(self._socket, message)
 
     def arrived(self) -> list[tuple[str, Any]]:
@@ -130,7 +130,7 @@ class ControlClient:
 
         Raises CommandError for an error response, and Unreachable if the connection was closed.
         """
-        with self._explained():
+        with self._translate_errors():
             try:
                 data = self._socket.recv(CHUNK_BYTES)
             except BlockingIOError:
@@ -138,26 +138,28 @@ class ControlClient:
             if not data:
                 if self._reader.partial:
                     raise BadControlFrame("the connection closed in the middle of a frame")
-                raise Gone
-            return [_answer_of(frame) for frame in self._reader.feed(data)]
+                raise ConnectionClosed
+            return [_parse_response(frame) for frame in self._reader.feed(data)]
 
     def fileno(self) -> int:
         return self._socket.fileno()
 
-    def _ask(self, operation: str, arguments: dict[str, Any], patience: float | None) -> Iterator[tuple[str, Any]]:
-        deadline = None if patience is None else clock() + patience
-        with self._explained():
+    def _request(
+        self, operation: str, arguments: dict[str, Any], reply_timeout: float | None
+    ) -> Iterator[tuple[str, Any]]:
+        deadline = None if reply_timeout is None else clock() + reply_timeout
+        with self._translate_errors():
             send_frame(self._socket, [VERSION, operation, arguments])
             if deadline is None:
                 self._socket.settimeout(None)
             while True:
-                kind, value = _answer_of(receive_frame(self._socket, deadline))
+                kind, value = _parse_response(receive_frame(self._socket, deadline))
                 yield kind, value
                 if kind == DONE:
                     return
 
     @contextmanager
-    def _explained(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         """Convert errors raised in the block to CommandError with a one-line message."""
         try:
             yield
@@ -165,7 +167,7 @@ class ControlClient:
             raise CommandError(
                 f"the node at {self.address.text} is not responding; it may be overloaded", TIMEOUT
             ) from error
-        except Gone as error:
+        except ConnectionClosed as error:
             raise Unreachable(
                 f"the node at {self.address.text} has closed the connection and may have stopped"
             ) from error
@@ -176,12 +178,12 @@ class ControlClient:
         except OSError as error:
             raise Unreachable(f"the connection to {self.address.text} was lost: {error}") from error
 
-    def _nobody(self, error: OSError) -> str:
+    def _connect_error(self, error: OSError) -> str:
         why = error.strerror or error
         return f"no node is listening at {self.address.text}: {why}. Check that the node is running as this user."
 
 
-def _answer_of(answer: object) -> tuple[str, Any]:
+def _parse_response(answer: object) -> tuple[str, Any]:
     """Return the kind and value of a response. Raises CommandError if the node returned an error."""
     if isinstance(answer, list) and answer:
         if answer[0] in (ITEM, DONE) and len(answer) == 2:

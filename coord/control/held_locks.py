@@ -20,6 +20,7 @@ from coord.api.hold import Hold, end_of, give_up, reason_of, request_of
 from coord.api.leadership import encode
 from coord.api.lock import ELECTION, Lock, check_delay, gate_notice, lock_delay
 from coord.control.errors import FAILED, NO_QUORUM, TIMEOUT, CommandError
+from coord.control.lock_listing import describe, has_quorum
 from coord.control.protocol import (
     ENDING,
     HELD,
@@ -32,7 +33,6 @@ from coord.control.protocol import (
     receive_frame,
     send_frame,
 )
-from coord.control.who_holds import describe, has_quorum
 from coord.engine.lock_requests import GRANTED, REFUSED
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown
@@ -48,7 +48,7 @@ from coord.wire.owner_names import shown
 #: Maximum number of concurrent holds. It is below the connection limit, so that other commands are still served.
 HOLDS_MAX = 48
 #: Seconds between checks of the current holder while a command waits.
-_LOOK_SECONDS = 1.0
+_POLL_SECONDS = 1.0
 #: Seconds that `--timeout 0` waits for the group's response; less than the command waits for this member.
 _TRY_SECONDS = 4.0
 #: Seconds to wait for the rest of a partial frame.
@@ -58,7 +58,7 @@ _GAIN_SECONDS = 0.001
 _STOPPING = "the node is being stopped"
 
 
-class Holds:
+class CommandHolds:
     """The locks and leaderships that a node holds on behalf of commands. Each connection's thread serves one lock."""
 
     def __init__(self, caller: Caller, directory: str | None) -> None:
@@ -66,18 +66,18 @@ class Holds:
         self._caller = caller
         self._ending = False
         self._changed = threading.Condition()
-        self._all: set[_Held] = set()
+        self._all: set[_CommandHold] = set()
         self._promises = Promises(directory) if directory is not None else None
 
     def serve(self, connection: socket.socket, timeout: float | None, **arguments: Any) -> None:
         """Serve a command's lock request, from acquisition to release.
 
-        Raises Gone, BadControlFrame or OSError if the connection fails. The hold has ended even in that case.
+        Raises ConnectionClosed, BadControlFrame or OSError if the connection fails. The hold ends in any case.
         """
         if timeout == 0:
             # As `Lock.acquire`: try once, without waiting in the queue.
             timeout, arguments["wait"] = _TRY_SECONDS, False
-        held = _Held(self, self._caller, connection, **arguments)
+        held = _CommandHold(self, self._caller, connection, **arguments)
         try:
             with self._changed:
                 if self._ending:
@@ -102,18 +102,18 @@ class Holds:
                     return held.hold
         raise LockLost("The command no longer holds its lock. Nothing was changed.")
 
-    def wind_up(self) -> None:
+    def begin_shutdown(self) -> None:
         """Reject new lock requests, and ask all commands to terminate their programs. Idempotent."""
         with self._changed:
             self._ending = True
             for held in self._all:
                 held.wake()
 
-    def gave_back(self, timeout: float) -> bool:
+    def wait_for_programs(self, timeout: float) -> bool:
         """Block until all supervised programs have exited or their leases have expired (at most `Options.lease`).
 
-        Call this after `wind_up`, while the node is running. Returns False if `timeout` was too short. The most recent
-        leases stay in the file. Idempotent.
+        Call this after `begin_shutdown`, while the node is running. Returns False if `timeout` was too short. The
+        most recent leases stay in the file. Idempotent.
         """
         with self._changed:
             self._changed.wait_for(lambda: not self._all, max(0.0, min(timeout, self._caller.options.lease)))
@@ -140,12 +140,12 @@ class Holds:
                 )
 
 
-class _Held:
+class _CommandHold:
     """A lock or leadership held for one command. Only `wake` may be called from outside the connection's thread."""
 
     def __init__(
         self,
-        holds: Holds,
+        holds: CommandHolds,
         caller: Caller,
         connection: socket.socket,
         *,
@@ -196,18 +196,18 @@ class _Held:
         try:
             if not self._acquire(deadline):
                 return
-            self._keep()
+            self._maintain()
         finally:
             if not end_of(self.hold):
                 # The command is gone, or this module has a bug.
-                self._outlast()
+                self._wait_for_lease_expiry()
                 give_up(self.hold)
 
     # -- before it is granted
 
     def _acquire(self, deadline: float) -> bool:
         """Block until the lock is granted. Returns False if the command cancels its request."""
-        request, told = request_of(self.hold), ""
+        request, reported = request_of(self.hold), ""
         while not request.outcome:
             now = clock()
             if self._holds.ending:
@@ -215,10 +215,10 @@ class _Held:
             if now >= deadline and request.give_up():
                 raise self._not_granted()
             holder = self._holder()
-            if holder and holder != told:
-                told = holder
+            if holder and holder != reported:
+                reported = holder
                 self._send(WAITING, holder)
-            if self._asker_is_done(min(_LOOK_SECONDS, max(0.0, deadline - now))):
+            if self._wait_for_release_request(min(_POLL_SECONDS, max(0.0, deadline - now))):
                 return False
         if request.outcome == REFUSED:
             assert request.error is not None
@@ -263,7 +263,7 @@ class _Held:
 
     # -- while it is held
 
-    def _keep(self) -> None:
+    def _maintain(self) -> None:
         """Keep the command's lease up to date until the lock is released or lost."""
         hold, ending = self.hold, False
         options = self._loop.engine.options
@@ -274,18 +274,18 @@ class _Held:
             raise CommandError(str(error), FAILED) from error
         while not hold.lost.is_set():
             if not self._holds.ending:
-                self._tell_lease(options)
+                self._send_lease(options)
             elif not ending:
                 ending = True
                 self._send(ENDING, _STOPPING)
             elif clock() >= self.promised:
                 return
-            if self._asker_is_done(options.keepalive / 2):
+            if self._wait_for_release_request(options.keepalive / 2):
                 self._release()
                 return
         self._send(LOST, reason_of(hold))
 
-    def _tell_lease(self, options: Options) -> None:
+    def _send_lease(self, options: Options) -> None:
         """Send the new expiry time to the command if the lease has been renewed."""
         # In this order, a pause between the two lines makes the promised lease shorter, and never longer.
         now = clock()
@@ -306,7 +306,7 @@ class _Held:
         finally:
             self._holds.promised()
 
-    def _outlast(self) -> None:
+    def _wait_for_lease_expiry(self) -> None:
         """Wait until the lease expires. By then, the disconnected command's program must have been killed."""
         while (left := self.promised - clock()) > 0:
             if self.hold.lost.is_set():
@@ -318,14 +318,17 @@ class _Held:
 
     # -- helpers
 
-    def _notify(self, news: object) -> None:
+    def _notify(self, event: object) -> None:
         self.wake()
 
     def _send(self, *item: object) -> None:
         send_frame(self._connection, [ITEM, list(item)])
 
-    def _asker_is_done(self, seconds: float) -> bool:
-        """Wait for an event, and return whether the command requested a release. Raises Gone if it disconnected."""
+    def _wait_for_release_request(self, seconds: float) -> bool:
+        """Wait for an event, and return whether the command requested a release.
+
+        Raises ConnectionClosed if the command disconnected.
+        """
         ready = wait_readable([self._connection.fileno(), self._wake_read.fileno()], seconds)
         if self._wake_read.fileno() in ready:
             self._drain()

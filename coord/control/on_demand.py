@@ -27,7 +27,7 @@ _log = Log("coord.host")
 #: Seconds that `close` waits for a thread that is still creating the server.
 _END_SECONDS = 1.0
 #: Retry delay, in seconds, if no file descriptor or thread was available.
-_AGAIN_SECONDS = 0.5
+_RETRY_SECONDS = 0.5
 
 
 class Control:
@@ -62,9 +62,10 @@ class Control:
         #: Prevents creating a server once the member stops. Re-entrant, because a signal handler may call `stop`.
         self._lock = threading.RLock()
         self._ending = False
-        #: `_begun` is true once a thread was started to create the server. `_made` is set when that thread finishes.
-        self._begun = False
-        self._made = Event()
+        #: `_starting` is true once a thread was started to create the server.
+        #: `_start_finished` is set when that thread finishes.
+        self._starting = False
+        self._start_finished = Event()
         if address is not None or directory is not None:
             # Open the socket inside a loop iteration, because a fork waits for the current iteration to finish.
             loop.post(self._open)
@@ -79,9 +80,9 @@ class Control:
                 raise
             _log.warning("%s: the coord command cannot reach this member: %s", self._loop.name, error)
             if getattr(error.__cause__, "errno", None) in (errno.EMFILE, errno.ENFILE):
-                self._loop.later(_AGAIN_SECONDS, self._open)
+                self._loop.later(_RETRY_SECONDS, self._open)
             return
-        self._loop.at_end.append(partial(self._let_go, listener))
+        self._loop.at_end.append(partial(self._close_listener, listener))
         self._loop.chores.append(partial(self._rebind, listener))
         self._watch(listener)
 
@@ -97,7 +98,7 @@ class Control:
             listener.replace(new)
             if self._server is not None:
                 self._server.listener_changed()
-            elif not self._begun:
+            elif not self._starting:
                 self._watch(listener)
         finally:
             self._lock.release()
@@ -113,20 +114,20 @@ class Control:
         with self._lock:
             if self._ending:
                 return
-            self._begun = True
-            self._made.clear()
+            self._starting = True
+            self._start_finished.clear()
             try:
                 # `Thread.start` would wait until the new thread runs: for seconds, if many threads are busy.
                 _thread.start_new_thread(self._serve, (listener,))
             except RuntimeError as error:
-                self._rest(listener, error)
+                self._retry_later(listener, error)
 
-    def _let_go(self, listener: Listener) -> None:
+    def _close_listener(self, listener: Listener) -> None:
         """Close the listener when the event loop ends, or in a forked child.
 
         If the server has started in this process, it keeps the listener and returns errors until `close` is called.
         """
-        if os.getpid() != self._pid or not self._begun:
+        if os.getpid() != self._pid or not self._starting:
             listener.close()
 
     # -- on a separate thread
@@ -140,14 +141,14 @@ class Control:
                         node, listener, self._directory, bind=self._bind, encrypted=self._encrypted
                     )
         except (OSError, RuntimeError) as error:
-            self._rest(listener, error)
-        self._made.set()
+            self._retry_later(listener, error)
+        self._start_finished.set()
 
-    def _rest(self, listener: Listener, error: Exception) -> None:
+    def _retry_later(self, listener: Listener, error: Exception) -> None:
         """Schedule a retry because no file descriptor or thread was available. The command waits in the meantime."""
         _log.warning("%s: cannot accept commands at the moment: %s. Retrying.", self._loop.name, error)
-        self._begun = False
-        self._loop.later(_AGAIN_SECONDS, partial(self._watch, listener))
+        self._starting = False
+        self._loop.later(_RETRY_SECONDS, partial(self._watch, listener))
 
     @property
     def in_use(self) -> bool:
@@ -156,7 +157,7 @@ class Control:
 
     # -- shutdown steps, in order
 
-    def wind_up(self) -> None:
+    def begin_shutdown(self) -> None:
         """Stop accepting commands, and ask the supervised programs to exit. Does not wait for them.
 
         Supervised programs are those started by `coord lock run` and `coord run-if-leader`.
@@ -164,24 +165,24 @@ class Control:
         with self._lock:
             self._ending = True
         if self._server is not None:
-            self._server.wind_up()
+            self._server.begin_shutdown()
 
-    def gave_back(self, timeout: float) -> bool:
+    def wait_for_programs(self, timeout: float) -> bool:
         """Wait until the supervised programs have exited.
 
         Returns False if some may keep running until their leases expire, in which case their locks must stay held.
         """
-        return self._server is None or self._server.gave_back(timeout)
+        return self._server is None or self._server.wait_for_programs(timeout)
 
     def close(self, timeout: float) -> None:
         """Give running commands `timeout` seconds to finish, then close all sockets.
 
         Call this after the event loop has ended.
         """
-        self.wind_up()
+        self.begin_shutdown()
         if self._server is not None:
             self._server.close(timeout)
-        elif self._begun:
-            self._made.wait(_END_SECONDS)
+        elif self._starting:
+            self._start_finished.wait(_END_SECONDS)
         if self._listener is not None:
             self._listener.close()

@@ -21,10 +21,10 @@ from coord.api.job_cleanup import commit_start
 from coord.api.job_rules import Period
 from coord.api.job_run import count
 from coord.control.errors import FAILED, NO_QUORUM, NOT_LEADER, USAGE, CommandError
-from coord.control.protocol import Gone
-from coord.control.requests import TIMEOUT_MAX, Operation, Request
-from coord.control.state_export import cut_state, report_hashes
-from coord.control.who_holds import list_locks, list_sessions
+from coord.control.lock_listing import list_locks, list_sessions
+from coord.control.protocol import ConnectionClosed
+from coord.control.requests import TIMEOUT_MAX, ControlOperation, ControlRequest
+from coord.control.state_export import report_hashes, snapshot_state
 from coord.errors import Conflict, Unavailable
 from coord.machine import commands
 from coord.machine.sessions import ENDING
@@ -42,14 +42,14 @@ _LOCKS_PER_ITEM = 20
 #: Options that the first release lacks. `coord doctor` of older releases fails on an unknown name in `options`.
 _LATER_OPTIONS = ("transaction_grace", "max_registers", "snapshot_bytes", "metric_patterns")
 
-OPERATIONS: dict[str, Operation] = {}
+OPERATIONS: dict[str, ControlOperation] = {}
 
 
 def _operation(name: str, *, needs_member: bool = False, timeout_max: float = TIMEOUT_MAX) -> Callable[[F], F]:
     """Register the decorated function as the operation `name`."""
 
     def register(function: F) -> F:
-        OPERATIONS[name] = Operation(name, function, needs_member, timeout_max)
+        OPERATIONS[name] = ControlOperation(name, function, needs_member, timeout_max)
         return function
 
     return register
@@ -60,7 +60,7 @@ def _operation(name: str, *, needs_member: bool = False, timeout_max: float = TI
 
 
 @_operation("status")
-def _status(request: Request) -> dict[str, Any]:
+def _status(request: ControlRequest) -> dict[str, Any]:
     status = {**asdict(request.node.status()), "control": request.statistics(), "operations": list(OPERATIONS)}
     if not status["members"]:  # never true of a stopped member's stored state, which has no loop
         engine = request.caller.running_loop().engine
@@ -70,7 +70,7 @@ def _status(request: Request) -> dict[str, Any]:
 
 
 @_operation("settings", needs_member=True)
-def _settings(request: Request, timeout: float) -> dict[str, Any]:
+def _settings(request: ControlRequest, timeout: float) -> dict[str, Any]:
     """Return the node's settings without secrets, its release, and the protocol versions that the members support."""
     replica = member_of(request.caller.running_loop())
     membership, options = replica.core.membership, asdict(request.node.options)
@@ -91,12 +91,12 @@ def _settings(request: Request, timeout: float) -> dict[str, Any]:
 
 
 @_operation("history")
-def _history(request: Request, timeout: float) -> list[dict[str, Any]]:
+def _history(request: ControlRequest, timeout: float) -> list[dict[str, Any]]:
     return [asdict(change) for change in request.node.cluster.history(timeout)]
 
 
 @_operation("transfer")
-def _transfer(request: Request, to: str | None, timeout: float) -> str | None:
+def _transfer(request: ControlRequest, to: str | None, timeout: float) -> str | None:
     status = request.node.status()
     if status.role not in ("leader", "client"):
         known = f"Run this command on {status.leader!r}." if status.leader else "It does not know of a leader."
@@ -113,7 +113,7 @@ def _transfer(request: Request, to: str | None, timeout: float) -> str | None:
 
 @_operation("member")
 def _member(
-    request: Request, change: str, name: str, address: str | None, learner: bool, force: bool, timeout: float
+    request: ControlRequest, change: str, name: str, address: str | None, learner: bool, force: bool, timeout: float
 ) -> None:
     cluster = request.node.cluster
     if change in ("add", "replace") and address is None:
@@ -137,13 +137,13 @@ def _member(
 
 
 @_operation("get")
-def _get(request: Request, key: str, linearizable: bool, timeout: float) -> dict[str, Any] | None:
+def _get(request: ControlRequest, key: str, linearizable: bool, timeout: float) -> dict[str, Any] | None:
     entry = request.node.config.entry(key, linearizable=linearizable, timeout=timeout)
     return None if entry is None else asdict(entry)
 
 
 @_operation("put")
-def _put(request: Request, key: str, value: Any, revision: int | None, ttl: float | None, timeout: float) -> int:
+def _put(request: ControlRequest, key: str, value: Any, revision: int | None, ttl: float | None, timeout: float) -> int:
     config = request.node.config
     if revision is None:
         return config.put(key, value, ttl=ttl, timeout=timeout)
@@ -151,13 +151,13 @@ def _put(request: Request, key: str, value: Any, revision: int | None, ttl: floa
 
 
 @_operation("delete")
-def _delete(request: Request, key: str, revision: int | None, timeout: float) -> bool:
+def _delete(request: ControlRequest, key: str, revision: int | None, timeout: float) -> bool:
     return request.node.config.delete(key, revision=revision, timeout=timeout)
 
 
 @_operation("commit")
 def _commit(
-    request: Request, revisions: dict[str, int], puts: list[Any], sequencer: str | None, timeout: float
+    request: ControlRequest, revisions: dict[str, int], puts: list[Any], sequencer: str | None, timeout: float
 ) -> bool:
     """Write each `(key, value, ttl)` in `puts` in a single transaction. Returns False on a conflict.
 
@@ -180,7 +180,7 @@ def _commit(
 
 @_operation("job_start")
 def _job_start(
-    request: Request,
+    request: ControlRequest,
     name: str,
     key: str,
     explicit: bool,
@@ -196,7 +196,7 @@ def _job_start(
 
 
 @_operation("job_ran")
-def _job_ran(request: Request, name: str, seconds: float, failed: bool, timeout: float) -> None:
+def _job_ran(request: ControlRequest, name: str, seconds: float, failed: bool, timeout: float) -> None:
     """Record a job run from `coord once run` in the metrics."""
     check_name(name, "job", NAME_BYTES_MAX)
     if not 0 <= seconds < math.inf:
@@ -206,25 +206,25 @@ def _job_ran(request: Request, name: str, seconds: float, failed: bool, timeout:
 
 
 @_operation("ls")
-def _ls(request: Request, prefix: str) -> None:
+def _ls(request: ControlRequest, prefix: str) -> None:
     request.send_pages(request.node.config.keys(prefix))
 
 
 @_operation("items")
-def _items(request: Request, prefix: str) -> None:
+def _items(request: ControlRequest, prefix: str) -> None:
     for pair in request.node.config.items(prefix):
         request.send(pair)
 
 
 @_operation("watch")
-def _watch(request: Request, prefix: str, from_revision: int | None, initial: bool) -> None:
+def _watch(request: ControlRequest, prefix: str, from_revision: int | None, initial: bool) -> None:
     watch = request.node.config.watch(prefix, from_revision=from_revision, initial=initial, timeout=_POLL_SECONDS)
     with watch:
         # The command sends no more data, so a readable socket means that the command or the server is closing it.
         while not wait_readable([request.connection.fileno()], 0.0):
             for event in watch:
                 request.send(asdict(event))
-    raise Gone
+    raise ConnectionClosed
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -233,7 +233,7 @@ def _watch(request: Request, prefix: str, from_revision: int | None, initial: bo
 
 @_operation("hold", timeout_max=math.inf)
 def _hold(
-    request: Request,
+    request: ControlRequest,
     kind: str,
     name: str,
     shared: bool,
@@ -259,18 +259,18 @@ def _hold(
 
 
 @_operation("locks")
-def _locks(request: Request, prefix: str) -> None:
+def _locks(request: ControlRequest, prefix: str) -> None:
     for locks in list_locks(request.caller, prefix, _LOCKS_PER_ITEM):
         request.send(locks)
 
 
 @_operation("sessions", needs_member=True)
-def _sessions(request: Request, timeout: float) -> None:
+def _sessions(request: ControlRequest, timeout: float) -> None:
     request.send_pages(list_sessions(request.caller, timeout))
 
 
 @_operation("end_session")
-def _end_session(request: Request, session: str, timeout: float) -> None:
+def _end_session(request: ControlRequest, session: str, timeout: float) -> None:
     request.node.cluster.end_session(int(session, 16), timeout=timeout)
 
 
@@ -279,24 +279,26 @@ def _end_session(request: Request, session: str, timeout: float) -> None:
 
 
 @_operation("transactions")
-def _transactions(request: Request, timeout: float) -> None:
+def _transactions(request: ControlRequest, timeout: float) -> None:
     for status in request.node.transactions.in_doubt(timeout=timeout):
         request.send(asdict(status))
 
 
 @_operation("transaction")
-def _transaction(request: Request, id: str, timeout: float) -> dict[str, Any]:
+def _transaction(request: ControlRequest, id: str, timeout: float) -> dict[str, Any]:
     return _described(request, request.node.transactions.status(id, timeout=timeout), timeout)
 
 
 @_operation("resolve")
-def _resolve(request: Request, id: str, outcome: str | None, finished: list[str], timeout: float) -> dict[str, Any]:
+def _resolve(
+    request: ControlRequest, id: str, outcome: str | None, finished: list[str], timeout: float
+) -> dict[str, Any]:
     # `resolve` rejects unknown outcomes.
     status = request.node.transactions.resolve(id, outcome=cast(Any, outcome), finished=finished, timeout=timeout)
     return _described(request, status, timeout)
 
 
-def _described(request: Request, status: TransactionStatus, timeout: float) -> dict[str, Any]:
+def _described(request: ControlRequest, status: TransactionStatus, timeout: float) -> dict[str, Any]:
     """Return the status as a dict, with a `foreign` flag that marks a transaction from another group.
 
     For such a transaction, the state "no longer known" does not mean that it was aborted.
@@ -309,13 +311,13 @@ def _described(request: Request, status: TransactionStatus, timeout: float) -> d
 
 
 @_operation("register_get")
-def _register_get(request: Request, name: str, timeout: float) -> dict[str, Any] | None:
+def _register_get(request: ControlRequest, name: str, timeout: float) -> dict[str, Any] | None:
     entry = request.node.register(name).entry(timeout=timeout)
     return None if entry is None else {"name": name, "value": entry.value, "version": entry.version}
 
 
 @_operation("register_set")
-def _register_set(request: Request, name: str, value: Any, version: int | None, timeout: float) -> int:
+def _register_set(request: ControlRequest, name: str, value: Any, version: int | None, timeout: float) -> int:
     register = request.node.register(name)
     if version is None:
         return register.set(value, timeout=timeout)
@@ -323,12 +325,12 @@ def _register_set(request: Request, name: str, value: Any, version: int | None, 
 
 
 @_operation("registers")
-def _registers(request: Request, prefix: str, decisions: bool, timeout: float) -> None:
+def _registers(request: ControlRequest, prefix: str, decisions: bool, timeout: float) -> None:
     request.send_pages(request.node.registers(prefix, decisions=decisions, timeout=timeout))
 
 
 @_operation("forget")
-def _forget(request: Request, name: str, timeout: float) -> bool:
+def _forget(request: ControlRequest, name: str, timeout: float) -> bool:
     return request.node.forget(name, timeout=timeout)
 
 
@@ -337,24 +339,24 @@ def _forget(request: Request, name: str, timeout: float) -> bool:
 
 
 @_operation("snapshot", needs_member=True)
-def _snapshot(request: Request, linearizable: bool, timeout: float) -> None:
+def _snapshot(request: ControlRequest, linearizable: bool, timeout: float) -> None:
     """Send the backup metadata, followed by the current state. This does not block writes."""
     if linearizable:
         request.node.config.entry("coord", linearizable=True, timeout=timeout)
-    description, cut = request.caller.running_loop().call(partial(cut_state, request.caller), timeout)
+    description, cut = request.caller.running_loop().call(partial(snapshot_state, request.caller), timeout)
     request.send(description)
     for chunk in cut.chunks(breathe):
         request.send_pages(chunk, _BYTES_PER_ITEM)
 
 
 @_operation("hash", needs_member=True)
-def _hash(request: Request, timeout: float) -> dict[str, Any]:
+def _hash(request: ControlRequest, timeout: float) -> dict[str, Any]:
     report: dict[str, Any] = request.caller.running_loop().call(partial(report_hashes, request.caller), timeout)
     return report
 
 
 @_operation("move")
-def _move(request: Request, step: list[Any], timeout: float) -> list[Any]:
+def _move(request: ControlRequest, step: list[Any], timeout: float) -> list[Any]:
     """Propose `commands.move` with the arguments in `step`, and return the fields of a `Progress`."""
     if [type(field) for field in step] not in ([], [int, str, str, str, str]):
         raise CommandError("The request is not a valid move step.", USAGE)
@@ -364,7 +366,7 @@ def _move(request: Request, step: list[Any], timeout: float) -> list[Any]:
 
 
 @_operation("move_keys")
-def _move_keys(request: Request, timeout: float) -> None:
+def _move_keys(request: ControlRequest, timeout: float) -> None:
     """Send all config keys, except ephemeral keys and internal session keys."""
     for key, record in request.caller.config_as_of(True, timeout).range("")[1]:
         if not record.session and not key.startswith(ENDING):

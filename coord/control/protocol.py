@@ -39,7 +39,7 @@ class BadControlFrame(Exception):
     """The data is not a valid frame of the control protocol."""
 
 
-class Gone(Exception):
+class ConnectionClosed(Exception):
     """The other side closed the connection between two frames."""
 
 
@@ -54,8 +54,8 @@ def send_frame(connection: socket.socket, message: object) -> None:
 def receive_frame(connection: socket.socket, deadline: float | None = None) -> Any:
     """Receive and decode the next frame.
 
-    `deadline` is a time on `coord.system.clock`, or None to use the socket's timeout. Raises Gone if the connection
-    closes between frames, BadControlFrame for malformed data, and TimeoutError after the deadline.
+    `deadline` is a time on `coord.system.clock`, or None to use the socket's timeout. Raises ConnectionClosed if the
+    connection closes between frames, BadControlFrame for malformed data, and TimeoutError after the deadline.
     """
     head = _receive(connection, _LENGTH.size, deadline, starting=True)
     (length,) = _LENGTH.unpack(head)
@@ -83,7 +83,7 @@ def _receive(connection: socket.socket, length: int, deadline: float | None, *, 
         part = connection.recv(min(CHUNK_BYTES, length - len(data)))
         if not part:
             if starting and not data:
-                raise Gone
+                raise ConnectionClosed
             raise BadControlFrame(f"the connection closed after {len(data)} of {length} bytes")
         data += part
     return bytes(data)

@@ -13,10 +13,10 @@ from coord.api.caller import Caller
 from coord.api.coordinator import Coordinator
 from coord.api.local_view import LocalView
 from coord.control.errors import TIMEOUT, USAGE, CommandError, exit_code
-from coord.control.held_locks import Holds
+from coord.control.held_locks import CommandHolds
+from coord.control.lock_listing import has_quorum
 from coord.control.protocol import ITEM, VERSION, BadControlFrame, send_frame
 from coord.control.stored_state import StoredView
-from coord.control.who_holds import has_quorum
 from coord.errors import CoordError, Unavailable
 
 #: The longest timeout of a request, in seconds, unless its operation allows more.
@@ -24,12 +24,12 @@ TIMEOUT_MAX = 3600.0
 _ROWS_PER_ITEM = 100
 
 
-class Request(NamedTuple):
+class ControlRequest(NamedTuple):
     """The context of one request, which every operation gets as its first argument."""
 
     node: Coordinator
     caller: Caller
-    holds: Holds
+    holds: CommandHolds
     #: Where the member listens for other members, and whether it uses keys there.
     bind: str | None
     encrypted: bool
@@ -54,10 +54,10 @@ class Request(NamedTuple):
 
 
 @dataclass(frozen=True, eq=False, repr=False)
-class Operation:
+class ControlOperation:
     """An operation of the control protocol.
 
-    A request must pass exactly the arguments that `function` takes after its `Request`, with the annotated types.
+    A request must pass exactly the arguments that `function` takes after its first parameter, with the annotated types.
     """
 
     name: str
@@ -84,7 +84,7 @@ class Operation:
             raise BadControlFrame(f"{self.name}: timeout must be between 0 and {self.timeout_max:g} seconds")
         return arguments
 
-    def run(self, request: Request, arguments: dict[str, Any]) -> object:
+    def run(self, request: ControlRequest, arguments: dict[str, Any]) -> object:
         """Run the operation with checked arguments, and return its result."""
         if self.needs_member and not isinstance(request.caller.view, LocalView | StoredView):
             raise CommandError(
@@ -94,7 +94,7 @@ class Operation:
         return self.function(request, **arguments)
 
 
-def parse_request(frame: object, operations: Mapping[str, Operation]) -> tuple[Operation, dict[str, Any]]:
+def parse_request(frame: object, operations: Mapping[str, ControlOperation]) -> tuple[ControlOperation, dict[str, Any]]:
     """Return the operation and the arguments in `frame`.
 
     Raises BadControlFrame if the frame is malformed, and CommandError if it has a different protocol version.

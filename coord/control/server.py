@@ -17,11 +17,11 @@ from typing import Any
 from coord.api.caller import caller_of
 from coord.api.coordinator import Coordinator
 from coord.control.errors import FAILED, USAGE, CommandError
-from coord.control.held_locks import Holds
+from coord.control.held_locks import CommandHolds
 from coord.control.listener import Listener
 from coord.control.operations import OPERATIONS
-from coord.control.protocol import DONE, ERROR, BadControlFrame, Gone, receive_frame, send_frame
-from coord.control.requests import Request, parse_request
+from coord.control.protocol import DONE, ERROR, BadControlFrame, ConnectionClosed, receive_frame, send_frame
+from coord.control.requests import ControlRequest, parse_request
 from coord.errors import CoordError
 from coord.system.clock import clock
 from coord.system.descriptors import owned_socket, owned_socket_pair
@@ -32,7 +32,7 @@ _log = blocking_logger("coord.cli")
 
 CONNECTIONS_MAX = 64
 #: Seconds after which a connection that is idle or not reading is closed.
-_PATIENCE_SECONDS = 30.0
+_IDLE_SECONDS = 30.0
 #: Seconds to wait for the threads to exit after their connections are closed.
 _END_SECONDS = 1.0
 
@@ -63,8 +63,8 @@ class ControlServer:
         #: Re-entrant, because a signal handler may close the server.
         self._lock = threading.RLock()
         self._connections: dict[socket.socket, threading.Thread] = {}
-        self._holds = Holds(caller_of(node), directory)
-        self._request = partial(Request, node, caller_of(node), self._holds, bind, encrypted, self._statistics)
+        self._holds = CommandHolds(caller_of(node), directory)
+        self._request = partial(ControlRequest, node, caller_of(node), self._holds, bind, encrypted, self._statistics)
         self._wake_read, self._wake_write = owned_socket_pair()
         self._thread = threading.Thread(target=self._accept, name="coord-control", daemon=True)
         try:
@@ -82,18 +82,18 @@ class ControlServer:
     def listener_changed(self) -> None:
         """Wake the accept thread after `Listener.replace`, because the thread may still be polling the old socket.
 
-        Must not be called during or after `wind_up`.
+        Must not be called during or after `begin_shutdown`.
         """
         self._wake_write.send(b"x")
 
-    def wind_up(self) -> None:
+    def begin_shutdown(self) -> None:
         """Stop accepting requests, and ask commands that hold a lock to terminate their programs.
 
         In-flight requests continue. Idempotent.
         """
         with self._lock:
             closing, self._closing = self._closing, True
-        self._holds.wind_up()
+        self._holds.begin_shutdown()
         if not closing:
             self._wake_write.send(b"x")
             self._thread.join()
@@ -101,15 +101,15 @@ class ControlServer:
             self._wake_read.close()
             self._wake_write.close()
 
-    def gave_back(self, timeout: float) -> bool:
-        """Wait until all supervised programs have exited. See `Holds.gave_back`."""
-        return self._holds.gave_back(timeout)
+    def wait_for_programs(self, timeout: float) -> bool:
+        """Wait until all supervised programs have exited. See `CommandHolds.wait_for_programs`."""
+        return self._holds.wait_for_programs(timeout)
 
     def close(self, timeout: float) -> None:
         """Give in-flight requests `timeout` seconds to finish, then close their connections. Idempotent."""
         deadline = clock() + timeout
-        self.wind_up()
-        self.gave_back(timeout)
+        self.begin_shutdown()
+        self.wait_for_programs(timeout)
         with self._lock:
             connections = list(self._connections.items())
         for connection, thread in connections:
@@ -142,7 +142,7 @@ class ControlServer:
                 self._begin(connection)
 
     def _begin(self, connection: socket.socket) -> None:
-        connection.settimeout(_PATIENCE_SECONDS)
+        connection.settimeout(_IDLE_SECONDS)
         thread = threading.Thread(target=self._serve, args=(connection,), name="coord-control-request", daemon=True)
         problem = f"{CONNECTIONS_MAX} commands are already running; try again later"
         with self._lock:
@@ -162,7 +162,7 @@ class ControlServer:
         try:
             while not self._closing:
                 self._answer(connection)
-        except (Gone, TimeoutError, ConnectionError):
+        except (ConnectionClosed, TimeoutError, ConnectionError):
             pass
         except CommandError as error:
             self.dropped += 1
@@ -187,7 +187,7 @@ class ControlServer:
         return {"address": self.address.text, "served": self.served, "dropped": self.dropped}
 
 
-def answer_next(request: Request) -> None:
+def answer_next(request: ControlRequest) -> None:
     """Receive one request, run its operation, and send the result or the error.
 
     Connection errors and the errors of `parse_request` propagate to the caller.
@@ -200,7 +200,7 @@ def answer_next(request: Request) -> None:
         _reply(connection, ERROR, error.code, str(error))
     except CoordError as error:
         _reply(connection, ERROR, request.exit_code(error), str(error))
-    except (Gone, OSError, BadControlFrame):
+    except (ConnectionClosed, OSError, BadControlFrame):
         raise
     except (ValueError, TypeError) as error:
         # These errors come from an invalid key or value, so report them as usage errors.

@@ -17,7 +17,7 @@ FORMAT_VERSION = 1
 
 
 @dataclass(slots=True, frozen=True)
-class Saved:
+class BackupMetadata:
     """The metadata of a backup file."""
 
     group: str
@@ -60,13 +60,13 @@ def report_hashes(caller: Caller) -> dict[str, Any]:
         "applied_index": machine.applied_index,
         "state_hash": f"{machine.state_hash:016x}",
         "reports": [
-            [index, {name: f"{value:016x}" for name, value in told.items()}]
-            for index, told in sorted(machine.hash_reports.items())
+            [index, {name: f"{value:016x}" for name, value in reported.items()}]
+            for index, reported in sorted(machine.hash_reports.items())
         ],
     }
 
 
-def cut_state(caller: Caller) -> tuple[bytes, Cut]:
+def snapshot_state(caller: Caller) -> tuple[bytes, Cut]:
     """Return the encoded backup metadata and a snapshot of this member's current state. Call it on the loop thread.
 
     The code that writes the file must fill in the size and sha256.
@@ -75,7 +75,7 @@ def cut_state(caller: Caller) -> tuple[bytes, Cut]:
     core, machine, identity = replica.core, replica.machine, replica.identity
     cut, index = machine.cut(), machine.applied_index
     membership_index, membership = core.history.at(index)
-    saved = Saved(
+    saved = BackupMetadata(
         group=caller.group,
         cluster_id=identity.cluster_id,
         member=caller.name,

@@ -161,7 +161,7 @@ class MemberBackend:
         if os.getpid() != self._caller.pid or loop is None:
             return
         deadline = loop.clock() + timeout
-        self._control.wind_up()
+        self._control.begin_shutdown()
         stopped = end_work(self._caller, timeout)
         if self._unexpose is not None:
             self._unexpose()
@@ -170,7 +170,7 @@ class MemberBackend:
             _left_at_work.add(self._place())
         # The same applies to programs of `coord lock run`. Wait for them, but leave time to transfer leadership.
         left = deadline - min(1.0, timeout / 5) - loop.clock()
-        stopped = self._control.gave_back(left) and stopped
+        stopped = self._control.wait_for_programs(left) and stopped
         self._leave(loop, deadline - loop.clock(), stopped)
         loop.stop(max(0.0, deadline - loop.clock()), end_session=stopped)
         if stopped and self._life is not None:
@@ -435,10 +435,10 @@ def _give_up_vote(loop: Loop, timeout: float) -> None:
 
 def _stop_forgotten(loop: Loop, control: Control, unexpose: Callable[[], None] | None, life: LifeLock | None) -> None:
     """Stop a node that was garbage collected. No leader-only tasks can still be running at this point."""
-    control.wind_up()
+    control.begin_shutdown()
     if unexpose is not None:
         unexpose()
-    loop.stop(5.0, end_session=control.gave_back(5.0))
+    loop.stop(5.0, end_session=control.wait_for_programs(5.0))
     control.close(0.0)
     if life is not None:
         life.release()

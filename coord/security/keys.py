@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from coord.errors import ConfigurationError
-from coord.security.permissions import NONE, USUAL, Rights, read_rights
+from coord.security.permissions import DEFAULT_PERMISSIONS, NO_PERMISSIONS, Permissions, parse_permissions
 from coord.system.logs import Log
 from coord.system.paths import expand_path
 from coord.system.texts import decode_settings
@@ -37,14 +37,14 @@ _PUBLISHED = {
 }
 
 
-class _Entry(NamedTuple):
+class _TrustedKey(NamedTuple):
     """A trusted public key, with the role and the name that the key's owner is allowed to use."""
 
     role: str
     name: str
     public: bytes
     #: The permissions of a client with this key.
-    rights: Rights = USUAL
+    permissions: Permissions = DEFAULT_PERMISSIONS
 
 
 class Keys:
@@ -77,7 +77,7 @@ class Keys:
             raise ConfigurationError("This secret key is publicly known and is not safe to use. Run coord keygen.")
         self._path: str | None = None
         self._stamp: tuple[int, int, int] | None = None
-        self._entries: list[_Entry] | None = None
+        self._entries: list[_TrustedKey] | None = None
         if members is not None or clients is not None:
             self._entries = [*_read_mapping(MEMBER, members or {}), *_read_mapping(CLIENT, clients or {})]
 
@@ -148,15 +148,15 @@ class Keys:
             if entry.public == public
         )
 
-    def rights(self, public: bytes, name: str) -> Rights | None:
+    def rights(self, public: bytes, name: str) -> Permissions | None:
         """Return the permissions of client `name`, which authenticated with `public`. None means full access."""
         if self._entries is None or not public:
             return None
         owner = name.partition("~")[0]
         for entry in self._entries:
             if entry.public == public and (entry.role == MEMBER or fnmatchcase(owner, entry.name)):
-                return None if entry.role == MEMBER else entry.rights
-        return NONE
+                return None if entry.role == MEMBER else entry.permissions
+        return NO_PERMISSIONS
 
     def to_row(self) -> tuple[object, ...]:
         """Serialize all keys, including the secret, for another process of the same user on this machine."""
@@ -170,7 +170,7 @@ class Keys:
         secret, entries, path = row
         keys = cls(secret)
         if entries is not None:
-            keys._entries = [_Entry(entry[0], entry[1], entry[2], Rights(*entry[3])) for entry in entries]
+            keys._entries = [_TrustedKey(entry[0], entry[1], entry[2], Permissions(*entry[3])) for entry in entries]
         keys._path = path
         return keys
 
@@ -222,13 +222,13 @@ def _parse_key(text: object, field: str) -> bytes:
     return bytes.fromhex(text.strip())
 
 
-def _read_mapping(role: str, keys: Mapping[str, str | Sequence[str]]) -> Iterable[_Entry]:
+def _read_mapping(role: str, keys: Mapping[str, str | Sequence[str]]) -> Iterable[_TrustedKey]:
     for name, given in keys.items():
         for text in [given] if isinstance(given, str) else given:
             yield _entry(role, name, text, f"{role}s[{name!r}]")
 
 
-def _entry(role: str, name: str, text: str, where: str) -> _Entry:
+def _entry(role: str, name: str, text: str, where: str) -> _TrustedKey:
     if not name or not name.isascii() or not name.isprintable() or {" ", "~"} & {*name}:
         raise ConfigurationError(f"{where}: {name!r} is not a valid {role} name")
     if role == MEMBER and {"?", "["} & {*name}:
@@ -242,7 +242,7 @@ def _entry(role: str, name: str, text: str, where: str) -> _Entry:
     if words and role == MEMBER:
         raise ConfigurationError(f"{where}: {words[0]!r} applies only to clients. Members always have full access.")
     try:
-        return _Entry(role, name, public, read_rights(words))
+        return _TrustedKey(role, name, public, parse_permissions(words))
     except ValueError as error:
         raise ConfigurationError(f"{where}: {error}") from error
 
@@ -262,7 +262,7 @@ def _read_secret(path: str) -> str:
     return lines[0][0]
 
 
-def _read_list(path: str) -> list[_Entry]:
+def _read_list(path: str) -> list[_TrustedKey]:
     text, found = _read(path)
     if found.st_mode & 0o022:
         raise ConfigurationError(f"{path} is writable by users other than its owner. Run chmod go-w {path}")

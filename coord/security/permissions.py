@@ -22,10 +22,10 @@ UPDATE = "update:"
 TRANSACTIONS = "coord/transactions/"
 _ENDING = ENDING.encode()
 READ, WRITE, LOCK, ADMIN = "read", "write", "lock", "admin"
-_HOW_TO_SAY_IT = "read=PREFIX, write=PREFIX, lock=PREFIX or admin"
+_SYNTAX = "read=PREFIX, write=PREFIX, lock=PREFIX or admin"
 
 
-class Rights(NamedTuple):
+class Permissions(NamedTuple):
     """The key and lock name prefixes that a client may access. Write permission includes read permission."""
 
     #: Prefixes of the keys that the client may read, and of the locks and elections that it may observe.
@@ -65,26 +65,26 @@ class Rights(NamedTuple):
             return self._lock(TRANSACTIONS)
         return self._lock(command[4]) if kind >= commands.ACQUIRE else ""
 
-    def denies_question(self, question: str, arguments: tuple[Any, ...]) -> str:
+    def denies_query(self, query: str, arguments: tuple[Any, ...]) -> str:
         """Return the permission that this client lacks for a query, or "" if the query is allowed.
 
         See `coord.wire.client_messages.Ask` for the queries.
         """
-        if question in ("transfer", "change"):
+        if query in ("transfer", "change"):
             return "" if self.admin else f"transfer leadership or change the membership (requires {ADMIN})"
-        if question == "report":
+        if query == "report":
             return "" if "" in self.read else "read the status report (requires read access to all keys)"
-        if question == "register" and len(arguments) > 2 and type(arguments[2]) is str:
+        if query == "register" and len(arguments) > 2 and type(arguments[2]) is str:
             return (self._write if arguments[1] in WRITES else self._read)(arguments[2][1:])
-        if question == "stem":
+        if query == "stem":
             return self._lock(TRANSACTIONS)
-        if question in ("transaction", "transactions"):
+        if query in ("transaction", "transactions"):
             return self.denies_observing(TRANSACTIONS)
         if not arguments or type(arguments[0]) is not str:
             return ""
-        if question in ("get", "range", "count"):
+        if query in ("get", "range", "count"):
             return self._read(arguments[0])
-        return self.denies_observing(arguments[0]) if question in ("lock", "locks", "leader", "pins") else ""
+        return self.denies_observing(arguments[0]) if query in ("lock", "locks", "leader", "pins") else ""
 
     def denies_watch(self, prefix: str) -> str:
         return self._read(prefix)
@@ -123,27 +123,27 @@ def not_allowed(what: str) -> AuthenticationError:
 
 
 #: Default client permissions: all config keys and locks, but no admin operations.
-USUAL = Rights(("",), ("",), ("",), False)
+DEFAULT_PERMISSIONS = Permissions(("",), ("",), ("",), False)
 #: Permissions of a client whose key was revoked.
-NONE = Rights((), (), (), False)
+NO_PERMISSIONS = Permissions((), (), (), False)
 
 
-def read_rights(words: Iterable[str]) -> Rights:
+def parse_permissions(words: Iterable[str]) -> Permissions:
     """Parse the permissions at the end of a line in the key list. Raises ValueError for an unknown permission."""
     found: dict[str, list[str]] = {READ: [], WRITE: [], LOCK: []}
-    admin = any_said = False
+    admin = has_prefix = False
     for word in words:
         kind, equals, prefix = word.partition("=")
         if kind in found and equals:
             found[kind].append(prefix)
-            any_said = True
+            has_prefix = True
         elif word == ADMIN:
             admin = True
         else:
-            raise ValueError(f"{word!r} is not a permission. Expected {_HOW_TO_SAY_IT}.")
-    if not any_said:
-        return USUAL._replace(admin=admin)
-    return Rights(tuple(found[READ]), tuple(found[WRITE]), tuple(found[LOCK]), admin)
+            raise ValueError(f"{word!r} is not a permission. Expected {_SYNTAX}.")
+    if not has_prefix:
+        return DEFAULT_PERMISSIONS._replace(admin=admin)
+    return Permissions(tuple(found[READ]), tuple(found[WRITE]), tuple(found[LOCK]), admin)
 
 
 def _first(problems: Iterable[str]) -> str:

@@ -6,7 +6,7 @@ from collections import deque
 
 from coord.machine import replies
 from coord.member.clients.side_calls import SideCall
-from coord.security.permissions import Rights
+from coord.security.permissions import Permissions
 from coord.system.processes import Process
 from coord.wire.client_messages import Attach
 from coord.wire.frame import Identity
@@ -56,7 +56,7 @@ class Client:
         #: Its connection's public key, or b"". Kept here because the transport's cache of keys is bounded.
         self.key = b""
         #: The client's permissions, or None if it is unrestricted.
-        self.rights: Rights | None = None
+        self.rights: Permissions | None = None
         #: The client's process, if it runs on this member's machine.
         self.process: Process | None = None
         self.heard_at = now

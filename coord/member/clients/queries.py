@@ -207,7 +207,7 @@ class QueryService:
 
     def _try(self, pending: _Pending) -> None:
         ask, rights = pending.ask, pending.client.rights
-        denied = rights.denies_question(ask.question, ask.arguments) if rights is not None else ""
+        denied = rights.denies_query(ask.question, ask.arguments) if rights is not None else ""
         if denied:
             self._answer(pending, DENIED, denied)
             return

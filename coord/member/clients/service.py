@@ -31,7 +31,7 @@ from coord.member.clients.subscriptions import SubscriptionService
 from coord.member.clients.welcome import members_of, welcome
 from coord.options import Options
 from coord.raft.batch import ENTRY_OVERHEAD_BYTES, encode_entry
-from coord.security.permissions import Rights
+from coord.security.permissions import Permissions
 from coord.system.logs import Log
 from coord.wire.client_codec import decode_from_client, encode, is_client_kind, kind_number
 from coord.wire.client_messages import (
@@ -101,7 +101,7 @@ class Service:
         #: Also set by the driver: look up the public key of a connection that has just sent a frame, and a client's
         #: permissions by key and name.
         self.key_of: Callable[[bytes], bytes | None] = lambda route: b""
-        self.rights_of: Callable[[bytes, str], Rights | None] = lambda key, name: None
+        self.rights_of: Callable[[bytes, str], Permissions | None] = lambda key, name: None
         #: Also set by the driver: the response to `Hello` while this member accepts no clients, and why it is not
         #: ready.
         self.declined: Callable[[], Declined | None] = lambda: None

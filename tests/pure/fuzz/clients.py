@@ -22,7 +22,7 @@ from coord.options import Options
 from coord.raft.batch import encode_entry
 from coord.raft.membership import ADD, Change
 from coord.raft.messages import Propose
-from coord.security.permissions import Rights
+from coord.security.permissions import Permissions
 from coord.storage.volatile import VolatileStorage
 from coord.wire import client_codec, peer_codec
 from coord.wire import frame as frames
@@ -137,7 +137,7 @@ class World:
         replica.service.reply = self._reply
         what = chooser.byte()
         if what & 1:
-            rights = Rights(("db/",), ("é/", "t/"), ("jobs/",), what & 2 == 2)
+            rights = Permissions(("db/",), ("é/", "t/"), ("jobs/",), what & 2 == 2)
             replica.service.rights_of = lambda key, name: rights
         self.turn()
         self.client = Identity(_OWNER, 0xAB12CD, _HOME.fingerprint, replica.identity.group_number)

@@ -195,7 +195,7 @@ def test_the_snapshot_has_rows_of_every_kind() -> None:
 def test_a_saved_snapshot(tmp_path: Path, rewrite: bool) -> None:
     """What `coord snapshot save` writes."""
     machine = samples.machine_at(22)
-    said = saved_snapshot.Saved(
+    said = saved_snapshot.BackupMetadata(
         *("orders", f"{A.fingerprint:016x}{samples.GROUP_NUMBER:016x}", "a", 22, samples.TERM, machine.time),
         *(samples.MEMBERSHIP_SAMPLE, 4, 0, b"", machine.state_hash),
     )

@@ -9,7 +9,7 @@ from coord.api.job_records import NEWEST, RECORDS, RESTS
 from coord.machine import command_checks, commands, replies
 from coord.machine.commands import CLOSED, HANDED_OVER, OPEN
 from coord.machine.state_snapshot import read_state
-from coord.security.permissions import read_rights
+from coord.security.permissions import parse_permissions
 from coord.wire.client_messages import PAGE_BYTES, pages_of
 from machine.test_transactions import ID, apply, machine_after, spoiled
 
@@ -99,8 +99,8 @@ def test_many_refusals_with_a_long_address_fit_in_messages():
 
 def test_version_and_rights():
     assert replies.is_too_new(apply(machine_after(version=1), CLOSE))
-    assert read_rights([]).denies(CLOSE) and read_rights(["admin", "read=some"]).denies(CLOSE)
-    assert not read_rights(["admin"]).denies(CLOSE) and not read_rights(["admin", "read="]).denies(CLOSE)
+    assert parse_permissions([]).denies(CLOSE) and parse_permissions(["admin", "read=some"]).denies(CLOSE)
+    assert not parse_permissions(["admin"]).denies(CLOSE) and not parse_permissions(["admin", "read="]).denies(CLOSE)
 
 
 @pytest.mark.parametrize("payloads", [[CLOSE], [CLOSE, UNDO]], ids=len)

@@ -11,7 +11,7 @@ from coord.engine.lease import HoldLease
 from coord.machine import command_checks, commands, replies
 from coord.machine.state_snapshot import DamagedState, read_state
 from coord.options import Options
-from coord.security.permissions import read_rights
+from coord.security.permissions import parse_permissions
 from machine.test_transactions import HOLD, ID, apply, machine_after, spoiled
 
 RENEW, WAIT = commands.renew_hold(7, 2, 0, "job", 1, 10), commands.acquire(7, 3, 0, "job", ttl=5, delay=3)
@@ -26,8 +26,8 @@ def holders_at(machine, time):
 @each
 def test_version_and_rights(payload):
     assert replies.is_too_new(apply(machine_after(version=1), payload))
-    assert read_rights(["lock=other", "write="]).denies(payload)
-    assert not read_rights(["lock=job"]).denies(payload)
+    assert parse_permissions(["lock=other", "write="]).denies(payload)
+    assert not parse_permissions(["lock=job"]).denies(payload)
 
 
 @each

@@ -13,7 +13,7 @@ from coord.machine.records import Change, Record
 from coord.machine.sessions import ENDING
 from coord.machine.state_snapshot import nothing, read_state
 from coord.remote.subscriptions import Mirror
-from coord.security.permissions import USUAL, read_rights
+from coord.security.permissions import DEFAULT_PERMISSIONS, parse_permissions
 from machine.test_transactions import ID, apply, machine_after, spoiled
 
 PUT = commands.put(7, 2, 0, "p/k", b"v")
@@ -100,15 +100,15 @@ def test_too_many_keys_are_not_deleted():
 
 @each
 def test_rights(payload):
-    assert not read_rights(["write=p/"]).denies(payload)
-    assert read_rights(["write=q/", "lock="]).denies(payload)
-    assert bool(read_rights(["read=p/"]).denies(payload)) == (payload != COMPARE)
-    assert bool(read_rights(["write=p/k"]).denies(payload)) == (payload == DELETE)
+    assert not parse_permissions(["write=p/"]).denies(payload)
+    assert parse_permissions(["write=q/", "lock="]).denies(payload)
+    assert bool(parse_permissions(["read=p/"]).denies(payload)) == (payload != COMPARE)
+    assert bool(parse_permissions(["write=p/k"]).denies(payload)) == (payload == DELETE)
 
 
 @pytest.mark.parametrize("begins", [b"\x95", b"\x95\xcc", b"\xdc\x00\x05"])
 @pytest.mark.parametrize("prefix", [ENDING[:1], ENDING, ENDING + "0"])
 def test_only_an_admin_deletes_what_ends_sessions(begins, prefix):
     payload = begins + commands.delete_prefix(7, 9, 0, prefix)[1:]
-    assert "admin" in USUAL.denies(payload)
-    assert not read_rights(["admin"]).denies(payload)
+    assert "admin" in DEFAULT_PERMISSIONS.denies(payload)
+    assert not parse_permissions(["admin"]).denies(payload)

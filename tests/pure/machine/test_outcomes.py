@@ -12,7 +12,7 @@ from coord.machine.move import Progress
 from coord.machine.outcomes import RETENTION, Outcomes
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import MAGIC, DamagedState, read_state
-from coord.security.permissions import read_rights
+from coord.security.permissions import parse_permissions
 from machine.test_transactions import spoiled
 
 HOUR = RETENTION // 24
@@ -231,5 +231,5 @@ def test_damage_to_any_field_is_found():
 
 def test_reporting_a_branch_needs_the_permission_for_transactions():
     payload = commands.report_branch(1, 1, 0, id_of(9, 1), "db@1", None)
-    assert read_rights(["lock=job"]).denies(payload)
-    assert not read_rights(["lock=coord/transactions/"]).denies(payload)
+    assert parse_permissions(["lock=job"]).denies(payload)
+    assert not parse_permissions(["lock=coord/transactions/"]).denies(payload)

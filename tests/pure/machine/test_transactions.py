@@ -13,7 +13,7 @@ from coord.machine import command_checks, commands, replies
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import MAGIC, DamagedState, read_state
 from coord.machine.transaction_table import TransactionTable
-from coord.security.permissions import USUAL, read_rights
+from coord.security.permissions import DEFAULT_PERMISSIONS, parse_permissions
 
 ID = "00000000000000ab-2-1"
 HOLD = commands.compare_hold("job", 7, 1, (1 << 39) + 3)
@@ -104,8 +104,10 @@ def test_numbers_are_closed_alike_in_any_order():
 
 def test_rights():
     needed = ["write=k", "read=e", "lock=job", "lock=coord/transactions/"]
-    assert not any(rights.denies(payload) for rights in (USUAL, read_rights(needed)) for payload in COMMANDS)
-    assert all(read_rights(set(needed) - {one}).denies(COMMANDS[0]) for one in needed)
-    without = read_rights(needed[:-1])
+    assert not any(
+        rights.denies(payload) for rights in (DEFAULT_PERMISSIONS, parse_permissions(needed)) for payload in COMMANDS
+    )
+    assert all(parse_permissions(set(needed) - {one}).denies(COMMANDS[0]) for one in needed)
+    without = parse_permissions(needed[:-1])
     assert all(map(without.denies, COMMANDS))
-    assert all(without.denies_question(question, ()) for question in ("stem", "transaction", "transactions"))
+    assert all(without.denies_query(question, ()) for question in ("stem", "transaction", "transactions"))

@@ -8,7 +8,7 @@ import pytest
 
 from coord.errors import ConfigurationError
 from coord.security.keys import Keys, generate
-from coord.security.permissions import NONE, Rights
+from coord.security.permissions import NO_PERMISSIONS, Permissions
 
 CLIENT = "c1" * 32
 MEMBER = f"member a {'a1' * 32}\n"
@@ -26,7 +26,7 @@ def load(line: str, encoding: str = "utf-8") -> Keys:
     return Keys.load("key", "allowed")
 
 
-def rights(keys: Keys) -> Rights | None:
+def rights(keys: Keys) -> Permissions | None:
     return keys.rights(bytes.fromhex(CLIENT), "w~1")
 
 
@@ -35,7 +35,7 @@ def rights(keys: Keys) -> Rights | None:
     [("write=#general/", "#general/"), ("write=chat/#1/ # admin", "chat/#1/"), ("write=a\t#admin", "a")],
 )
 def test_a_comment_starts_only_after_white_space(words: str, prefix: str) -> None:
-    assert rights(load(f"client w {CLIENT} {words}")) == Rights((), (prefix,), (), False)
+    assert rights(load(f"client w {CLIENT} {words}")) == Permissions((), (prefix,), (), False)
 
 
 def test_a_hash_directly_after_the_key_is_refused() -> None:
@@ -45,7 +45,7 @@ def test_a_hash_directly_after_the_key_is_refused() -> None:
 
 @pytest.mark.parametrize("separator", "\v\f\x1c\x85\u2028")
 def test_only_a_line_end_ends_a_comment(separator: str) -> None:
-    assert rights(load(f"# revoked:{separator}client w {CLIENT}")) == NONE
+    assert rights(load(f"# revoked:{separator}client w {CLIENT}")) == NO_PERMISSIONS
 
 
 def test_a_revocation_arrives_after_a_change_of_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -53,10 +53,10 @@ def test_a_revocation_arrives_after_a_change_of_directory(tmp_path: Path, monkey
     monkeypatch.chdir("/")
     (tmp_path / "allowed").write_text(MEMBER)
     keys.refresh()
-    assert rights(keys) == NONE
+    assert rights(keys) == NO_PERMISSIONS
 
 
 def test_a_windows_code_page_is_accepted_in_comment_lines_only() -> None:
-    assert rights(load(f"# café\r\nclient w {CLIENT} read=a\r\n", "cp1252")) == Rights(("a",), (), (), False)
+    assert rights(load(f"# café\r\nclient w {CLIENT} read=a\r\n", "cp1252")) == Permissions(("a",), (), (), False)
     with pytest.raises(ConfigurationError, match="allowed: line 3 is not UTF-8"):
         load(f"# café\r\nclient w {CLIENT} read=café\r\n", "cp1252")

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from coord.control.client import control_address
 from coord.control.listener import target_of
-from coord.control.protocol import DONE, HELD, ITEM, LEASE, FrameReader, Gone, receive_frame, send_frame
+from coord.control.protocol import DONE, HELD, ITEM, LEASE, ConnectionClosed, FrameReader, receive_frame, send_frame
 from coord.system.clock import clock
 from coord.transports.address import Address
 from support.waiting import MAX_WAIT
@@ -179,7 +179,7 @@ class ToldNode:
             self.hang_up()
             self._connection, _ = self._listener.accept()
             self._connection.settimeout(MAX_WAIT)
-            with suppress(Gone):
+            with suppress(ConnectionClosed):
                 version, operation, arguments = receive_frame(self._connection)
                 assert (version, operation) == (1, "hold")
                 return dict(arguments)
@@ -201,7 +201,7 @@ class ToldNode:
         """What the asker says next; None when it is gone."""
         try:
             return receive_frame(self._connection)
-        except Gone:
+        except ConnectionClosed:
             return None
 
     def done(self) -> None:

@@ -148,7 +148,7 @@ def test_values_that_the_map_refuses_are_the_askers_mistake(
     server: ControlServer, operation: str, arguments: dict[str, Any], problem: str
 ) -> None:
     with ControlClient(server.address) as client, pytest.raises(CommandError, match=problem) as caught:
-        list(client._ask(operation, arguments, MAX_WAIT))
+        list(client._request(operation, arguments, MAX_WAIT))
     assert caught.value.code == USAGE
     assert server.dropped == 0
 
@@ -166,7 +166,7 @@ def test_every_key_is_listed_however_many(server: ControlServer, node: coord.Nod
     for future in futures:
         future.result(MAX_WAIT)
     with ControlClient(server.address) as client:
-        pages = list(client.stream("ls", patience=MAX_WAIT, prefix="k/"))
+        pages = list(client.stream("ls", reply_timeout=MAX_WAIT, prefix="k/"))
     assert [key for page in pages for key in page] == [f"k/{number:04d}" for number in range(250)]
     assert len(pages) == 3
 

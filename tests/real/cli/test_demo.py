@@ -15,15 +15,16 @@ import pytest
 from cli.examples import is_as_said
 from cli.harness import Process
 from cli.terminal import CTRL_C, StartTerminal
-from coord.cli.demo import LIMIT_SECONDS, Demo, missing_writes
-from coord.cli.demo_member import SLOTS, key_of
+from coord.cli.demo.command import LIMIT_SECONDS, Demo, missing_writes
+from coord.cli.demo.member import SLOTS, key_of
 from coord.control.errors import CommandError
 from support.waiting import until
 
 #: So short are the pauses in which one can watch; what happens is the same.
 HURRIED = """
 import sys
-from coord.cli import demo, main
+from coord.cli import main
+from coord.cli.demo import command as demo
 demo._BEFORE_KILL = demo._BEFORE_RESTART = demo._AFTER_RESTART = 0.2
 sys.exit(main.main())
 """
@@ -104,12 +105,12 @@ def test_killed_its_members_end_by_themselves_and_clean_up(folder: Path) -> None
 def test_each_step_has_its_own_time_however_long_the_story_takes(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 0.0
 
-    def hear(seconds: float) -> None:
+    def process_reports(seconds: float) -> None:
         nonlocal now
         now += LIMIT_SECONDS / 4
 
-    monkeypatch.setattr("coord.cli.demo.clock", lambda: now)
-    group = SimpleNamespace(counts=dict.fromkeys("abc", 0), status=lambda name: None, hear=hear)
+    monkeypatch.setattr("coord.cli.demo.command.clock", lambda: now)
+    group = SimpleNamespace(counts=dict.fromkeys("abc", 0), status=lambda name: None, process_reports=process_reports)
     story = Demo(mock.Mock(), group, "")
     for step in range(1, 5):
         story._until(lambda step=step: now >= step * LIMIT_SECONDS / 2, "too slow")

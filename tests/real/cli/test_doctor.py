@@ -15,8 +15,8 @@ import pytest
 import coord
 from cli.harness import STEADY, StartNode, at_once, output, run
 from coord.cli import checks, doctor, measure
-from coord.cli.checks import DOUBTFUL, FINE, WRONG, Finding, Place
-from coord.cli.measure import Answer
+from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
+from coord.cli.measure import ProbeResult
 from coord.security.keys import generate
 from support.ports import free_port
 from support.waiting import MAX_WAIT
@@ -29,9 +29,9 @@ def examined(*arguments: str, **environment: str) -> tuple[int, dict[str, dict[s
     done = run("doctor", "-o", "json", *SHORT, *arguments, **environment)
     assert done.stderr == ""
     report = json.loads(done.stdout)
-    assert {finding["mark"] for finding in report["findings"]} <= {FINE, DOUBTFUL, WRONG}
+    assert {finding["mark"] for finding in report["findings"]} <= {PASSED, WARNING, ERROR}
     # Whoever is told that something is wrong is told what to do.
-    assert all(finding["fix"] for finding in report["findings"] if finding["mark"] != FINE)
+    assert all(finding["fix"] for finding in report["findings"] if finding["mark"] != PASSED)
     return done.returncode, {finding["check"]: finding for finding in report["findings"]}
 
 
@@ -42,7 +42,7 @@ def marks(findings: dict[str, dict[str, str]], *names: str) -> list[str]:
 def test_before_the_first_start(folder: Path) -> None:
     directory = folder / "data"
     _, findings = examined("-d", str(directory))
-    assert marks(findings, "settings", "directory", "port", "members", "voters", "keys") == [FINE] * 6
+    assert marks(findings, "settings", "directory", "port", "members", "voters", "keys") == [PASSED] * 6
     assert not directory.exists()
     assert list(folder.iterdir()) == []
 
@@ -55,7 +55,7 @@ def test_a_member_that_stops_during_the_examination(folder: Path, monkeypatch: p
     monkeypatch.setattr(doctor, "member_lag", stop_first)
     with coord.Node(data_dir=folder / "data", registry=None) as node:
         _, findings = examined("-d", str(folder / "data"))
-    assert marks(findings, "voters") == [FINE]
+    assert marks(findings, "voters") == [PASSED]
 
 
 def test_a_group_that_runs_is_asked_by_its_directory_alone(
@@ -75,7 +75,7 @@ def test_a_group_that_runs_is_asked_by_its_directory_alone(
     output("put", "k", "v", "-d", str(folder / "a"))
     _, findings = examined("-d", str(folder / "a"))
     healthy = ("directory", "port", "addresses", "members", "protocol", "voters", "keys", "ulimit")
-    assert marks(findings, *healthy) == [FINE] * len(healthy), findings
+    assert marks(findings, *healthy) == [PASSED] * len(healthy), findings
     assert f"process {nodes['a'].process.pid}" in findings["directory"]["found"]
     assert "settings" not in findings
 
@@ -84,7 +84,7 @@ def test_a_group_that_runs_is_asked_by_its_directory_alone(
     monkeypatch.setattr(doctor, "_ANSWER_SECONDS", 1.0)
     code, findings = examined("-d", str(folder / "a"))
     assert code == 1
-    assert findings["members"]["mark"] == WRONG
+    assert findings["members"]["mark"] == ERROR
     assert "c is unavailable" in findings["members"]["found"]
 
 
@@ -92,7 +92,7 @@ def test_a_member_within_an_app_says_what_it_was_told(folder: Path) -> None:
     bind = f"ipc://{folder}/a.sock"
     with coord.Node("a", bind=bind, peers={"a": bind}, data_dir=folder / "data", registry=None):
         _, findings = examined("-d", str(folder / "data"))
-        assert marks(findings, "directory", "port", "members") == [FINE] * 3
+        assert marks(findings, "directory", "port", "members") == [PASSED] * 3
 
 
 def test_a_member_that_takes_its_commands_elsewhere(folder: Path, start_node: StartNode) -> None:
@@ -100,10 +100,10 @@ def test_a_member_that_takes_its_commands_elsewhere(folder: Path, start_node: St
     told = ("--name", "a", "--bind", bind, "--peers", f"a={bind}", "-d", str(folder / "data"))
     node = start_node(*told, "--control", f"ipc://{folder}/elsewhere")
     _, findings = examined("-d", str(folder / "data"))
-    assert findings["directory"]["mark"] == DOUBTFUL
+    assert findings["directory"]["mark"] == WARNING
     assert "--name a" in findings["directory"]["fix"]
     _, findings = examined(*told)
-    assert marks(findings, "directory", "port") == [FINE, FINE]
+    assert marks(findings, "directory", "port") == [PASSED, PASSED]
     assert f"process {node.process.pid}" in findings["port"]["found"]
 
 
@@ -119,7 +119,7 @@ def test_what_is_wrong_before_a_start_is_found(folder: Path, monkeypatch: pytest
             *("-d", str(folder / "data")),
         )
     assert code == 1
-    assert marks(findings, "settings", "port", "keys", "voters") == [WRONG, WRONG, WRONG, DOUBTFUL]
+    assert marks(findings, "settings", "port", "keys", "voters") == [ERROR, ERROR, ERROR, WARNING]
     assert "peers does not name this member, 'b'" in findings["settings"]["found"]
     assert "chmod 600" in findings["keys"]["found"]
 
@@ -133,7 +133,9 @@ def test_for_people_each_finding_says_why_and_what_to_do(folder: Path) -> None:
     assert done.stdout.endswith(", failed: 1\n")
 
 
-PLACE = Place("/", name="a", bind="tcp://10.0.0.1:7400", peers={"a": "tcp://a:7400", "b": "tcp://b:7400"}, voters=3)
+PLACE = MemberSetup(
+    "/", name="a", bind="tcp://10.0.0.1:7400", peers={"a": "tcp://a:7400", "b": "tcp://b:7400"}, voters=3
+)
 MOUNTS = [
     "22 1 8:1 / / rw - ext4 /dev/sda1 rw",
     "23 22 0:21 / /run rw - tmpfs tmpfs rw",
@@ -149,79 +151,81 @@ def test_a_file_system_is_the_one_mounted_there(path: str, kind: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "mark"), [("ext4", FINE), ("tmpfs", WRONG), ("nfs4", WRONG), ("fuse.sshfs", WRONG), ("overlay", DOUBTFUL)]
+    ("kind", "mark"), [("ext4", PASSED), ("tmpfs", ERROR), ("nfs4", ERROR), ("fuse.sshfs", ERROR), ("overlay", WARNING)]
 )
 def test_some_file_systems_keep_nothing_or_nobody_out(tmp_path: Path, kind: str, mark: str) -> None:
-    finding = checks.check_file_system(Place(str(tmp_path)), [f"22 1 8:1 / / rw - {kind} somewhere rw"])
+    finding = checks.check_file_system(MemberSetup(str(tmp_path)), [f"22 1 8:1 / / rw - {kind} somewhere rw"])
     assert finding is not None and finding.mark == mark
 
 
 @pytest.mark.parametrize(
     ("check", "expected"),
     [
-        (lambda: checks.check_lag(PLACE, 0.01), FINE),
-        (lambda: checks.check_lag(PLACE, 0.5), DOUBTFUL),
-        (lambda: checks.check_lag(PLACE, 1.6), WRONG),
-        (lambda: checks.check_clock(PLACE, -0.0005, 5.0), FINE),
-        (lambda: checks.check_clock(PLACE, -0.05, 5.0), WRONG),
-        (lambda: checks.check_timeouts(PLACE, 0.01, 0.01, 0.01), FINE),
-        (lambda: checks.check_timeouts(PLACE, 0.2, 0.01, 0.1), DOUBTFUL),
-        (lambda: checks.check_timeouts(PLACE, 0.2, 0.9, 0.1), WRONG),
-        (lambda: checks.check_addresses(PLACE, {"a": ["10.0.0.1"], "b": ["10.0.0.2"]}), FINE),
-        (lambda: checks.check_addresses(PLACE, {"a": ["127.0.1.1"], "b": ["10.0.0.2"]}), WRONG),
-        (lambda: checks.check_addresses(PLACE, {"a": ["10.0.0.1"], "b": []}), WRONG),
-        (lambda: checks.check_members(PLACE, {"b": Answer(0.01)}), FINE),
-        (lambda: checks.check_members(PLACE, {"b": Answer(None, "gone"), "c": Answer(0.01)}), WRONG),
-        (lambda: checks.check_members(PLACE, {"b": Answer(None, "gone")}), DOUBTFUL),
-        (lambda: checks.check_encryption(PLACE), WRONG),
+        (lambda: checks.check_lag(PLACE, 0.01), PASSED),
+        (lambda: checks.check_lag(PLACE, 0.5), WARNING),
+        (lambda: checks.check_lag(PLACE, 1.6), ERROR),
+        (lambda: checks.check_clock(PLACE, -0.0005, 5.0), PASSED),
+        (lambda: checks.check_clock(PLACE, -0.05, 5.0), ERROR),
+        (lambda: checks.check_timeouts(PLACE, 0.01, 0.01, 0.01), PASSED),
+        (lambda: checks.check_timeouts(PLACE, 0.2, 0.01, 0.1), WARNING),
+        (lambda: checks.check_timeouts(PLACE, 0.2, 0.9, 0.1), ERROR),
+        (lambda: checks.check_addresses(PLACE, {"a": ["10.0.0.1"], "b": ["10.0.0.2"]}), PASSED),
+        (lambda: checks.check_addresses(PLACE, {"a": ["127.0.1.1"], "b": ["10.0.0.2"]}), ERROR),
+        (lambda: checks.check_addresses(PLACE, {"a": ["10.0.0.1"], "b": []}), ERROR),
+        (lambda: checks.check_members(PLACE, {"b": ProbeResult(0.01)}), PASSED),
+        (lambda: checks.check_members(PLACE, {"b": ProbeResult(None, "gone"), "c": ProbeResult(0.01)}), ERROR),
+        (lambda: checks.check_members(PLACE, {"b": ProbeResult(None, "gone")}), WARNING),
+        (lambda: checks.check_encryption(PLACE), ERROR),
     ],
 )
 def test_where_the_marks_change(check: Callable[[], Finding], expected: str) -> None:
     assert check().mark == expected
 
 
-def told(**more: Any) -> Place:
-    says = {"release": coord.__version__, "protocol": 1, "speaks": {"a": 1, "b": 1}, **more}
-    return Place("/", name="a", bind="tcp://10.0.0.1:7400", says=says)
+def told(**more: Any) -> MemberSetup:
+    reported = {"release": coord.__version__, "protocol": 1, "speaks": {"a": 1, "b": 1}, **more}
+    return MemberSetup("/", name="a", bind="tcp://10.0.0.1:7400", reported=reported)
 
 
 def test_another_port_than_the_others_dial() -> None:
     def dialled(address: str) -> Finding | None:
-        return checks.check_dialled(Place("/", name="a", bind="tcp://0.0.0.0:7400", peers={"a": address}))
+        return checks.check_advertised_address(
+            MemberSetup("/", name="a", bind="tcp://0.0.0.0:7400", peers={"a": address})
+        )
 
     assert dialled("tcp://10.0.0.1:7400") is None
     wrong = dialled("tcp://10.0.0.1:7401")
     assert wrong is not None
-    assert wrong.mark == DOUBTFUL
+    assert wrong.mark == WARNING
 
 
 def test_a_port_that_the_system_gives_away() -> None:
     with socket.create_server(("127.0.0.3", 0)) as given:
         port = given.getsockname()[1]
-    finding = checks.check_port(Place("/", bind=f"tcp://127.0.0.3:{port}"))
-    assert finding.mark == DOUBTFUL
+    finding = checks.check_port(MemberSetup("/", bind=f"tcp://127.0.0.3:{port}"))
+    assert finding.mark == WARNING
     assert "outgoing connections" in finding.found
 
 
 def test_software_that_is_not_what_runs() -> None:
-    assert checks.check_software(told()).mark == FINE
-    assert checks.check_software(told(release="0.0.1")).mark == DOUBTFUL
+    assert checks.check_software(told()).mark == PASSED
+    assert checks.check_software(told(release="0.0.1")).mark == WARNING
     protocols = [checks.check_versions(told(**more)) for more in ({}, {"speaks": {"a": 1, "b": 2}}, {"protocol": 9})]
-    assert [finding and finding.mark for finding in protocols] == [FINE, DOUBTFUL, WRONG]
+    assert [finding and finding.mark for finding in protocols] == [PASSED, WARNING, ERROR]
 
 
 def test_figures_of_processes_that_are_gone(tmp_path: Path) -> None:
     (tmp_path / f"counter_{os.getpid()}.db").touch()
     environment = {"PROMETHEUS_MULTIPROC_DIR": str(tmp_path)}
-    finding = checks.check_metrics(Place("/"), environment)
-    assert finding is not None and finding.mark == FINE
+    finding = checks.check_metrics(MemberSetup("/"), environment)
+    assert finding is not None and finding.mark == PASSED
     # No process has such a number: Linux gives none above 2**22.
     (tmp_path / "counter_99999999.db").touch()
-    finding = checks.check_metrics(Place("/"), environment)
-    assert finding is not None and finding.mark == DOUBTFUL
-    assert checks.check_metrics(Place("/"), {}) is None
+    finding = checks.check_metrics(MemberSetup("/"), environment)
+    assert finding is not None and finding.mark == WARNING
+    assert checks.check_metrics(MemberSetup("/"), {}) is None
 
 
 def test_the_disk_space_includes_the_quota_of_jobs(tmp_path: Path) -> None:
     options = coord.Options(max_state_bytes=100 << 20, wal_segment_bytes=1 << 20)
-    assert f"take up to {checks.mib(603 << 20)}" in checks.check_room(Place(str(tmp_path), options)).found
+    assert f"take up to {checks.mib(603 << 20)}" in checks.check_free_space(MemberSetup(str(tmp_path), options)).found

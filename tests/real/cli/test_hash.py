@@ -9,7 +9,7 @@ import pytest
 
 from cli.harness import NAMES, STEADY, StartNode, Trio, complaint, output, parsed, run
 from coord.cli import hash as command
-from coord.cli.hash import DIVERGED, NOT_COMPARABLE, not_compared, odd_ones
+from coord.cli.hash import DIVERGED, NOT_COMPARABLE, diverged_members, not_compared
 from coord.control.errors import FAILED, OK, USAGE
 from coord.node import Node
 from support.waiting import until
@@ -35,7 +35,7 @@ ABC = ("a", "b", "c")
     ],
 )
 def test_who_is_the_odd_one(hashes: dict[int, dict[str, str]], odd: dict[str, int]) -> None:
-    assert odd_ones(hashes, ABC) == odd
+    assert diverged_members(hashes, ABC) == odd
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ def test_two_that_are_asked_are_caught_at_one_index(monkeypatch: pytest.MonkeyPa
             {**blank, "name": "b", "applied_index": second, "state_hash": f"{second:016x}", "reports": []},
         ]
 
-    monkeypatch.setattr(command, "_ask", ask)
+    monkeypatch.setattr(command, "_query", ask)
     found = parsed("hash", "--control", "ipc:///a", "--control", "ipc:///b")
     assert found["verdict"] == "equal"
     assert found["members"]["a"] == {"index": 11, "state_hash": f"{11:016x}"}

@@ -20,7 +20,7 @@ from coord.control import held_locks
 from coord.control.client import ControlClient, control_address
 from coord.control.errors import FAILED, TIMEOUT, USAGE, CommandError
 from coord.control.listener import Listener
-from coord.control.protocol import FrameReader, Gone, receive_frame, send_frame
+from coord.control.protocol import ConnectionClosed, FrameReader, receive_frame, send_frame
 from coord.control.server import CONNECTIONS_MAX, ControlServer
 from coord.member.promised_leases import promised
 from coord.system.clock import clock
@@ -431,7 +431,7 @@ def test_others_are_served_while_all_holds_are_taken(server: ControlServer, monk
     with Asker(server.address) as asker:
         asker.hear("held")
         with ControlClient(server.address) as client, pytest.raises(CommandError, match="try again later") as caught:
-            list(client._ask("hold", {**HOLD, "name": "y"}, MAX_WAIT))
+            list(client._request("hold", {**HOLD, "name": "y"}, MAX_WAIT))
         assert caught.value.code == FAILED
         with ControlClient(server.address) as client:
             assert client.call("status")["name"] == "node"
@@ -456,7 +456,7 @@ def test_others_are_served_while_all_holds_are_taken(server: ControlServer, monk
 )
 def test_holds_that_are_refused(server: ControlServer, more: dict[str, Any], code: int, problem: str) -> None:
     with ControlClient(server.address) as client, pytest.raises(CommandError, match=problem) as caught:
-        list(client._ask("hold", {**HOLD, **more}, MAX_WAIT))
+        list(client._request("hold", {**HOLD, **more}, MAX_WAIT))
     assert caught.value.code == code
     assert server.dropped == 0
 
@@ -477,14 +477,14 @@ def test_holds_that_are_refused(server: ControlServer, more: dict[str, Any], cod
     ],
 )
 def test_holds_that_are_malformed(server: ControlServer, more: dict[str, Any]) -> None:
-    with Asker(server.address, **more) as asker, pytest.raises((Gone, ConnectionError)):
+    with Asker(server.address, **more) as asker, pytest.raises((ConnectionClosed, ConnectionError)):
         receive_frame(asker.socket)
     assert (server.served, server.dropped) == (0, 1)
 
 
 def test_a_place_that_is_not_granted_at_once(server: ControlServer, node: coord.Node) -> None:
     with node.lock("x"), ControlClient(server.address) as client, pytest.raises(CommandError) as caught:
-        list(client._ask("hold", {**HOLD, "wait": False, "timeout": 30}, MAX_WAIT))
+        list(client._request("hold", {**HOLD, "wait": False, "timeout": 30}, MAX_WAIT))
     assert caught.value.code == TIMEOUT
     assert "held by 'node'" in str(caught.value)
 
@@ -493,7 +493,7 @@ def test_many_locks_are_listed_in_pages(server: ControlServer, node: coord.Node)
     held = [node.lock(f"l/{number:03}").acquire() for number in range(45)]
     assert all(held)
     with ControlClient(server.address) as client:
-        pages = list(client.stream("locks", patience=MAX_WAIT, prefix="l/"))
+        pages = list(client.stream("locks", reply_timeout=MAX_WAIT, prefix="l/"))
     assert [lock["name"] for page in pages for lock in page] == [f"l/{number:03}" for number in range(45)]
     assert max(len(page) for page in pages) <= 20
     assert json.dumps(pages)

@@ -145,7 +145,7 @@ def test_pipelined_there_are_never_more_under_way_than_the_window() -> None:
 @pytest.mark.parametrize(
     "calls", [load.puts, load.reads, load.local_reads, load.mixed, load.own_lock, load.shared_lock]
 )
-def test_every_load_can_be_put_on_a_group(calls: Callable[[load.Target], load.Call]) -> None:
+def test_every_load_can_be_put_on_a_group(calls: Callable[[load.LoadTarget], load.Call]) -> None:
     with coord.Node(registry=None) as node:
         target = load.CoordTarget(node)
         assert len(load.closed_loop(lambda: calls(target), callers=2, seconds=0.05).took) >= 2

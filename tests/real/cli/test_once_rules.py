@@ -111,13 +111,13 @@ def test_the_command_and_the_library_write_the_same_records(
 
 def during_the_job(monkeypatch: pytest.MonkeyPatch, action: Callable[[], object]) -> None:
     """Call `action` after the program has exited, and before its end is recorded."""
-    end = once_commands._Run.end
+    end = once_commands._CommandRun.end
 
-    def act_and_end(job: once_commands._Run, code: int) -> None:
+    def act_and_end(job: once_commands._CommandRun, code: int) -> None:
         action()
         end(job, code)
 
-    monkeypatch.setattr(once_commands._Run, "end", act_and_end)
+    monkeypatch.setattr(once_commands._CommandRun, "end", act_and_end)
 
 
 def test_a_long_backfill_is_recorded_although_the_current_period_was_called_meanwhile(

@@ -19,8 +19,8 @@ import pytest
 from cli.harness import NAMES, QUICK, Process, StartNode, Trio, at_once, complaint, environment, output, parsed, run
 from cli.holding import Asker
 from coord.api.fence import FenceGuard
-from coord.backup.new_group import LEAP
-from coord.cli.snapshot import NOTES_SUFFIX
+from coord.backup.new_group import INDEX_GAP
+from coord.cli.snapshot import HISTORY_SUFFIX
 from coord.control.client import control_address
 from coord.control.errors import FAILED, NO_QUORUM, USAGE
 from coord.control.protocol import send_frame
@@ -503,6 +503,6 @@ def test_the_commands_of_the_documentation_run_in_its_order(folder: Path, start_
 
 
 def test_the_documentation_names_the_figures_and_files_in_force() -> None:
-    assert LEAP == 1 << 30
+    assert INDEX_GAP == 1 << 30
     assert "continue 2³⁰ above" in DOCUMENT
-    assert f"`backup.coord{NOTES_SUFFIX}`" in DOCUMENT
+    assert f"`backup.coord{HISTORY_SUFFIX}`" in DOCUMENT

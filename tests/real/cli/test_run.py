@@ -14,7 +14,7 @@ import pytest
 
 from cli.harness import Process, complaint, environment, run
 from cli.holding import Diary, ToldNode, is_gone, wait_until_gone
-from coord.cli.run import Pauses
+from coord.cli.run import RestartBackoff
 from coord.control.protocol import BadControlFrame, FrameReader
 from coord.member.promised_leases import Promises, promised
 from coord.system.clock import clock
@@ -397,9 +397,9 @@ def test_frames_that_are_none(data: bytes) -> None:
 
 
 def test_pauses_grow_until_it_goes_well() -> None:
-    pauses = Pauses(1.0, 5.0)
+    pauses = RestartBackoff(1.0, 5.0)
     assert [pauses.next() for _ in range(5)] == [1.0, 2.0, 4.0, 5.0, 5.0]
-    pauses.went_well()
+    pauses.reset()
     assert pauses.next() == 1.0
 
 

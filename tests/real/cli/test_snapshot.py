@@ -16,12 +16,12 @@ import pytest
 import coord
 from cli.harness import QUICK, Process, StartNode, Trio, complaint, output, parsed, run
 from cli.test_recover import token_of, wait_for_leader
-from coord.backup.new_group import LEAP, begin_anew, next_epoch
-from coord.backup.restore import found
+from coord.backup.new_group import INDEX_GAP, derive_initial_state, next_epoch
+from coord.backup.restore import plan_restore
 from coord.cli import snapshot
-from coord.cli.snapshot import NOTES_SUFFIX, Notes, open_file, write_file
+from coord.cli.snapshot import HISTORY_SUFFIX, RestoreHistory, open_file, write_file
 from coord.control.errors import FAILED, NO_QUORUM, USAGE, CommandError
-from coord.control.state_export import Saved
+from coord.control.state_export import BackupMetadata
 from coord.machine import command_checks, commands
 from coord.machine.lock_table import EPOCH_SHIFT
 from coord.machine.state_machine import Machine
@@ -62,9 +62,9 @@ class Old:
 def test_nobody_of_the_old_group_holds_anything() -> None:
     old = Old()
     last = old.machine.applied_index
-    cut = begin_anew(old.machine, 3, LEAP, commands.set_epoch(41))
+    cut = derive_initial_state(old.machine, 3, INDEX_GAP, commands.set_epoch(41))
     state = read_state(cut.chunks())
-    assert cut.index == last + LEAP + 3, "the leap, the epoch, the end of two sessions"
+    assert cut.index == last + INDEX_GAP + 3, "the leap, the epoch, the end of two sessions"
     assert not state.sessions.live
     assert set(state.sessions.ended) == {Old.A, Old.B}
     # Its holder may still be at work, and has as long for that as it asked for.
@@ -89,7 +89,7 @@ def test_every_later_token_is_higher(delay: int) -> None:
     old = Old(delay=delay)
     before = old.token
     new = Machine()
-    new.install(read_state(begin_anew(old.machine, 3, LEAP, commands.set_epoch(41)).chunks()))
+    new.install(read_state(derive_initial_state(old.machine, 3, INDEX_GAP, commands.set_epoch(41)).chunks()))
     index, later = new.applied_index, new.time + 10
     new.apply(index + 1, 9, later, commands.open_session(5, "c", 1, 1000))
     new.apply(index + 2, 9, later, commands.tick())
@@ -107,7 +107,7 @@ def test_every_later_token_is_higher(delay: int) -> None:
 def test_a_new_group_is_the_same_wherever_it_is_made() -> None:
     def make(group: str = "g", peers: dict[str, str] = PEERS, attempt: int = 1, digest: str = "d") -> Any:
         state = read_state(Old().machine.cut().chunks())
-        return found(digest, state, 8, 1, group, peers, attempt)
+        return plan_restore(digest, state, 8, 1, group, peers, attempt)
 
     one, other = make(), make(peers=dict(reversed(PEERS.items())))
     assert one == other
@@ -122,7 +122,7 @@ def test_a_new_group_is_the_same_wherever_it_is_made() -> None:
         make(digest="e"),
     ]
     assert len({each.meta.membership.group_number for each in different}) == len(different)
-    assert [each.meta.index // LEAP for each in (make(), make(attempt=2), make(attempt=3))] == [1, 2, 3]
+    assert [each.meta.index // INDEX_GAP for each in (make(), make(attempt=2), make(attempt=3))] == [1, 2, 3]
     assert one.epoch in (founding_epoch(), founding_epoch() + 1), "the minute it was made in, and one"
 
 
@@ -136,10 +136,10 @@ def test_the_next_epoch_is_above_the_last_whatever_the_clock_says(monkeypatch: p
 # Files.
 
 
-def saved_file(path: Path) -> Saved:
+def saved_file(path: Path) -> BackupMetadata:
     old = Old()
     cut = old.machine.cut()
-    blank = Saved("g", "0" * 32, "a", cut.index, 1, cut.time, membership_of(PEERS), 2, 0, b"", cut.state_hash)
+    blank = BackupMetadata("g", "0" * 32, "a", cut.index, 1, cut.time, membership_of(PEERS), 2, 0, b"", cut.state_hash)
     return write_file(str(path), blank, cut.chunks())
 
 
@@ -238,8 +238,8 @@ def test_files_that_are_none(tmp_path: Path) -> None:
 # Which group made of a file a member belongs to.
 
 
-def notes(path: Path, group: str = "g", digest: str = "d") -> Notes:
-    return Notes.read(str(path), {"snapshot": digest, "group": group, "peers": PEERS}, must=True)
+def notes(path: Path, group: str = "g", digest: str = "d") -> RestoreHistory:
+    return RestoreHistory.read(str(path), {"snapshot": digest, "group": group, "peers": PEERS}, required=True)
 
 
 def test_attempts_agree_on_hosts_that_do_the_same(tmp_path: Path) -> None:
@@ -249,18 +249,18 @@ def test_attempts_agree_on_hosts_that_do_the_same(tmp_path: Path) -> None:
             together = notes(tmp_path / "together")
             apart = notes(tmp_path / f"apart-{name}")
             assert together.attempt_for(name) == apart.attempt_for(name) == attempt, (rounds, name)
-            together.add(attempt, name, 100 + attempt, must=True)
-            apart.add(attempt, name, 100 + attempt, must=True)
+            together.add(attempt, name, 100 + attempt, required=True)
+            apart.add(attempt, name, 100 + attempt, required=True)
 
 
 def test_a_group_of_other_members_is_another_attempt(tmp_path: Path) -> None:
     """Its tokens must be above those of the first as well."""
     path = tmp_path / "notes"
-    notes(path).add(1, "a", 500, must=True)
+    notes(path).add(1, "a", 500, required=True)
     assert notes(path).attempt_for("b") == 1
     assert notes(path, group="h").attempt_for("b") == 2
     assert notes(path, digest="other").attempt_for("a") == 1
-    notes(path, group="h").add(2, "b", 400, must=True)
+    notes(path, group="h").add(2, "b", 400, required=True)
     # The first is not the newest any more: who comes late to it has to say so.
     assert notes(path).attempt_for("b") == 3
     # A clock that was set back since does not bring lower tokens.
@@ -275,7 +275,7 @@ def test_notes_that_cannot_be_read(tmp_path: Path, content: str) -> None:
     with pytest.raises(CommandError, match=r"cannot be used: .* or pass --attempt \(1 if this backup was never"):
         notes(path)
     # Whoever says the attempt needs no notes.
-    assert Notes.read(str(path), {"snapshot": "d"}, must=False).attempt_for("a") == 1
+    assert RestoreHistory.read(str(path), {"snapshot": "d"}, required=False).attempt_for("a") == 1
 
 
 def test_two_restores_of_one_file_take_turns(tmp_path: Path) -> None:
@@ -333,7 +333,7 @@ def test_save_and_restore_a_group_of_one(folder: Path) -> None:
             assert node.config["k"] == "v"
             tokens += [token(node) for _ in range(3)]
     assert tokens == sorted(set(tokens)), tokens
-    assert [row["attempt"] for row in json.loads(Path(saved + NOTES_SUFFIX).read_text())] == [1, 2, 3]
+    assert [row["attempt"] for row in json.loads(Path(saved + HISTORY_SUFFIX).read_text())] == [1, 2, 3]
 
 
 def test_a_new_group_of_three(folder: Path, start_node: StartNode) -> None:
@@ -428,11 +428,11 @@ def test_what_restore_refuses(folder: Path) -> None:
     assert "is not empty: it contains 'precious'. Nothing was changed" in said
     assert os.listdir(directory) == ["precious"]
     os.unlink(f"{directory}/precious")
-    assert not os.path.exists(saved + NOTES_SUFFIX), "what was refused counts as an attempt"
+    assert not os.path.exists(saved + HISTORY_SUFFIX), "what was refused counts as an attempt"
     output(*arguments, "--name", "a", "--peers", peers)
     said = complaint(USAGE, *arguments, "--name", "a", "--peers", peers)
     assert "already contains a member's data. Nothing was changed" in said
-    assert [row["attempt"] for row in json.loads(Path(saved + NOTES_SUFFIX).read_text())] == [1]
+    assert [row["attempt"] for row in json.loads(Path(saved + HISTORY_SUFFIX).read_text())] == [1]
     other = parsed(
         "snapshot", "restore", saved, "-d", directory + "2", "--name", "a", "--peers", peers, "--attempt", "7"
     )
@@ -485,7 +485,7 @@ def test_a_large_state_passes_while_others_write(folder: Path) -> None:
 def test_the_description_is_all_in_the_digest(tmp_path: Path) -> None:
     """Two files of different states never found the same group."""
     saved = saved_file(tmp_path / "saved")
-    changed: list[Callable[[Saved], Saved]] = [
+    changed: list[Callable[[BackupMetadata], BackupMetadata]] = [
         lambda one: replace(one, index=one.index + 1),
         lambda one: replace(one, member="b"),
         lambda one: replace(one, sha256=bytes(32)),

@@ -18,7 +18,7 @@ import pytest
 
 import coord
 from cli.harness import QUICK, Process, run
-from coord.cli.checks import DOUBTFUL, FINE, WRONG, Place, check_file_system
+from coord.cli.checks import ERROR, PASSED, WARNING, MemberSetup, check_file_system
 from coord.cli.dns_check import check_dns
 from coord.member.seeds import Answer
 from coord.runtime import discovery, dns_seeds
@@ -289,25 +289,25 @@ def test_a_client_and_a_command_find_a_member_that_only_dns_knows(dns: NameServe
 @pytest.mark.parametrize(
     ("hosts", "running", "mark", "text"),
     [
-        ("123", {}, FINE, "has 3 addresses"),
-        ("", {}, WRONG, "does not resolve"),
-        ("234", {}, DOUBTFUL, "This machine (127.0.0.1) is not listed"),
-        ("12", {}, DOUBTFUL, "expect=3"),
-        ("12", {"b": "tcp://127.0.0.2:7400"}, FINE, "has 2 addresses"),
-        ("123", {"d": "tcp://127.0.0.4:7400"}, WRONG, "running members are not listed: d at"),
+        ("123", {}, PASSED, "has 3 addresses"),
+        ("", {}, ERROR, "does not resolve"),
+        ("234", {}, WARNING, "This machine (127.0.0.1) is not listed"),
+        ("12", {}, WARNING, "expect=3"),
+        ("12", {"b": "tcp://127.0.0.2:7400"}, PASSED, "has 2 addresses"),
+        ("123", {"d": "tcp://127.0.0.4:7400"}, ERROR, "running members are not listed: d at"),
     ],
 )
 def test_the_doctors_dns_check(dns: NameServer, hosts: str, running: dict[str, str], mark: str, text: str) -> None:
     dns.hosts = [f"127.0.0.{number}" for number in hosts]
-    place = Place("state", dns=SEEDS, expect=3, peers=running, advertise="tcp://127.0.0.1:7400")
+    place = MemberSetup("state", dns=SEEDS, expect=3, peers=running, advertise="tcp://127.0.0.1:7400")
     finding = check_dns(place, running, MAX_WAIT)
     assert finding.mark == mark and text in finding.found + finding.why
-    assert bool(finding.fix) == (mark != FINE)
+    assert bool(finding.fix) == (mark != PASSED)
 
 
-@pytest.mark.parametrize(("kind", "mark"), [("overlay", FINE), ("tmpfs", FINE), ("nfs", WRONG)])
+@pytest.mark.parametrize(("kind", "mark"), [("overlay", PASSED), ("tmpfs", PASSED), ("nfs", ERROR)])
 def test_the_doctor_accepts_a_disposable_directory(kind: str, mark: str) -> None:
-    assert check_file_system(Place("/", wanted_voters=3), [f"1 1 0:1 / / rw - {kind} none rw"]).mark == mark
+    assert check_file_system(MemberSetup("/", wanted_voters=3), [f"1 1 0:1 / / rw - {kind} none rw"]).mark == mark
 
 
 def test_the_doctor_before_and_after_the_start(dns: NameServer, tmp_path: Path) -> None:
@@ -317,13 +317,13 @@ def test_the_doctor_before_and_after_the_start(dns: NameServer, tmp_path: Path) 
 
     dns.hosts, port = ["127.0.0.1"], free_port()
     seeds, bind = f"dns+tcp://{SEEDS.host}:{port}", f"tcp://127.0.0.1:{port}"
-    assert marks("--seeds", seeds, "--bind", bind, "--voters", "4")["settings"] == WRONG
+    assert marks("--seeds", seeds, "--bind", bind, "--voters", "4")["settings"] == ERROR
     found = marks("--seeds", seeds, "--bind", bind, "--voters", "3")
-    assert [found[check] for check in ("settings", "port", "keys", "dns")] == [FINE, FINE, FINE, DOUBTFUL]
+    assert [found[check] for check in ("settings", "port", "keys", "dns")] == [PASSED, PASSED, PASSED, WARNING]
     assert not os.listdir(tmp_path)
     with start(tmp_path / "state", "127.0.0.1", port) as here:
         here.config.put("k", "v", timeout=MAX_WAIT)
         found = marks()
-        assert [found[check] for check in ("directory", "dns", "voters")] == [FINE, FINE, DOUBTFUL]
+        assert [found[check] for check in ("directory", "dns", "voters")] == [PASSED, PASSED, WARNING]
         dns.hosts = []
-        assert marks()["dns"] == WRONG
+        assert marks()["dns"] == ERROR

@@ -116,7 +116,7 @@ def paused(command, when, meanwhile):
 
     with (
         mock.patch.object(Gateway, "ask", counted(Gateway.ask)),
-        mock.patch.object(ControlClient, "_ask", counted(ControlClient._ask)),
+        mock.patch.object(ControlClient, "_request", counted(ControlClient._request)),
         mock.patch.object(move_target, "_BATCH_KEYS", 2),
         suppress(Cut),
     ):
@@ -125,7 +125,7 @@ def paused(command, when, meanwhile):
 
 
 def cut_before(old, step):
-    with mock.patch.object(move_target.Target, step, side_effect=Cut), suppress(Cut):
+    with mock.patch.object(move_target.EtcdTarget, step, side_effect=Cut), suppress(Cut):
         old.move()
 
 
@@ -328,7 +328,7 @@ def test_a_key_that_etcd_refuses_and_an_undo_without_etcd():
         old.node.config["large"] = "x" * 20_000
         assert "rejected the key 'large'" in old.move().stderr and not old.is_open()
         etcd.servers[0].kill()
-        with mock.patch.object(move_target.Target, "_deadline", side_effect=lambda: soon() - MAX_WAIT + 0.2):
+        with mock.patch.object(move_target.EtcdTarget, "_deadline", side_effect=lambda: soon() - MAX_WAIT + 0.2):
             done = run("move", "--undo", *old.at, "--timeout=60")
         assert done.returncode == 0 and "may remain in etcd" in done.stderr and old.is_open()
 

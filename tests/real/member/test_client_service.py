@@ -8,7 +8,7 @@ from itertools import pairwise
 import pytest
 
 from coord.machine import commands, replies
-from coord.security.permissions import NONE
+from coord.security.permissions import NO_PERMISSIONS
 from coord.wire.client_messages import (
     ATTACHED,
     GONE,
@@ -311,7 +311,7 @@ def test_a_side_call_is_taken_only_from_the_owner_of_the_session(three: Group, m
     if fault == "fewer rights":
         service = three.nodes["a"]._caller.running_loop().engine.service
         service.key_of = lambda route: b"" if route in service.clients else b"restricted"
-        service.rights_of = lambda key, name: NONE if key else None
+        service.rights_of = lambda key, name: NO_PERMISSIONS if key else None
     sequence = owner.put("k")
     side.say("a", SideSubmit(session, owner.unanswered[sequence]))
     side.next(Busy if fault else Replies)

@@ -29,7 +29,7 @@ from coord.member.clients.rate_limit import BAD_FRAME, FRAME_BYTES, FRAMES_AT_ON
 from coord.member.clients.service import SHED
 from coord.options import _RANGES
 from coord.runtime.host import _REST_MAX, ATTACH
-from coord.security.permissions import USUAL, Rights
+from coord.security.permissions import DEFAULT_PERMISSIONS, Permissions
 from coord.transports.address import IPC_PATH_BYTES_MAX
 from coord.transports.router import REPLIES_QUEUED
 from coord.transports.zeromq import HANDSHAKE_TIMEOUT_MS, REASONS
@@ -354,8 +354,8 @@ def test_keys_are_made_and_used_as_written(
     assert [keys.of_member(name) for name in "abc"] == [[bytes.fromhex(public[name])] for name in "abc"]
     worker = bytes.fromhex(public["worker"])
     assert keys.may_speak_as(worker, "worker-7~1")
-    assert keys.rights(worker, "worker-7~1") == Rights(("config/",), ("jobs/",), ("jobs/",), False)
-    assert keys.rights(bytes.fromhex(public["operator"]), "operator~1") == USUAL._replace(admin=True)
+    assert keys.rights(worker, "worker-7~1") == Permissions(("config/",), ("jobs/",), ("jobs/",), False)
+    assert keys.rights(bytes.fromhex(public["operator"]), "operator~1") == DEFAULT_PERMISSIONS._replace(admin=True)
 
 
 def test_the_reasons_for_refusals_are_counted() -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.security.permissions import USUAL, Rights, read_rights
+from coord.security.permissions import DEFAULT_PERMISSIONS, Permissions, parse_permissions
 from coord.transports.curve import _CALLERS_MAX
 from coord.wire import client_codec
 from coord.wire.client_messages import CLIENT, Hello
@@ -200,12 +200,12 @@ def test_rights_are_taken_back_while_it_is_attached(locked: Locked, enter: Calla
 
 
 def test_how_they_are_written() -> None:
-    assert read_rights([]) == USUAL
-    assert read_rights(["admin"]) == USUAL._replace(admin=True)
-    assert read_rights(["write=a/", "write=b/", "lock="]) == Rights((), ("a/", "b/"), ("",), False)
+    assert parse_permissions([]) == DEFAULT_PERMISSIONS
+    assert parse_permissions(["admin"]) == DEFAULT_PERMISSIONS._replace(admin=True)
+    assert parse_permissions(["write=a/", "write=b/", "lock="]) == Permissions((), ("a/", "b/"), ("",), False)
     for wrong in ("a/", "wirte=a/", "read", "admin=yes"):
         with pytest.raises(ValueError, match="is not a permission"):
-            read_rights([wrong])
+            parse_permissions([wrong])
 
 
 def test_only_an_admin_ends_sessions(locked: Locked, enter: Callable[..., coord.Client]) -> None:

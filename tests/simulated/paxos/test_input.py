@@ -8,7 +8,7 @@ import msgpack
 
 from coord.paxos import messages
 from coord.paxos.operations import COLLECT, GET, INCREMENT, LIST, SET
-from coord.security.permissions import read_rights
+from coord.security.permissions import parse_permissions
 from golden.test_golden import agrees, from_text, to_text
 from machine.test_transactions import spoiled
 from paxos.harness import Lab
@@ -78,7 +78,7 @@ def test_the_formats(rewrite):
 
 
 def test_rights_go_by_the_name():
-    rights = read_rights(["read=seen/", "write=own/"])
+    rights = parse_permissions(["read=seen/", "write=own/"])
     calls = [(kind, key) for key in ("rown/1", "dseen/1", "r") for kind in (GET, LIST, SET, INCREMENT)]
-    allowed = [call for call in calls if not rights.denies_question("register", (1, *call, b"", 0))]
+    allowed = [call for call in calls if not rights.denies_query("register", (1, *call, b"", 0))]
     assert allowed == calls[:6]

@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from coord.api.caller import caller_of
-from coord.control.who_holds import describe, list_locks, list_sessions
+from coord.control.lock_listing import describe, list_locks, list_sessions
 from coord.engine.lock_requests import Request
 from coord.member.clients import queries as client_queries
 from coord.member.replica import Replica, member_of

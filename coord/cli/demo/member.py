@@ -41,12 +41,12 @@ class DemoMember:
         self._node = Node(name, bind=peers[name], peers=peers, data_dir=directory, group="demo", registry=None)
         self._directory = directory
         self._number = first_number
-        self._write_lock = threading.Lock()
+        self._stdout_lock = threading.Lock()
         #: `_working` is set while the worker should write, and `_ending` on shutdown.
         self._working = threading.Event()
         self._ending = threading.Event()
         #: Held during each write.
-        self._turn = threading.Lock()
+        self._write_lock = threading.Lock()
 
     def run(self) -> int:
         with self._node:
@@ -54,52 +54,52 @@ class DemoMember:
             for thread in threads:
                 thread.start()
             try:
-                ordered = self._obey()
+                stop_requested = self._run_commands()
             finally:
                 self._ending.set()
                 self._working.set()
         for thread in threads:
             thread.join()
-        if not ordered:
+        if not stop_requested:
             self._clean_up()
         return OK
 
-    def _obey(self) -> bool:
+    def _run_commands(self) -> bool:
         """Run the parent's commands until "stop". Returns False if the parent exited without sending "stop"."""
         for line in sys.stdin:
-            order = line.strip()
-            if order == "work":
+            command = line.strip()
+            if command == "work":
                 self._working.set()
-            elif order == "rest":
+            elif command == "pause":
                 self._working.clear()
-                with self._turn:
-                    self._say(kind="resting")
-            elif order == "tell":
+                with self._write_lock:
+                    self._send(kind="paused")
+            elif command == "report":
                 status = self._node.status()
                 values = dict(self._node.config.items("demo/"))
-                self._say(kind="held", applied=status.applied_index, hash=status.state_hash, values=values)
-            elif order == "stop":
+                self._send(kind="state", applied=status.applied_index, hash=status.state_hash, values=values)
+            elif command == "stop":
                 return True
         return False
 
     def _work(self) -> None:
         while self._working.wait() and not self._ending.is_set():
-            began = clock()
-            with self._turn:
+            started_at = clock()
+            with self._write_lock:
                 # Check again under the lock, because a pause command waits only for the write that holds the lock.
                 if self._working.is_set():
                     self._write()
-            self._ending.wait(max(0.0, began + PACE_SECONDS - clock()))
+            self._ending.wait(max(0.0, started_at + PACE_SECONDS - clock()))
 
     def _write(self) -> None:
         number = self._number
         self._number += 1
         try:
             self._node.config.put(key_of(self._node.name, number), number, timeout=WRITE_TIMEOUT_SECONDS)
-            self._say(kind="written", number=number, at=clock())
+            self._send(kind="written", number=number, at=clock())
         except CoordError as error:
             if not self._ending.is_set():
-                self._say(kind="unknown" if isinstance(error, OutcomeUnknown) else "failed", text=str(error))
+                self._send(kind="unknown" if isinstance(error, OutcomeUnknown) else "failed", text=str(error))
 
     def _report(self) -> None:
         while not self._ending.wait(REPORT_SECONDS):
@@ -107,9 +107,9 @@ class DemoMember:
                 status = self._node.status()
             except CoordError as error:
                 if not self._ending.is_set():
-                    self._say(kind="failed", text=str(error))
+                    self._send(kind="failed", text=str(error))
                 continue
-            self._say(
+            self._send(
                 kind="status",
                 role=status.role,
                 term=status.term,
@@ -120,10 +120,10 @@ class DemoMember:
                 keys=len(self._node.config),
             )
 
-    def _say(self, **message: Any) -> None:
+    def _send(self, **message: Any) -> None:
         """Send one JSON line to the parent. Lines from different threads are never interleaved."""
         try:
-            with self._write_lock:
+            with self._stdout_lock:
                 sys.stdout.write(json.dumps(message) + "\n")
                 sys.stdout.flush()
         except OSError:

@@ -18,17 +18,17 @@ class Screen:
     """Prints events, and draws a live status table if stdout is a terminal that supports redrawing."""
 
     def __init__(self) -> None:
-        self._began = clock()
+        self._started_at = clock()
         self._canvas = Canvas(sys.stdout)
         self.live = self._canvas.live
         self._rows: Sequence[Sequence[str]] = ()
         self._footer = ""
 
-    def tell(self, text: str, colour: str = "") -> None:
+    def print_event(self, text: str, colour: str = "") -> None:
         """Print an event, prefixed with the elapsed time in seconds."""
-        self.say(f"{style(f'{clock() - self._began:5.1f} s', DIM)}  {style(text, colour)}")
+        self.print_line(f"{style(f'{clock() - self._started_at:5.1f} s', DIM)}  {style(text, colour)}")
 
-    def say(self, text: str = "") -> None:
+    def print_line(self, text: str = "") -> None:
         """Print a line without a timestamp."""
         self._canvas.erase()
         print(text, flush=True)

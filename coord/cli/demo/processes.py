@@ -8,9 +8,10 @@ import queue
 import subprocess
 import sys
 import threading
+from pathlib import Path
 from typing import Any
 
-from coord.cli.demo_member import key_of, log_path
+from coord.cli.demo.member import key_of, log_path
 from coord.control.errors import CommandError
 from coord.system.clock import clock
 
@@ -21,16 +22,16 @@ _TIMES_KEPT = 1000
 
 
 class DemoProcess:
-    """A member's process and its latest status. `life` is a serial number that is unique to each process started."""
+    """A member's process and its latest status. `serial` is a serial number that is unique to each process started."""
 
-    def __init__(self, name: str, directory: str, peers: dict[str, str], first_number: int, life: int) -> None:
+    def __init__(self, name: str, directory: str, peers: dict[str, str], first_number: int, serial: int) -> None:
         self.name = name
-        self.life = life
+        self.serial = serial
         self.status: dict[str, Any] | None = None
         self._log_path = log_path(directory)
         with open(self._log_path, "ab") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "coord.cli.demo_member", name, directory, json.dumps(peers), str(first_number)],
+                [sys.executable, "-m", "coord.cli.demo.member", name, directory, json.dumps(peers), str(first_number)],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
@@ -40,18 +41,18 @@ class DemoProcess:
                 env=_environment(),
             )
 
-    def listen(self, heard: queue.SimpleQueue[tuple[DemoProcess, dict[str, Any]]]) -> None:
-        """Put each report from the process into the queue `heard`, until the process exits."""
+    def listen(self, reports: queue.SimpleQueue[tuple[DemoProcess, dict[str, Any]]]) -> None:
+        """Put each report from the process into the queue `reports`, until the process exits."""
         assert self.process.stdout is not None
         for line in self.process.stdout:
             try:
-                heard.put((self, json.loads(line)))
+                reports.put((self, json.loads(line)))
             except ValueError:
                 # The last line of a killed process may be cut short.
                 break
-        heard.put((self, {"kind": "ended"}))
+        reports.put((self, {"kind": "ended"}))
 
-    def order(self, text: str) -> None:
+    def send(self, text: str) -> None:
         """Send a command to the process. Does nothing if the process has exited."""
         assert self.process.stdin is not None
         try:
@@ -65,7 +66,7 @@ class DemoProcess:
         self.process.kill()
         self.process.wait()
 
-    def last_words(self) -> str:
+    def last_error_line(self) -> str:
         """Return the last line of the process's stderr."""
         try:
             with open(self._log_path, encoding="utf-8", errors="replace") as log:
@@ -75,7 +76,7 @@ class DemoProcess:
         return lines[-1] if lines else ""
 
 
-class Group:
+class DemoGroup:
     """The demo's member processes, and a record of the writes that were acknowledged to their workers."""
 
     def __init__(self, directory: str, names: tuple[str, ...]) -> None:
@@ -89,38 +90,38 @@ class Group:
         self.counts = dict.fromkeys(names, 0)
         self.unknown = 0
         #: The state that each member reported: its "values", with the corresponding "applied" index and "hash".
-        self.held: dict[str, dict[str, Any]] = {}
+        self.states: dict[str, dict[str, Any]] = {}
         #: Members whose worker has stopped writing.
-        self.resting: set[str] = set()
-        self._heard: queue.SimpleQueue[tuple[DemoProcess, dict[str, Any]]] = queue.SimpleQueue()
-        self._lives = 0
+        self.paused: set[str] = set()
+        self._reports: queue.SimpleQueue[tuple[DemoProcess, dict[str, Any]]] = queue.SimpleQueue()
+        self._started = 0
         self._expected_ends: set[int] = set()
 
     def start(self, name: str) -> None:
         """Start the process for member `name`. Its write sequence numbers start above those of all earlier
         processes."""
-        self._lives += 1
-        first_number = 1_000_000 * self._lives
-        member = DemoProcess(name, os.path.join(self._directory, name), self.peers, first_number, self._lives)
+        self._started += 1
+        first_number = 1_000_000 * self._started
+        member = DemoProcess(name, os.path.join(self._directory, name), self.peers, first_number, self._started)
         self.members[name] = member
-        threading.Thread(target=member.listen, args=(self._heard,), name=f"demo-{name}", daemon=True).start()
+        threading.Thread(target=member.listen, args=(self._reports,), name=f"demo-{name}", daemon=True).start()
 
     def kill(self, name: str) -> None:
         member = self.members.pop(name)
-        self._expected_ends.add(member.life)
+        self._expected_ends.add(member.serial)
         member.kill()
 
-    def order(self, text: str) -> None:
+    def send(self, text: str) -> None:
         """Send a command to all members."""
         for member in self.members.values():
-            member.order(text)
+            member.send(text)
 
-    def hear(self, seconds: float) -> None:
+    def process_reports(self, seconds: float) -> None:
         """Process the members' reports for this many seconds."""
         deadline = clock() + seconds
         while (left := deadline - clock()) > 0:
             try:
-                self._take(*self._heard.get(timeout=left))
+                self._on_report(*self._reports.get(timeout=left))
             except queue.Empty:
                 return
 
@@ -142,8 +143,8 @@ class Group:
     def end(self) -> None:
         """Stop every member process and wait for it to exit. Idempotent."""
         for member in self.members.values():
-            self._expected_ends.add(member.life)
-            member.order("stop")
+            self._expected_ends.add(member.serial)
+            member.send("stop")
         deadline = clock() + _END_SECONDS
         for member in self.members.values():
             try:
@@ -152,22 +153,24 @@ class Group:
                 member.kill()
         self.members = {}
 
-    def _take(self, member: DemoProcess, message: dict[str, Any]) -> None:
+    def _on_report(self, member: DemoProcess, message: dict[str, Any]) -> None:
         kind = message["kind"]
         if kind == "written":
-            self._take_write(member.name, message)
+            self._on_write(member.name, message)
         elif kind == "status":
             member.status = message
-        elif kind == "held":
-            self.held[member.name] = message
-        elif kind == "resting":
-            self.resting.add(member.name)
+        elif kind == "state":
+            self.states[member.name] = message
+        elif kind == "paused":
+            self.paused.add(member.name)
         elif kind == "unknown":
             self.unknown += 1
-        elif kind == "ended" and member.life not in self._expected_ends:
-            raise CommandError(f"Member {member.name} exited unexpectedly: {member.last_words() or 'no error output'}")
+        elif kind == "ended" and member.serial not in self._expected_ends:
+            raise CommandError(
+                f"Member {member.name} exited unexpectedly: {member.last_error_line() or 'no error output'}"
+            )
 
-    def _take_write(self, name: str, message: dict[str, Any]) -> None:
+    def _on_write(self, name: str, message: dict[str, Any]) -> None:
         self.written[name][key_of(name, message["number"])] = message["number"]
         self.counts[name] += 1
         times = self.times[name]
@@ -177,6 +180,6 @@ class Group:
 
 def _environment() -> dict[str, str]:
     """Return an environment in which the members import the same `coord` package as this process."""
-    root = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
+    root = str(Path(os.path.abspath(__file__)).parents[3])
     path = os.environ.get("PYTHONPATH")
     return {**os.environ, "PYTHONPATH": f"{root}{os.pathsep}{path}" if path else root, "PYTHONUNBUFFERED": "1"}

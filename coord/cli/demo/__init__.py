@@ -1,0 +1,1 @@
+"""`coord demo`: a local three-member group that demonstrates a leader failover."""

@@ -10,7 +10,7 @@ from typing import Any
 
 from coord.aio.transactions import DistributedTransaction
 from coord.system.callbacks import check_callable, check_result
-from coord.transactions.retry import Retries
+from coord.transactions.retry import TransactionRetries
 
 
 async def run_transaction(
@@ -18,7 +18,7 @@ async def run_transaction(
 ) -> Any:
     """Implement `Coordinator.run_transaction`. `begin` returns a new transaction."""
     check_callable(fn, "run_transaction")
-    retries = Retries(attempts)
+    retries = TransactionRetries(attempts)
     while True:
         tx = begin()
         try:

@@ -143,7 +143,7 @@ class EtcdTarget:
         return [kv.compare(self._moving, "MOD", claim.revision)]
 
     def _write(self, compares: Sequence[Json], operations: Sequence[Json]) -> bool:
-        return bool(self._gateway.ask("kv/txn", kv.txn(compares, operations), self._deadline()).get("succeeded"))
+        return bool(self._gateway.call("kv/txn", kv.txn(compares, operations), self._deadline()).get("succeeded"))
 
     def _deadline(self) -> float:
         return clock() + self._timeout

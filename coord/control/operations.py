@@ -30,7 +30,7 @@ from coord.machine import commands
 from coord.machine.sessions import ENDING
 from coord.member.replica import Replica, member_of
 from coord.system.interpreter import breathe
-from coord.transactions.records import Records, TransactionStatus
+from coord.transactions.records import TransactionRecords, TransactionStatus
 from coord.transports.poller import wait_readable
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -303,7 +303,7 @@ def _described(request: ControlRequest, status: TransactionStatus, timeout: floa
 
     For such a transaction, the state "no longer known" does not mean that it was aborted.
     """
-    return {**asdict(status), "foreign": Records(request.caller, timeout).is_known_foreign(status.id)}
+    return {**asdict(status), "foreign": TransactionRecords(request.caller, timeout).is_known_foreign(status.id)}
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -19,7 +19,7 @@ _TLS_FILES = {"ca", "cert", "key"}
 
 
 @dataclass(slots=True, frozen=True)
-class Address:
+class EtcdAddress:
     #: The scheme and servers, without credentials or file paths. Safe to display.
     shown: str
     #: (host, port)
@@ -34,7 +34,7 @@ class Address:
         return self.inline_password if self.password_file is None else self.password_file.current()
 
 
-def parse(text: str) -> Address:
+def parse(text: str) -> EtcdAddress:
     """Parse an address and load the files that it names.
 
     Raises ConfigurationError. The error never quotes the address, which may contain a password.
@@ -63,7 +63,9 @@ def parse(text: str) -> Address:
         raise _refused(f"one of the files {sorted(files.values())} cannot be used: {error}") from error
     if bool(user) != bool(password or password_file):
         raise _refused("a login needs a user and a password, as in 'etcd://app@10.0.0.5?password_file=/run/secret'")
-    return Address(f"{scheme}://{servers}", tuple(map(_server, servers.split(","))), tls, user, password_file, password)
+    return EtcdAddress(
+        f"{scheme}://{servers}", tuple(map(_server, servers.split(","))), tls, user, password_file, password
+    )
 
 
 def _server(text: str) -> tuple[str, int]:

@@ -52,7 +52,7 @@ class EtcdBackend(ClientBackend):
             )
         self._options = self._caller.options
         # The timeout must leave time to fail over past unresponsive servers before the session is in jeopardy.
-        self._gateway = Gateway(parse(address), patience=min(2.0, max(0.5, self._options.session_ttl / 5)))
+        self._gateway = Gateway(parse(address), timeout=min(2.0, max(0.5, self._options.session_ttl / 5)))
         self._layout = Layout(self._caller.group)
         self._caller.unsupported = UNSUPPORTED
         self._caller.writes_serially = True
@@ -61,7 +61,7 @@ class EtcdBackend(ClientBackend):
         """Return a status that contains etcd's term, and etcd's revision in place of the log indexes. The status lists
         no leader and no members. Raises Unavailable if etcd has no quorum."""
         loop, view = self._caller.running_loop(), cast(EtcdView, self._caller.view)
-        with view.asking(None) as deadline:
+        with view.reading(None) as deadline:
             answer = view.probe(deadline)
         revision = kv.revision_of(answer)
         return Status(

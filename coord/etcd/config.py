@@ -14,8 +14,8 @@ from coord.etcd import kv
 from coord.etcd.gateway import Json
 from coord.etcd.layout import ONE_KEY, from_etcd, new_lease, purpose_of, record_of, session_of, to_etcd
 from coord.etcd.lock_state import TAKEN, LockState
-from coord.etcd.locks import still_there
-from coord.etcd.session import NEVER, EtcdSession
+from coord.etcd.locks import still_exists
+from coord.etcd.session import NO_DEADLINE, EtcdSession
 from coord.machine import commands, replies
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.commands import Command
@@ -23,10 +23,10 @@ from coord.machine.replies import Reply
 from coord.system.clock import clock
 
 #: Maximum time in seconds spent revoking unused leases. Any that remain expire automatically.
-_TIDY_SECONDS = 0.5
+_REVOKE_SECONDS = 0.5
 
 #: The results of a read. Maps each key, or each compare that is not about a single key, to the pairs that were found.
-Seen = dict[str | Command, list[kv.Pair]]
+ReadResults = dict[str | Command, list[kv.Pair]]
 
 
 def _changes_in(command: Command) -> tuple[Sequence[Command], Sequence[Command]]:
@@ -37,7 +37,7 @@ def _changes_in(command: Command) -> tuple[Sequence[Command], Sequence[Command]]
     return expected, [(command[0], *command[4:-1])]
 
 
-class Write:
+class ConfigWrite:
     """A single write to the config map: a put, a delete or a transaction."""
 
     def __init__(self, session: EtcdSession, command: Command) -> None:
@@ -53,15 +53,15 @@ class Write:
         is_plain = not self._compares and len(self._puts) == len(self._operations)
         seen = {} if is_plain and not any(put[4] for put in self._puts) else self._read()
         retries = self._session.gateway.retries("write to the config map")
-        while isinstance(guards := self._judge(seen), list):
+        while isinstance(guards := self._evaluate(seen), list):
             leases = {key: self._lease(key, ephemeral, ttl, seen) for _, key, _, ephemeral, ttl in self._puts}
             deleted = [key for kind, key, *_ in self._operations if kind == commands.DELETE and seen[key]]
             writes = [kv.put(self._layout.key(key), to_etcd(value), leases[key]) for _, key, value, _, _ in self._puts]
             writes += [kv.delete(kv.one(self._layout.key(key))) for key in deleted]
             if revision := self._session.commit(guards, writes):
-                _tidy(self._session, [pair.lease for key in (*leases, *deleted) for pair in seen.get(key, ())])
+                _revoke_unused(self._session, [pair.lease for key in (*leases, *deleted) for pair in seen.get(key, ())])
                 return replies.OK, revision, len(writes)
-            _tidy(self._session, list(leases.values()))
+            _revoke_unused(self._session, list(leases.values()))
             retries.failed()
             seen = self._read()
         return guards
@@ -75,7 +75,7 @@ class Write:
             return replies.QUOTA, "value_bytes", options.max_value_bytes
         return None
 
-    def _read(self) -> Seen:
+    def _read(self) -> ReadResults:
         layout = self._layout
         # Not keys_only, although the values do not matter: etcd 3.7 omits the lease from such a read.
         spans = {key: kv.one(layout.key(key)) for _, key, *_ in self._operations}
@@ -92,7 +92,7 @@ class Write:
             # Some gateways limit responses to 4 MiB. The reads need not share a revision, since the commit checks each.
             return {name: self._session.read(span)[1][0] for name, span in spans.items()}
 
-    def _judge(self, seen: Seen) -> Reply | list[Json]:
+    def _evaluate(self, seen: ReadResults) -> Reply | list[Json]:
         """Evaluate the write's conditions. Return a rejection reply if a condition fails. Otherwise return the
         comparisons that etcd must check, one per key."""
         layout = self._layout
@@ -103,12 +103,12 @@ class Write:
                 hold = LockState(layout.lock(name), 0, seen[compare]).holders.get((compare[2], compare[3]))
                 if hold is None or hold.token != compare[4]:
                     return replies.HOLD_GONE, name
-                guards[compare] = still_there(hold)
+                guards[compare] = still_exists(hold)
             elif kind == commands.COMPARE_EMPTY:
                 if seen[compare]:
                     return _conflict(layout.name(seen[compare][0].key), seen[compare])
                 guards[compare] = kv.compare(kv.under(layout.key(name)), "VERSION", 0)
-            elif _holds(compare, seen[name]):
+            elif _is_satisfied(compare, seen[name]):
                 guards[name] = kv.compare(kv.one(layout.key(name)), "MOD", _pair(seen[name]).revision)
             else:
                 return _conflict(name, seen[name])
@@ -122,7 +122,7 @@ class Write:
                 return replies.OWNED_BY_OTHER, key, before.lease
         return list(guards.values())
 
-    def _lease(self, key: str, ephemeral: bool, ttl: int, seen: Seen) -> int:
+    def _lease(self, key: str, ephemeral: bool, ttl: int, seen: ReadResults) -> int:
         """Return the lease for a put. A plain put keeps an ephemeral key attached to its session."""
         session = self._session.id if ephemeral else session_of(_pair(seen.get(key, [])))
         if session and ttl:
@@ -138,7 +138,7 @@ def delete_prefix(session: EtcdSession, prefix: str) -> Reply:
 
     def count(revision: int) -> int:
         request = {**span, "count_only": True, "revision": str(revision)}
-        return int(session.gateway.ask("kv/range", request, NEVER).get("count", 0))
+        return int(session.gateway.call("kv/range", request, NO_DEADLINE).get("count", 0))
 
     retries = session.gateway.retries(f"delete the prefix {prefix!r}")
     while (found := count(0)) <= commands.PREFIX_KEYS_MAX:
@@ -162,24 +162,24 @@ def renew(session: EtcdSession, key: str, ttl: int, expected: int) -> Reply:
         (pair,) = found
         if session_of(pair) not in (0, session.id):
             return replies.OWNED_BY_OTHER, key, pair.lease
-        if not pair.lease or session_of(pair) or not _has_length(session, pair.lease, ttl):
+        if not pair.lease or session_of(pair) or not _has_ttl(session, pair.lease, ttl):
             raise Unsupported(
                 f"etcd can renew {key!r} only for the ttl that it was written with. Nothing was changed. To change the "
                 "ttl, use compare_and_set(..., ttl=)."
             )
         session.claim()
-        if kv.keep_alive(session.gateway, [pair.lease], where, NEVER) == pair:
+        if kv.keep_alive(session.gateway, [pair.lease], where, NO_DEADLINE) == pair:
             return replies.OK, revision, 0
         retries.failed()
 
 
-def _has_length(session: EtcdSession, lease: int, ttl: int) -> bool:
+def _has_ttl(session: EtcdSession, lease: int, ttl: int) -> bool:
     """Return True if `lease` has the duration that etcd would grant for `ttl`, or if the lease no longer exists."""
-    granted = kv.lifetime(session.gateway, lease, NEVER)[1]
+    granted = kv.lifetime(session.gateway, lease, NO_DEADLINE)[1]
     if granted in (0, _seconds(ttl)):
         return True
     # The only way to learn etcd's minimum TTL is to request a lease.
-    trial = session.gateway.ask("lease/grant", {"TTL": 1}, NEVER)
+    trial = session.gateway.call("lease/grant", {"TTL": 1}, NO_DEADLINE)
     return granted == max(_seconds(ttl), int(trial["TTL"]))
 
 
@@ -188,18 +188,18 @@ def _seconds(ttl: int) -> int:
 
 
 def _grant(session: EtcdSession, ttl: int) -> int:
-    return kv.grant(session.gateway, new_lease(ONE_KEY), _seconds(ttl), NEVER)
+    return kv.grant(session.gateway, new_lease(ONE_KEY), _seconds(ttl), NO_DEADLINE)
 
 
-def _tidy(session: EtcdSession, leases: list[int]) -> None:
-    deadline = clock() + _TIDY_SECONDS
+def _revoke_unused(session: EtcdSession, leases: list[int]) -> None:
+    deadline = clock() + _REVOKE_SECONDS
     with suppress(CoordError):
         for lease in leases:
             if purpose_of(lease) == ONE_KEY:
                 kv.revoke(session.gateway, lease, deadline)
 
 
-def _holds(compare: Command, found: list[kv.Pair]) -> bool:
+def _is_satisfied(compare: Command, found: list[kv.Pair]) -> bool:
     if compare[0] == commands.COMPARE_EXISTS:
         return bool(found)
     if compare[0] == commands.COMPARE_VALUE:

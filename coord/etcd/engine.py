@@ -22,16 +22,16 @@ from coord.engine.session import OwnSession
 from coord.engine.turn import Turn
 from coord.errors import CoordError, OutcomeUnknown, Unavailable, Unsupported
 from coord.etcd import config, kv
-from coord.etcd.feed import Changed, Feed
-from coord.etcd.feeds import Feeds
+from coord.etcd.feed import Changed, WatchFeed
+from coord.etcd.feeds import WatchFeeds
 from coord.etcd.gateway import Gateway, Json
+from coord.etcd.keepalive import KeepaliveResult, send_keepalive
 from coord.etcd.layout import SESSION, Layout, new_lease
 from coord.etcd.lock_state import LockState
-from coord.etcd.locks import SessionLocks, Standing
-from coord.etcd.pace import Pace, Plan, uses_lease
-from coord.etcd.pulse import Pulse, take_pulse
+from coord.etcd.locks import LockRequestState, SessionLocks
+from coord.etcd.renewal_schedule import RenewalPlan, RenewalSchedule, uses_lease
 from coord.etcd.retry import backoff
-from coord.etcd.session import Ended, EtcdSession, GivenUp
+from coord.etcd.session import EtcdSession, ProposalAbandoned, SessionEnded
 from coord.etcd.waiters import Waiters
 from coord.etcd.workers import Lane, Workers
 from coord.machine import command_checks, commands, replies
@@ -50,7 +50,7 @@ _JOIN_SECONDS = 0.5
 #: Seconds that a thread stays alive after a write, so that consecutive writes can reuse it.
 _LINGER_SECONDS = 0.05
 _WRITES = (commands.PUT, commands.DELETE, commands.TRANSACTION)
-_OF_LOCKS = {
+_LOCK_HANDLERS = {
     commands.ACQUIRE: SessionLocks.acquire,
     commands.ACQUIRE_FOR: SessionLocks.acquire,
     commands.RENEW_HOLD: SessionLocks.renew,
@@ -99,22 +99,22 @@ class EtcdEngine(Turn):
         self.own = OwnSession(self, _SessionIds(), alone=False)
         self.requests = Requests(self)
         #: The start time of the latest request that confirmed that etcd has a leader.
-        self.heard_at = -math.inf
+        self.leader_confirmed_at = -math.inf
         self._answers = []
         self._workers = Workers(loop)
-        self._writer, self._pulse = Lane(self._workers), Lane(self._workers)
-        self.feeds = Feeds(gateway, loop, poller, self._workers)
+        self._writer, self._keepalive_lane = Lane(self._workers), Lane(self._workers)
+        self.feeds = WatchFeeds(gateway, loop, poller, self._workers)
         #: Whether the command that the writer is executing may attach a key to the session's lease.
         self._writes_on_lease = False
         self.outbox: _WriteQueue = _WriteQueue()
-        self._standing: dict[int, Standing] = {}
-        self._waiters = Waiters(partial(self.follow, eager=True), self._complain)
+        self._request_states: dict[int, LockRequestState] = {}
+        self._waiters = Waiters(partial(self.follow, eager=True), self._log_lock_failure)
         self._serves = False
         #: No hold's TTL expires before this time.
-        self._first_end = math.inf
+        self._earliest_expiry = math.inf
         self._renewal = self._failed_opens = 0
         self._open_at = self._housekeeping_due = self._linger_until = self.now
-        self._pulse_due = math.inf
+        self._keepalive_due = math.inf
         self._session = EtcdSession(gateway, layout, options, owner, 0)
         self.restart_outbox()
 
@@ -149,13 +149,13 @@ class EtcdEngine(Turn):
         self._answer()
         if not self._writer.busy:
             self._write_next()
-        is_waking = self._pace.waking and not self._session.over
-        if not self._pulse.busy and (self._renewal or is_waking or now >= self._pulse_due):
-            self._take_pulse()
-        self.own.renew_every(self._pace.interval)
+        is_waking = self._renewal_schedule.waking and not self._session.over
+        if not self._keepalive_lane.busy and (self._renewal or is_waking or now >= self._keepalive_due):
+            self._start_keepalive()
+        self.own.renew_every(self._renewal_schedule.interval)
         # Keep a thread, so that held locks do not depend on being able to start a new one for each renewal.
-        self._workers.shrink(keep=int(not self._pace.idle or now < self._linger_until))
-        housekeeping = max(self._housekeeping_due, now if self.unanswered else self._first_end)
+        self._workers.shrink(keep=int(not self._renewal_schedule.idle or now < self._linger_until))
+        housekeeping = max(self._housekeeping_due, now if self.unanswered else self._earliest_expiry)
         return min(self.own.deadline(), housekeeping, *(at for at in (self._open_at, self._linger_until) if at > now))
 
     def restart_outbox(self) -> None:
@@ -163,10 +163,10 @@ class EtcdEngine(Turn):
         epoch = self._session.epoch
         self._session = EtcdSession(self.gateway, self.layout, self.options, self._owner, self.numbering.session)
         self._session.epoch = epoch
-        self._locks, self._pace = SessionLocks(self._session), Pace(self.options)
+        self._locks, self._renewal_schedule = SessionLocks(self._session), RenewalSchedule(self.options)
         self.machine.begin(self._session.id)
         self.outbox = _WriteQueue(self.numbering.unanswered())
-        self._standing, self._renewal = {}, 0
+        self._request_states, self._renewal = {}, 0
         self._waiters.clear()
 
     def send_renewal(self, session: int, number: int) -> None:
@@ -177,7 +177,7 @@ class EtcdEngine(Turn):
 
     def _end_parts(self, error: CoordError) -> None:
         self._writer.close()
-        self._pulse.close()
+        self._keepalive_lane.close()
         self._workers.close()
         self.own.stop(error)
         self.feeds.end(error)
@@ -188,26 +188,28 @@ class EtcdEngine(Turn):
     # -- watches
 
     @property
-    def watches(self) -> list[Feed]:
+    def watches(self) -> list[WatchFeed]:
         """The feeds that are currently open."""
         return self.feeds.open
 
-    def start_feed(self, feed: Feed) -> None:
+    def start_feed(self, feed: WatchFeed) -> None:
         if self.failure is not None:
             feed.end(self.failure)
         else:
             self.feeds.start(feed)
 
-    def follow(self, span: Json, changed: Changed, ended: Callable[[CoordError], None], *, eager: bool = False) -> Feed:
-        feed = Feed(self.feeds.context, span, changed, ended, eager=eager)
+    def follow(
+        self, span: Json, changed: Changed, ended: Callable[[CoordError], None], *, eager: bool = False
+    ) -> WatchFeed:
+        feed = WatchFeed(self.feeds.context, span, changed, ended, eager=eager)
         self.start_feed(feed)
         return feed
 
     def follow_lock(
-        self, name: str, part: bytes, news: Callable[[LockState], None], ended: Callable[[CoordError], None]
-    ) -> Feed:
-        """Watch the lock's keys under the sub-prefix `part`. Call `news` with the initial lock state, and again after
-        each change."""
+        self, name: str, part: bytes, on_change: Callable[[LockState], None], ended: Callable[[CoordError], None]
+    ) -> WatchFeed:
+        """Watch the lock's keys under the sub-prefix `part`. Call `on_change` with the initial lock state, and again
+        after each change."""
         prefix = self.layout.lock(name)
         pairs: dict[bytes, kv.Pair] = {}
 
@@ -221,12 +223,12 @@ class EtcdEngine(Turn):
             except CoordError as error:
                 feed.end(error)
             else:
-                news(state)
+                on_change(state)
 
         feed = self.follow(kv.under(prefix + part), changed, ended)
         return feed
 
-    def _complain(self, name: str, error: CoordError) -> None:
+    def _log_lock_failure(self, name: str, error: CoordError) -> None:
         if self.failure is None:
             _log.warning("%s: An etcd request for lock %r failed and will be retried: %s", self._loop.name, name, error)
 
@@ -246,119 +248,127 @@ class EtcdEngine(Turn):
         if self._serves:
             request = next(iter(self._waiters.due))
             del self._waiters.due[request]
-            self._writer.begin(partial(locks.serve, request), partial(self._served, self._standing[request].name))
+            self._writer.begin(partial(locks.serve, request), partial(self._served, self._request_states[request].name))
         elif self.outbox:
             on_lease = uses_lease(self.outbox[0])
-            if on_lease and not self._pace.use(self.now) and not self.own.leaving:
+            if on_lease and not self._renewal_schedule.use(self.now) and not self.own.leaving:
                 return  # until the lease is verified
             proposal = session.proposal = self.outbox.popleft()
             self._writes_on_lease = on_lease
             command = proposal.maker(session.id, proposal.sequence, proposal.sequence - 1, *proposal.arguments)
-            self._writer.begin(partial(_carry_out, session, locks, command), partial(self._done, proposal))
+            self._writer.begin(partial(_execute, session, locks, command), partial(self._done, proposal))
 
-    def _opened(self, began: float, error: Exception | None) -> None:
+    def _opened(self, started_at: float, error: Exception | None) -> None:
         self.now = self._loop.clock()
         if error is None:
-            self.heard_at, self._failed_opens = max(self.heard_at, began), 0
+            self.leader_confirmed_at, self._failed_opens = max(self.leader_confirmed_at, started_at), 0
             self.machine.opened(self._session.revision)
             self.own.applied()
             return
         if isinstance(error, CoordError) and not isinstance(error, OutcomeUnknown):
-            if self.heard_at == -math.inf:
+            if self.leader_confirmed_at == -math.inf:
                 self.end(error)
                 return
             _log.warning("%s: Cannot open a session and will retry: %s", self._loop.name, error)
-        elif not isinstance(error, Ended | OutcomeUnknown):
+        elif not isinstance(error, SessionEnded | OutcomeUnknown):
             raise error
         self._failed_opens += 1
         self._open_at = self.now + backoff(self._failed_opens, longest=self.options.keepalive)
         self.own.opened((replies.SESSION_ID_IN_USE,))
 
     def _served(self, name: str, error: Exception | None) -> None:
-        self._take_news(error)
+        self._apply_updates(error)
         if isinstance(error, CoordError):
-            self._complain(name, error)
+            self._log_lock_failure(name, error)
 
     def _done(self, proposal: Proposal, reply: Any) -> None:
-        self._take_news(reply)
+        self._apply_updates(reply)
         self._writes_on_lease, self._linger_until = False, self.now + _LINGER_SECONDS
         # A key that cannot be deleted would block its lock for as long as the session is renewed.
         stays = proposal.kind in (commands.RELEASE, commands.CANCEL) and isinstance(reply, CoordError)
         if stays or proposal.kind == commands.CLOSE_SESSION:
-            self._give_session_up()
-        if not isinstance(reply, Ended | GivenUp) and self.numbering.end(proposal.sequence) is not None:
+            self._abandon_session()
+        if (
+            not isinstance(reply, SessionEnded | ProposalAbandoned)
+            and self.numbering.end(proposal.sequence) is not None
+        ):
             if isinstance(reply, Unavailable | OutcomeUnknown):
                 self.numbering.given_up += 1
             else:
                 self.counters.write_answered()
             self._answers.append((proposal.done, reply))
 
-    def _take_news(self, result: Any) -> None:
+    def _apply_updates(self, result: Any) -> None:
         """Apply the changes that the writer thread's last task made to the session and its lock requests."""
         self.now = self._loop.clock()
-        if isinstance(result, Ended | OutcomeUnknown):
-            self._give_session_up()
-        elif isinstance(result, Exception) and not isinstance(result, CoordError | GivenUp):
+        if isinstance(result, SessionEnded | OutcomeUnknown):
+            self._abandon_session()
+        elif isinstance(result, Exception) and not isinstance(result, CoordError | ProposalAbandoned):
             raise result
         known, events = self.machine.locks, []
-        for request, standing in self._locks.take_news().items():
-            if standing is None:
-                self._standing.pop(request, None)
+        for request, request_state in self._locks.take_updates().items():
+            if request_state is None:
+                self._request_states.pop(request, None)
                 self._waiters.remove(request)
                 events += known.change([(request, GONE, 0, 0, False)])
                 known.answered(request)
                 continue
-            self._standing[request], claim, token = standing, standing.claim, standing.token
-            self._first_end = min(self._first_end, standing.ends_at)
+            self._request_states[request], claim, token = request_state, request_state.claim, request_state.token
+            self._earliest_expiry = min(self._earliest_expiry, request_state.ends_at)
             events += known.change([(request, HELD if token else WAITING, token, claim.slot, claim.shared)])
             if token:
                 self._waiters.remove(request)
             else:
-                self._waiters.wait(request, standing.name, standing.watched)
+                self._waiters.wait(request, request_state.name, request_state.watched)
         self.requests.publish(events)
 
-    def _give_session_up(self) -> None:
+    def _abandon_session(self) -> None:
         self._session.over = True
         self.lease.ended = self.lease.ended or "expired"
 
     # -- periodic work
 
-    def _take_pulse(self) -> None:
+    def _start_keepalive(self) -> None:
         """Renew or check the session. This runs even if no renewal is due, because only a request can detect a hung
         server and move the watches to another server."""
         number, self._renewal = self._renewal, 0
-        if self._standing or self._writes_on_lease:
-            self._pace.use(self.now)
-        self._pulse_due = self.now + self._pace.interval + self.options.keepalive
-        plan = self._pace.plan(self.now) if number or self._pace.waking else None
-        holds = [standing for standing in self._standing.values() if standing.token]
-        task = partial(take_pulse, self._session, holds, plan)
-        self._pulse.begin(task, partial(self._pulse_taken, self._session, plan, number, self.now))
+        if self._request_states or self._writes_on_lease:
+            self._renewal_schedule.use(self.now)
+        self._keepalive_due = self.now + self._renewal_schedule.interval + self.options.keepalive
+        plan = self._renewal_schedule.plan(self.now) if number or self._renewal_schedule.waking else None
+        holds = [request_state for request_state in self._request_states.values() if request_state.token]
+        task = partial(send_keepalive, self._session, holds, plan)
+        self._keepalive_lane.begin(task, partial(self._keepalive_done, self._session, plan, number, self.now))
 
-    def _pulse_taken(
-        self, session: EtcdSession, plan: Plan | None, number: int, began: float, pulse: Pulse | Exception
+    def _keepalive_done(
+        self,
+        session: EtcdSession,
+        plan: RenewalPlan | None,
+        number: int,
+        started_at: float,
+        result: KeepaliveResult | Exception,
     ) -> None:
         self.now = self._loop.clock()
-        if isinstance(pulse, Unavailable):
+        if isinstance(result, Unavailable):
             return
-        if isinstance(pulse, CoordError):
-            _log.error("%s: The client has stopped: %s", self._loop.name, pulse)
-            self.end(pulse)
+        if isinstance(result, CoordError):
+            _log.error("%s: The client has stopped: %s", self._loop.name, result)
+            self.end(result)
             return
-        if isinstance(pulse, Exception):
-            raise pulse
-        self.heard_at = max(self.heard_at, began)
+        if isinstance(result, Exception):
+            raise result
+        self.leader_confirmed_at = max(self.leader_confirmed_at, started_at)
         if session is not self._session:
             return
-        if pulse.ended:
-            self._give_session_up()
+        if result.ended:
+            self._abandon_session()
             return
-        self._waiters.due.update({request: None for request in pulse.missing if request in self._standing})
+        self._waiters.due.update({request: None for request in result.missing if request in self._request_states})
         if plan is not None and not session.over:
             self.own.answered(session.id, number, True)
-            self.lease.confirm(began)  # a renewal that a command waits for has no number
-            self._pace.renewed(plan, began, pulse.unused)
-            if self._pace.idle:
+            self.lease.confirm(started_at)  # a renewal that a command waits for has no number
+            self._renewal_schedule.renewed(plan, started_at, result.unused)
+            if self._renewal_schedule.idle:
                 session.drop_delay_leases()
         self._waiters.retry()
 
@@ -367,15 +377,15 @@ class EtcdEngine(Turn):
         self._expire_proposals()
         self.outbox = _WriteQueue(proposal for proposal in self.outbox if not proposal.abandoned)
         self.feeds.forget_closed()
-        if self.now >= self._first_end:
+        if self.now >= self._earliest_expiry:
             self._waiters.due.update(
-                {request: None for request, one in self._standing.items() if self.now >= one.ends_at}
+                {request: None for request, one in self._request_states.items() if self.now >= one.ends_at}
             )
-            self._first_end = min((one.ends_at for one in self._standing.values()), default=math.inf)
+            self._earliest_expiry = min((one.ends_at for one in self._request_states.values()), default=math.inf)
         self.requests.housekeep()
 
 
-def _carry_out(session: EtcdSession, locks: SessionLocks, payload: bytes) -> replies.Reply:
+def _execute(session: EtcdSession, locks: SessionLocks, payload: bytes) -> replies.Reply:
     """Decode and execute one command. Runs on the writer thread."""
     try:
         command = command_checks.decode(payload)
@@ -383,11 +393,11 @@ def _carry_out(session: EtcdSession, locks: SessionLocks, payload: bytes) -> rep
         return replies.BAD_COMMAND, str(error)
     kind = command[0]
     if kind in _WRITES:
-        return config.Write(session, command).run()
+        return config.ConfigWrite(session, command).run()
     if kind == commands.RENEW_KEY:
         return config.renew(session, *command[4:])
     if kind == commands.DELETE_PREFIX:
         return config.delete_prefix(session, command[4])
-    if kind in _OF_LOCKS:
-        return _OF_LOCKS[kind](locks, command)
+    if kind in _LOCK_HANDLERS:
+        return _LOCK_HANDLERS[kind](locks, command)
     raise Unsupported(f"This call (command {kind}) is not supported on etcd. Nothing was changed.")

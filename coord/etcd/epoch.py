@@ -42,7 +42,7 @@ def raise_epoch(gateway: Gateway, layout: Layout, at_least: int, deadline: float
         if number > EPOCH_MAX:
             raise QuotaExceeded(f"Epoch {number} is too large for a token. Nothing was changed. Check the clock.")
         write = kv.put(layout.epoch, to_json({"epoch": number, "cluster": here}))
-        answer = gateway.ask("kv/txn", kv.txn([kv.compare(span, "MOD", revision)], [write]), deadline)
+        answer = gateway.call("kv/txn", kv.txn([kv.compare(span, "MOD", revision)], [write]), deadline)
         if answer.get("succeeded"):
             return Epoch(number, kv.revision_of(answer))
         retries.failed()

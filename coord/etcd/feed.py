@@ -41,7 +41,7 @@ class FeedContext(NamedTuple):
     lane: Lane
 
 
-class Feed:
+class WatchFeed:
     """A watch that reconnects automatically. It runs until `close` is called, or until it fails and calls `ended`.
 
     Callbacks run on the loop thread, and never after `close`. The feed's state belongs to the loop thread while a
@@ -56,26 +56,27 @@ class Feed:
         ended: Callable[[CoordError], None],
         *,
         first: int | None = None,
-        jumps: bool = True,
+        skips_compacted: bool = True,
         initial: bool = True,
         eager: bool = False,
     ) -> None:
         """Create a feed that has not started yet.
 
         first: start with the changes of this revision instead of the existing keys.
-        jumps: if etcd has compacted undelivered changes, deliver their net effect instead of failing with Compacted.
+        skips_compacted: if etcd has compacted undelivered changes, deliver their net effect instead of failing with
+            Compacted.
         initial: False if the first call of `changed` does not need the existing keys.
         eager: send the first watch request before listing the keys. A watch that starts at a past revision receives its
             first events up to 100 ms late, from etcd's periodic catch-up.
         """
         self._gateway, self._loop, self._poller, self._lane = context
         self._span, self._changed, self._ended = span, changed, ended
-        self._first, self._jumps, self._initial = first, jumps and first is None, initial
+        self._first, self._skips_compacted, self._initial = first, skips_compacted and first is None, initial
         #: Applies to the first connection only.
         self._eager = eager
         #: All changes up to this revision were delivered; -1 before the start.
         self._revision = -1
-        #: The revision of each key. Tracked only if `jumps` is set.
+        #: The revision of each key. Tracked only if `skips_compacted` is set.
         self._known: dict[bytes, int] = {}
         #: The step that the worker must run before it sends the next watch request.
         self._prepare: Callable[[], object] | None = self._begin
@@ -84,7 +85,7 @@ class Feed:
         self._events: list[kv.Pair] = []
         self._failures = 0
         #: When the current stream was opened, and when its last message arrived.
-        self._opened_at = self._heard_at = -math.inf
+        self._opened_at = self._last_message_at = -math.inf
         self.closed = False
 
     def start(self) -> None:
@@ -106,9 +107,11 @@ class Feed:
     # -- silent connections
 
     def is_silent(self, since: float) -> bool:
-        """Return whether the connection has been open and silent since the time `since`. Always False unless `jumps` is
-        set."""
-        return self._jumps and self._stream is not None and max(self._opened_at, self._heard_at) < since
+        """Return whether the connection has been open and silent since the time `since`. Always False unless
+        `skips_compacted` is set."""
+        return (
+            self._skips_compacted and self._stream is not None and max(self._opened_at, self._last_message_at) < since
+        )
 
     def missed_changes_query(self) -> Json:
         """Return a range request that counts the keys, and fetches at most one key that has changed since the last
@@ -150,7 +153,7 @@ class Feed:
             self._begin_at(self._first)
         elif self._initial:
             self._post(*self._scan())
-        elif self._jumps:
+        elif self._skips_compacted:
             self._revision, keys = self._scan(keys_only=True)
             self._known = {pair.key: pair.revision for pair in keys}
             self._post(self._revision, [])
@@ -186,7 +189,7 @@ class Feed:
     def _probe(self, revision: int) -> int:
         """Check that the keys can be read at `revision` (0 for the latest), and return etcd's current revision."""
         request = {**self._span, "count_only": True, "revision": str(revision)}
-        return kv.revision_of(self._gateway.ask("kv/range", request, clock() + READ_SECONDS))
+        return kv.revision_of(self._gateway.call("kv/range", request, clock() + READ_SECONDS))
 
     def _post(self, revision: int, changes: list[kv.Pair]) -> None:
         changes.sort(key=lambda pair: pair.revision)
@@ -195,7 +198,7 @@ class Feed:
 
     def _record(self, changes: list[kv.Pair], revision: int) -> None:
         self._revision = revision
-        for pair in changes if self._jumps else ():
+        for pair in changes if self._skips_compacted else ():
             if pair.version:
                 self._known[pair.key] = pair.revision
             else:
@@ -215,7 +218,7 @@ class Feed:
 
     def _check_confirmed(self, opened_at: float) -> None:
         if self._stream is not None and opened_at == self._opened_at:
-            if self._heard_at < opened_at:
+            if self._last_message_at < opened_at:
                 self._reconnect()
             else:
                 self._failures = 0
@@ -227,7 +230,7 @@ class Feed:
             for answer in self._stream.read():
                 if self.closed:
                     return
-                self._heard_at = clock()
+                self._last_message_at = clock()
                 self._take(answer)
                 if self._stream is None:
                     return
@@ -256,7 +259,7 @@ class Feed:
             self.start()
 
     def _cancelled(self, compacted: int) -> None:
-        if compacted and not self._jumps:
+        if compacted and not self._skips_compacted:
             raise Compacted(
                 f"etcd has compacted its history up to revision {compacted}, but this watch has only reached revision "
                 f"{self._revision}. Read the current state, then watch from its revision.",

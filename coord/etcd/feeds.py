@@ -12,7 +12,7 @@ from functools import partial
 from coord.engine.loop import Loop
 from coord.errors import CoordError
 from coord.etcd import kv
-from coord.etcd.feed import READ_SECONDS, Feed, FeedContext
+from coord.etcd.feed import READ_SECONDS, FeedContext, WatchFeed
 from coord.etcd.gateway import Gateway, Json
 from coord.etcd.workers import Lane, Workers
 from coord.transports.poller import Poller
@@ -25,18 +25,18 @@ _FEEDS_PER_REQUEST = 64
 _CONNECTING_MAX = 2
 
 
-class Feeds:
+class WatchFeeds:
     def __init__(self, gateway: Gateway, loop: Loop, poller: Poller, workers: Workers) -> None:
         self.context = FeedContext(gateway, loop, poller, Lane(workers, _CONNECTING_MAX))
         self._gateway, self._loop, self._checks = gateway, loop, Lane(workers)
-        self._feeds: list[Feed] = []
+        self._feeds: list[WatchFeed] = []
         loop.later(CHECK_SECONDS, self._check)
 
     @property
-    def open(self) -> list[Feed]:
+    def open(self) -> list[WatchFeed]:
         return [feed for feed in self._feeds if not feed.closed]
 
-    def start(self, feed: Feed) -> None:
+    def start(self, feed: WatchFeed) -> None:
         self._feeds.append(feed)
         feed.start()
 
@@ -56,10 +56,10 @@ class Feeds:
         for start in range(0, len(silent), _FEEDS_PER_REQUEST):
             feeds = silent[start : start + _FEEDS_PER_REQUEST]
             request = kv.txn((), [{"request_range": feed.missed_changes_query()} for feed in feeds])
-            task = partial(self._gateway.ask, "kv/txn", request, now + READ_SECONDS)
+            task = partial(self._gateway.call, "kv/txn", request, now + READ_SECONDS)
             self._checks.begin(task, partial(self._checked, feeds, since))
 
-    def _checked(self, feeds: list[Feed], since: float, answer: Json | Exception) -> None:
+    def _checked(self, feeds: list[WatchFeed], since: float, answer: Json | Exception) -> None:
         if isinstance(answer, CoordError):
             return  # the next check retries, and renewals report what is wrong with etcd
         if isinstance(answer, Exception):

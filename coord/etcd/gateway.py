@@ -34,9 +34,9 @@ from coord.errors import (
     QuotaExceeded,
     Unavailable,
 )
-from coord.etcd.address import Address
+from coord.etcd.address import EtcdAddress
 from coord.etcd.login import Login, LoginPending
-from coord.etcd.retry import Retries, backoff
+from coord.etcd.retry import ConflictRetries, backoff
 from coord.etcd.stream import Stream
 from coord.system.clock import clock
 from coord.system.threads import Event
@@ -48,7 +48,7 @@ _IDLE_MAX = 8
 _ANSWER_BYTES_MAX = 256 << 20
 _PIECE_BYTES = 64 << 10
 #: On retries, the request timeout grows to at most this multiple of its initial value.
-_PATIENCE_TIMES = 5
+_TIMEOUT_FACTOR_MAX = 5
 #: The usual timeout of a login. When a fleet logs in together, each login takes as long as all of them.
 _LOGIN_SECONDS = 20.0
 #: TCP keepalive detects a dead connection within half a minute.
@@ -83,31 +83,33 @@ class _AuthenticationDisabled(AuthenticationError):
     """etcd rejected the login because authentication is disabled."""
 
 
-_LOGIN = "Check the user and password in the address, and that the user's role can read and write the group's prefix."
+_LOGIN_ADVICE = (
+    "Check the user and password in the address, and that the user's role can read and write the group's prefix."
+)
 _NO_GATEWAY = (
     "the server has no JSON gateway (404 page not found). etcd's gRPC proxy and peer port do not provide it. Connect "
     "to the client ports of the etcd servers, and set `enable-grpc-gateway: true` if they use a configuration file"
 )
-_LESS = "Nothing was changed. Send smaller requests, or raise etcd's"
+_SEND_LESS_ADVICE = "Nothing was changed. Send smaller requests, or raise etcd's"
 #: Errors are matched by message, because etcd's codes are too coarse. After any other error, a write may still apply.
 _REFUSALS: tuple[tuple[str, type[CoordError], str], ...] = (
     ("requested lease not found", NoLease, "Nothing was changed."),
     ("lease already exists", LeaseExists, "Nothing was changed."),
     ("is a future revision", FutureRevision, "Nothing was read."),
     ("has been compacted", Compacted, "Read the current state instead."),
-    ("too many operations", QuotaExceeded, f"{_LESS} --max-txn-ops."),
-    ("request is too large", QuotaExceeded, f"{_LESS} --max-request-bytes."),
-    ("larger than max", QuotaExceeded, f"{_LESS} --max-request-bytes."),
+    ("too many operations", QuotaExceeded, f"{_SEND_LESS_ADVICE} --max-txn-ops."),
+    ("request is too large", QuotaExceeded, f"{_SEND_LESS_ADVICE} --max-request-bytes."),
+    ("larger than max", QuotaExceeded, f"{_SEND_LESS_ADVICE} --max-request-bytes."),
     ("space exceeded", QuotaExceeded, "Compact and defragment etcd, then disarm its alarm."),
     ("too many requests", Unavailable, "The request had no effect."),
     ("invalid auth token", _LoggedOut, "The request had no effect."),
     ("revision of auth store is old", _LoggedOut, "The request had no effect."),
     ("revision in header is old", _LoggedOut, "The request had no effect."),
     # This must not match "authentication handshake failed", which means that a gateway cannot reach its own server.
-    ("authentication failed", AuthenticationError, _LOGIN),
+    ("authentication failed", AuthenticationError, _LOGIN_ADVICE),
     ("authentication is not enabled", _AuthenticationDisabled, "No login is needed."),
-    ("user name is empty", AuthenticationError, _LOGIN),
-    ("permission denied", AuthenticationError, _LOGIN),
+    ("user name is empty", AuthenticationError, _LOGIN_ADVICE),
+    ("permission denied", AuthenticationError, _LOGIN_ADVICE),
     ("CommonName", AuthenticationError, "Use a certificate without a common name, and log in with a password."),
 )
 
@@ -115,18 +117,18 @@ _REFUSALS: tuple[tuple[str, type[CoordError], str], ...] = (
 class Gateway:
     """Sends requests to one etcd server at a time, and fails over to the next. Deadlines are `clock` times."""
 
-    def __init__(self, address: Address, patience: float = 2.0) -> None:
-        """Create a gateway. `patience` is the timeout in seconds after which a request fails over to the next
-        server."""
+    def __init__(self, address: EtcdAddress, timeout: float = 2.0) -> None:
+        """Create a gateway. A request fails over to the next server after `timeout` seconds."""
         self.address = address
-        self._patience = patience
+        self._timeout = timeout
         #: The cluster id from the first response. A response with a different id raises IdentityError.
         self.cluster_id = 0
-        #: The highest revision seen. A lower one later sets `went_back`, after which requests raise IdentityError.
+        #: The highest revision seen. A lower one later sets `revision_regressed`, after which requests raise
+        #: IdentityError.
         self.revision = 0
-        self.went_back = False
+        self.revision_regressed = False
         self._server = random.SystemRandom().choice(address.servers)
-        self._login = Login(address, self._authenticate, self.sleep, longest_backoff=2 * patience)
+        self._login = Login(address, self._authenticate, self.sleep, longest_backoff=2 * timeout)
         #: The reason for each server's failure since the last successful response.
         self._failures: dict[tuple[str, int], str] = {}
         self._idle: deque[tuple[tuple[str, int], HTTPConnection]] = deque()
@@ -151,7 +153,7 @@ class Gateway:
             return f"not logged in to etcd at {self.server} ({self._login.problem})"
         return f"etcd is not responding ({failures or self.server})"
 
-    def ask(self, path: str, request: Json, deadline: float) -> Json:
+    def call(self, path: str, request: Json, deadline: float) -> Json:
         """Send an idempotent request, such as "kv/range", and retry until a server responds.
 
         Raises Unavailable at `deadline`. Other errors are the same as for `send`.
@@ -164,7 +166,13 @@ class Gateway:
         raise Unavailable(f"{self.report()}. Try again.")
 
     def send(
-        self, path: str, request: Json, deadline: float, *, attempt: int = 0, leaving: Callable[[], None] | None = None
+        self,
+        path: str,
+        request: Json,
+        deadline: float,
+        *,
+        attempt: int = 0,
+        before_send: Callable[[], None] | None = None,
     ) -> Json:
         """Send a request once.
 
@@ -172,19 +180,19 @@ class Gateway:
         QuotaExceeded, AuthenticationError, Compacted and NoLease mean that etcd rejected it.
 
         attempt: the number of earlier attempts. Each full pass over the servers adds a backoff and raises the timeout.
-        leaving: called just before the first byte is sent. It may raise an exception to abort the request.
+        before_send: called just before the first byte is sent. It may raise an exception to abort the request.
         """
         rounds, place = divmod(attempt, len(self.address.servers))
         if rounds and not place:
             self.sleep(min(backoff(rounds), deadline - clock()))
-        reached, timeout = self.revision, self._patience * min(1 + rounds, _PATIENCE_TIMES)
-        answer = self._exchange_logged_in(path, request, deadline, timeout, leaving)
+        reached, timeout = self.revision, self._timeout * min(1 + rounds, _TIMEOUT_FACTOR_MAX)
+        answer = self._exchange_logged_in(path, request, deadline, timeout, before_send)
         self._failures = {}
         if path in ("kv/range", "kv/txn"):
             revision = int(answer["header"].get("revision", 0))
             self.revision = max(self.revision, revision)
             if revision < reached:
-                self.went_back = True
+                self.revision_regressed = True
                 self._check_open()
         return answer
 
@@ -192,7 +200,7 @@ class Gateway:
         """Send a watch request, without waiting for the response. The stream ends when the client fails over to another
         server. Raises Unavailable if the request cannot be sent."""
         token = self._log_in(math.inf)
-        server, until = self._server, clock() + self._patience
+        server, until = self._server, clock() + self._timeout
         connection = self._connect(server, until)
         self._streams.add(connection)
         try:
@@ -209,10 +217,10 @@ class Gateway:
         self._closed.wait(max(0.0, seconds))
         self._check_open()
 
-    def retries(self, action: str, deadline: float = math.inf) -> Retries:
+    def retries(self, action: str, deadline: float = math.inf) -> ConflictRetries:
         """Return an object that applies backoff and an attempt limit to one retry loop. `action` describes the
         operation for the error message, which starts with "Could not"."""
-        return Retries(self.sleep, action, deadline)
+        return ConflictRetries(self.sleep, action, deadline)
 
     def close(self) -> None:
         """Abort all requests in flight. Later requests raise ClosedError. Idempotent."""
@@ -225,23 +233,23 @@ class Gateway:
 
     def abandon(self) -> None:
         """Close a forked child's copies of the sockets, without affecting the parent's connections."""
-        for connection, wire in self._open.copy().items():
-            if (wire := wire or connection.sock) is not None:
+        for connection, sock in self._open.copy().items():
+            if (sock := sock or connection.sock) is not None:
                 with suppress(OSError):
-                    os.close(wire.detach())
+                    os.close(sock.detach())
 
     # -- internals
 
     def _check_open(self) -> None:
         if self._closed.is_set():
             raise ClosedError("This etcd client has been stopped. Start a new one.")
-        if self.went_back:
+        if self.revision_regressed:
             raise IdentityError(
                 f"The revision of {self.address.shown} has dropped below {self.revision}. The cluster was restored "
                 "from a backup or has lost its data. Start a new client."
             )
 
-    def _leave(self, server: tuple[str, int], why: str) -> None:
+    def _fail_over(self, server: tuple[str, int], why: str) -> None:
         self._failures[server] = why
         if server == self._server:
             servers = list(dict.fromkeys(self.address.servers))
@@ -252,7 +260,7 @@ class Gateway:
 
     def _failed(self, server: tuple[str, int], error: CoordError) -> None:
         """Fail over from a server that failed a request. Raises ConfigurationError if no server has a JSON gateway."""
-        self._leave(server, str(error))
+        self._fail_over(server, str(error))
         if not self.cluster_id and self.all_failed and set(self._failures.copy().values()) == {_NO_GATEWAY}:
             raise ConfigurationError(f"Cannot use {self.address.shown}: {_NO_GATEWAY}.") from None
 
@@ -264,12 +272,12 @@ class Gateway:
 
     def _authenticate(self, password: str, attempt: int) -> str:
         """Send one login. Returns the token, which is empty if etcd has authentication disabled."""
-        server, times = self._server, min(1 + attempt, _PATIENCE_TIMES)
+        server, times = self._server, min(1 + attempt, _TIMEOUT_FACTOR_MAX)
         probe, login = {"key": "AA==", "serializable": True}, {"name": self.address.user, "password": password}
         try:
             # A login has a long timeout, so a cheap request first rules out a hung or overloaded server.
             with suppress(_LoggedOut):
-                self._exchange(server, "kv/range", probe, "", clock() + times * self._patience, None)
+                self._exchange(server, "kv/range", probe, "", clock() + times * self._timeout, None)
             answer = self._exchange(server, "auth/authenticate", login, "", clock() + times * _LOGIN_SECONDS, None)
         except _AuthenticationDisabled:
             return ""
@@ -279,7 +287,7 @@ class Gateway:
         return str(answer.get("token", ""))
 
     def _exchange_logged_in(
-        self, path: str, request: Json, deadline: float, timeout: float, leaving: Callable[[], None] | None
+        self, path: str, request: Json, deadline: float, timeout: float, before_send: Callable[[], None] | None
     ) -> Json:
         """Log in if necessary, then send a request to the current server and wait up to `timeout` seconds for the
         response."""
@@ -288,10 +296,10 @@ class Gateway:
             if path == "lease/keepalive" and self._login.token is None:
                 # Most versions of etcd renew a lease without a token, so a session can outlast a slow login.
                 with suppress(_LoggedOut):
-                    return self._exchange(server, path, request, "", min(deadline, clock() + timeout), leaving)
+                    return self._exchange(server, path, request, "", min(deadline, clock() + timeout), before_send)
             token = self._log_in(deadline)
             server = self._server
-            return self._exchange(server, path, request, token, min(deadline, clock() + timeout), leaving)
+            return self._exchange(server, path, request, token, min(deadline, clock() + timeout), before_send)
         except _LoggedOut:
             if token is not None:
                 self._login.expire(token)
@@ -309,18 +317,18 @@ class Gateway:
         request: Json,
         token: str,
         until: float,
-        leaving: Callable[[], None] | None,
+        before_send: Callable[[], None] | None,
     ) -> Json:
         connection, body, whole = self._connect(server, until), bytearray(), False
         try:
-            if leaving is not None:
-                leaving()
-            wire = connection.sock
+            if before_send is not None:
+                before_send()
+            sock = connection.sock
             with self._post(connection, path, request, token, until) as response:
                 while piece := response.read1(_PIECE_BYTES):
                     _gather(body, piece)
                     if not response.closed:
-                        wire.settimeout(_left(until))
+                        sock.settimeout(_left(until))
             whole = True
         except _BROKEN as error:
             raise OutcomeUnknown(str(error) or repr(error)) from error
@@ -399,14 +407,14 @@ class Gateway:
             )
         return answer
 
-    def _refusal(self, words: str) -> CoordError:
-        """Return the exception that corresponds to the etcd error message `words`."""
-        if "404 page not found" in words:
+    def _refusal(self, message: str) -> CoordError:
+        """Return the exception that corresponds to an error message from etcd."""
+        if "404 page not found" in message:
             return Unavailable(_NO_GATEWAY)
-        for sign, kind, advice in _REFUSALS:
-            if sign in words:
-                return kind(f"etcd rejected the request: {words:.200}. {advice}")
-        return OutcomeUnknown(f"{words:.200}")
+        for fragment, kind, advice in _REFUSALS:
+            if fragment in message:
+                return kind(f"etcd rejected the request: {message:.200}. {advice}")
+        return OutcomeUnknown(f"{message:.200}")
 
     def _drop(self, connection: HTTPConnection) -> None:
         self._open.pop(connection, None)
@@ -416,12 +424,12 @@ class Gateway:
     def _interrupt(self, connection: HTTPConnection) -> None:
         """Shut down the socket to wake the thread that is using it, which then closes the connection. This bypasses
         TLS, because only that thread may touch the TLS state."""
-        if (wire := self._open.get(connection) or connection.sock) is not None:
+        if (sock := self._open.get(connection) or connection.sock) is not None:
             with suppress(OSError):
-                if isinstance(wire, ssl.SSLSocket):
-                    super(ssl.SSLSocket, wire).shutdown(socket.SHUT_RDWR)
+                if isinstance(sock, ssl.SSLSocket):
+                    super(ssl.SSLSocket, sock).shutdown(socket.SHUT_RDWR)
                 else:
-                    wire.shutdown(socket.SHUT_RDWR)
+                    sock.shutdown(socket.SHUT_RDWR)
 
 
 def _left(until: float) -> float:

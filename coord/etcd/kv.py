@@ -97,7 +97,7 @@ def read(gateway: Gateway, spans: Sequence[Json], deadline: float) -> tuple[int,
     """Read all `spans` at one revision. Return that revision and the keys in each span."""
     # A server handles an empty transaction locally, and may return a stale revision.
     assert spans, "A read must include at least one key range, or it is not linearizable."
-    answer = gateway.ask("kv/txn", txn((), [{"request_range": span} for span in spans]), deadline)
+    answer = gateway.call("kv/txn", txn((), [{"request_range": span} for span in spans]), deadline)
     return revision_of(answer), ranges_of(answer)
 
 
@@ -109,7 +109,7 @@ def scan(gateway: Gateway, span: Json, deadline: float) -> tuple[int, list[Pair]
     while True:
         after = one(found[-1].key + b"\0") if found else {}
         try:
-            answer = gateway.ask("kv/range", {**span, **after, "limit": limit, "revision": str(revision)}, deadline)
+            answer = gateway.call("kv/range", {**span, **after, "limit": limit, "revision": str(revision)}, deadline)
         except Compacted:
             retries.failed()
             found, revision = [], 0
@@ -128,18 +128,18 @@ def scan(gateway: Gateway, span: Json, deadline: float) -> tuple[int, list[Pair]
 def grant(gateway: Gateway, lease: int, seconds: int, deadline: float) -> int:
     """Create a lease with the random id `lease` unless it exists, and return the id. etcd enforces a minimum TTL."""
     with suppress(LeaseExists):
-        gateway.ask("lease/grant", {"ID": str(lease), "TTL": seconds}, deadline)
+        gateway.call("lease/grant", {"ID": str(lease), "TTL": seconds}, deadline)
     return lease
 
 
 def revoke(gateway: Gateway, lease: int, deadline: float) -> None:
     with suppress(NoLease):
-        gateway.ask("lease/revoke", {"ID": str(lease)}, deadline)
+        gateway.call("lease/revoke", {"ID": str(lease)}, deadline)
 
 
 def lifetime(gateway: Gateway, lease: int, deadline: float) -> tuple[int, int]:
     """Return a lease's remaining TTL and its granted TTL in whole seconds, or zeros if the lease does not exist."""
-    answer = gateway.ask("lease/timetolive", {"ID": str(lease)}, deadline)
+    answer = gateway.call("lease/timetolive", {"ID": str(lease)}, deadline)
     granted = int(answer.get("grantedTTL", 0))
     return max(0, min(granted, int(answer.get("TTL", 0)))), granted
 
@@ -153,8 +153,8 @@ def keep_alive(gateway: Gateway, leases: Sequence[int], key: bytes, deadline: fl
     """
     retries = gateway.retries("renew a lease within a single leader term", deadline)
     while True:
-        renewals = [gateway.ask("lease/keepalive", {"ID": str(lease)}, deadline) for lease in leases]
-        answer = gateway.ask("kv/range", one(key), deadline)
+        renewals = [gateway.call("lease/keepalive", {"ID": str(lease)}, deadline) for lease in leases]
+        answer = gateway.call("kv/range", one(key), deadline)
         if all(term_of(renewal) == term_of(answer) for renewal in renewals):
             alive = all(int(renewal.get("TTL", 0)) > 0 for renewal in renewals)
             return next(iter(pairs_of(answer)), None) if alive else None

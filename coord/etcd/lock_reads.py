@@ -1,7 +1,7 @@
 """Reads only the keys that determine whether a request can acquire a lock, so that the client's work does not grow with
 the length of the queue.
 
-etcd sorts a range by value or by creation, and returns only the first keys. Sorting by value sorts by `Claim.rank`.
+etcd sorts a range by value or by creation, and returns only the first keys. Sorting by value sorts by `LockClaim.rank`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 
 from coord.etcd import kv
 from coord.etcd.gateway import Json
-from coord.etcd.lock_state import WAITING, WATCHED_MAX, Claim, LockState, rank_of
+from coord.etcd.lock_state import WAITING, WATCHED_MAX, LockClaim, LockState, rank_of
 
 #: Reads spans at one revision, and returns that revision and the keys of each span.
 Read = Callable[[Sequence[Json]], tuple[int, list[list[kv.Pair]]]]
@@ -20,7 +20,7 @@ _NEWEST_FIRST = {"sort_target": "CREATE", "sort_order": "DESCEND"}
 _BY_RANK = {"sort_target": "VALUE", "sort_order": "ASCEND"}
 
 
-def read_for(read: Read, prefix: bytes, claim: Claim, created: int, extra: Sequence[bytes] = ()) -> LockState:
+def read_for(read: Read, prefix: bytes, claim: LockClaim, created: int, extra: Sequence[bytes] = ()) -> LockState:
     """Read enough of the lock's keys to decide whether `claim` can acquire the lock, and return that partial state.
 
     The state either shows that `claim` is blocked, or includes every waiter that is ahead of `claim`.

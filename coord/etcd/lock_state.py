@@ -28,7 +28,7 @@ WATCHED_MAX = 4
 _RANKED = b'{"rank":"'
 
 
-class Claim(NamedTuple):
+class LockClaim(NamedTuple):
     """The description of a lock request, which is stored as the value of the request's etcd keys."""
 
     owner: str = ""
@@ -79,8 +79,8 @@ class Claim(NamedTuple):
         return to_json({"rank": self.rank, **self._asdict()} if self.rank else self._asdict())
 
 
-class Found(NamedTuple):
-    claim: Claim
+class ClaimKey(NamedTuple):
+    claim: LockClaim
     pair: Pair
 
     @property
@@ -97,7 +97,7 @@ class LockState:
     def __init__(self, prefix: bytes, revision: int, pairs: Iterable[Pair]) -> None:
         self.prefix, self.revision = prefix, revision
         self._pairs = sorted(pairs, key=lambda pair: pair.created)
-        found = [Found(_claim(pair), pair) for pair in self._pairs]
+        found = [ClaimKey(_claim(pair), pair) for pair in self._pairs]
         #: 0 if the lock is not in use.
         self.permits = found[0].claim.permits if found else 0
         self.holders = self._table(found, EXCLUSIVE, SHARED)
@@ -107,14 +107,14 @@ class LockState:
     def with_key(self, pair: Pair) -> LockState:
         return LockState(self.prefix, self.revision, [*self._pairs, pair])
 
-    def _table(self, found: list[Found], *kinds: bytes) -> dict[tuple[int, int], Found]:
+    def _table(self, found: list[ClaimKey], *kinds: bytes) -> dict[tuple[int, int], ClaimKey]:
         start = len(self.prefix)
         return {one.claim.id: one for one in found if one.pair.key.startswith(kinds, start)}
 
-    def _ahead_of(self, claim: Claim) -> list[Found]:
+    def _ahead_of(self, claim: LockClaim) -> list[ClaimKey]:
         return list(takewhile(lambda one: one.claim.id != claim.id, self.queue.values()))
 
-    def slot_for(self, claim: Claim) -> int:
+    def slot_for(self, claim: LockClaim) -> int:
         """Return the slot that `claim` can take now, or -1 if there is none.
 
         Waiters acquire their own slots, so slots are reserved for the waiters ahead of `claim`. A claim that is not
@@ -127,13 +127,13 @@ class LockState:
             taken.append(ahead._replace(slot=slot))
         return _free_slot(claim, taken)
 
-    def reclaimable(self, owner: str) -> list[Found]:
+    def reclaimable(self, owner: str) -> list[ClaimKey]:
         """Return the delay keys of a slot that is blocked only by the lock-delay of `owner`."""
         others = [*self.holders.values(), *(one for one in self.delays.values() if one.claim.owner != owner)]
         slots = {one.claim.slot for one in self.delays.values()} - {one.claim.slot for one in others}
         return [one for one in self.delays.values() if one.claim.slot == min(slots, default=-1)]
 
-    def blockers(self, claim: Claim) -> list[Found]:
+    def blockers(self, claim: LockClaim) -> list[ClaimKey]:
         """Return the keys of other requests that a blocked waiter must watch.
 
         The waiter stays blocked while these keys are unchanged (see `WATCHED_MAX` for the exception). The nearest
@@ -148,7 +148,7 @@ class LockState:
         slots = {one.claim.slot: one for one in taken if _conflict(one.claim, claim)}
         return waiters if len(waiters) == enough else [*waiters, *slots.values()]
 
-    def watched(self, claim: Claim) -> dict[bytes, list[Pair]]:
+    def watched(self, claim: LockClaim) -> dict[bytes, list[Pair]]:
         """Return the keys whose change may let the waiter `claim` proceed, grouped by the prefixes to watch. The result
         is empty if `claim` can take the lock now."""
         if self.slot_for(claim) >= 0:
@@ -171,22 +171,22 @@ def rank_of(pair: Pair) -> str:
     )
 
 
-def _conflict(one: Claim, other: Claim) -> bool:
+def _conflict(one: LockClaim, other: LockClaim) -> bool:
     return not (one.shared and other.shared)
 
 
-def _free_slot(claim: Claim, taken: list[Claim]) -> int:
+def _free_slot(claim: LockClaim, taken: list[LockClaim]) -> int:
     if any(other.permits != claim.permits for other in taken):
         return -1
     closed = {other.slot for other in taken if _conflict(other, claim)}
     return next((slot for slot in range(claim.permits) if slot not in closed), -1)
 
 
-def _claim(pair: Pair) -> Claim:
+def _claim(pair: Pair) -> LockClaim:
     with suppress(ValueError, TypeError, KeyError, RecursionError):
         fields = json.loads(pair.value)
-        claim = Claim(*(fields[name] for name in Claim._fields))
-        if list(map(type, claim)) == list(map(type, Claim())) and 0 < claim.permits <= PERMITS_MAX:
+        claim = LockClaim(*(fields[name] for name in LockClaim._fields))
+        if list(map(type, claim)) == list(map(type, LockClaim())) and 0 < claim.permits <= PERMITS_MAX:
             return claim
     raise IdentityError(
         f"The etcd key {pair.key!r} was not written by coord, so its lock cannot be used. Delete that key."

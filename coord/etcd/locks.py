@@ -20,8 +20,8 @@ from coord.etcd import kv
 from coord.etcd.gateway import Json
 from coord.etcd.layout import OTHER, new_lease, to_etcd
 from coord.etcd.lock_reads import read_for
-from coord.etcd.lock_state import DELAY, EXCLUSIVE, SHARED, TAKEN, WAITING, Claim, Found, LockState
-from coord.etcd.session import NEVER, Ended, EtcdSession
+from coord.etcd.lock_state import DELAY, EXCLUSIVE, SHARED, TAKEN, WAITING, ClaimKey, LockClaim, LockState
+from coord.etcd.session import NO_DEADLINE, EtcdSession, SessionEnded
 from coord.machine import replies
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.commands import Command
@@ -34,11 +34,11 @@ from coord.wire.owner_names import shown
 _RACES_MAX = 3
 
 
-class Standing(NamedTuple):
+class LockRequestState(NamedTuple):
     """The current state of one of this session's lock requests."""
 
     name: str
-    claim: Claim
+    claim: LockClaim
     #: 0 while the request is waiting.
     token: int
     #: The hold's TTL in seconds, and its expiry time on `clock`.
@@ -52,19 +52,19 @@ class Standing(NamedTuple):
 class SessionLocks:
     def __init__(self, session: EtcdSession) -> None:
         self._session = session
-        self._requests: dict[int, Standing] = {}
-        self._news: dict[int, Standing | None] = {}
+        self._requests: dict[int, LockRequestState] = {}
+        self._updates: dict[int, LockRequestState | None] = {}
 
-    def take_news(self) -> dict[int, Standing | None]:
+    def take_updates(self) -> dict[int, LockRequestState | None]:
         """Return the requests that have changed since the last call. A request that has ended maps to None."""
-        news, self._news = self._news, {}
-        return news
+        updates, self._updates = self._updates, {}
+        return updates
 
     def acquire(self, command: Command) -> Reply:
         _, id, request, _, name, shared, permits, priority, wait, delay, reclaim, value = command[:12]
         session, ttl = self._session, command[12] / NANOSECONDS if command[12:] else math.inf
         seconds = -(-delay // NANOSECONDS)
-        claim = Claim(session.owner, id, request, shared, permits, priority, seconds, _text(value), time.time_ns())
+        claim = LockClaim(session.owner, id, request, shared, permits, priority, seconds, _text(value), time.time_ns())
         # Most locks are free. Assuming so saves a read.
         state = LockState(session.layout.lock(name), 0, ())
         retries, races = session.gateway.retries(f"acquire {name!r}"), 0
@@ -88,20 +88,20 @@ class SessionLocks:
     def serve(self, request: int) -> None:
         """Try to acquire the lock for a waiting request. If the request is still blocked, record the keys that block
         it. End the request if its key was deleted or its TTL has expired."""
-        standing = self._requests.get(request)
-        if standing is None:
+        request_state = self._requests.get(request)
+        if request_state is None:
             return
-        name, claim = standing.name, standing.claim
-        if standing.token:
-            if clock() >= standing.ends_at or claim.id not in self._read(name, TAKEN).holders:
+        name, claim = request_state.name, request_state.claim
+        if request_state.token:
+            if clock() >= request_state.ends_at or claim.id not in self._read(name, TAKEN).holders:
                 self._lose(name, claim)
             return
         retries = self._session.gateway.retries(f"acquire {name!r}")
-        while claim.id in (state := self._read_for(name, claim, standing.created)).queue:
+        while claim.id in (state := self._read_for(name, claim, request_state.created)).queue:
             if (slot := state.slot_for(claim)) < 0:
-                self._note(request, standing._replace(watched=self._watched(name, state, claim)))
+                self._record(request, request_state._replace(watched=self._watched(name, state, claim)))
                 return
-            if self._take(name, state, claim._replace(slot=slot), [state.queue[claim.id]], standing.ttl):
+            if self._take(name, state, claim._replace(slot=slot), [state.queue[claim.id]], request_state.ttl):
                 return
             retries.failed()
         self._lose(name, claim)
@@ -119,9 +119,9 @@ class SessionLocks:
 
     def close(self, command: Command) -> Reply:
         """End the session. Locks that are held with a TTL are released first, because they may use separate leases."""
-        for request, standing in list(self._requests.items()):
-            if standing.ends_at < math.inf:
-                self._delete(standing.name, request)
+        for request, request_state in list(self._requests.items()):
+            if request_state.ends_at < math.inf:
+                self._delete(request_state.name, request)
         self._session.close()
         return replies.OK, self._session.revision, 0
 
@@ -129,22 +129,22 @@ class SessionLocks:
         name, request, ttl = command[4], command[5], command[6] / NANOSECONDS
         id, retries = (self._session.id, request), self._session.gateway.retries(f"renew lock {name!r}")
         while (hold := self._read(name, TAKEN).holders.get(id)) and request in self._requests:
-            if revision := self._session.commit([still_there(hold)], self._puts(name, hold.claim, ttl)):
-                self._note(request, Standing(name, hold.claim, hold.token, ttl, clock() + ttl))
+            if revision := self._session.commit([still_exists(hold)], self._puts(name, hold.claim, ttl)):
+                self._record(request, LockRequestState(name, hold.claim, hold.token, ttl, clock() + ttl))
                 return replies.OK, revision, 1
             retries.failed()
         return replies.NOT_HELD_REPLY
 
     def set_value(self, command: Command) -> Reply:
-        def write(state: LockState, hold: Found) -> Reply | None:
+        def write(state: LockState, hold: ClaimKey) -> Reply | None:
             put = kv.put(hold.pair.key, hold.claim._replace(value=_text(command[7])).encode(), hold.pair.lease)
-            revision = self._session.commit([still_there(hold)], [put])
+            revision = self._session.commit([still_exists(hold)], [put])
             return (replies.OK, revision, 1) if revision else None
 
         return self._while_held(command, write)
 
     def downgrade(self, command: Command) -> Reply:
-        def write(state: LockState, hold: Found) -> Reply | None:
+        def write(state: LockState, hold: ClaimKey) -> Reply | None:
             if hold.claim.shared or hold.claim.permits != 1:
                 return replies.NOT_HELD_REPLY
             left = max(0.0, self._requests[hold.claim.request].ends_at - clock())
@@ -157,15 +157,15 @@ class SessionLocks:
         """Delete a request's keys. This is idempotent because they are never recreated, and works even if etcd is
         full."""
         session = self._session
-        prefix, claim = session.layout.lock(name), Claim(session=session.id, request=request)
+        prefix, claim = session.layout.lock(name), LockClaim(session=session.id, request=request)
         deletes = [kv.delete(kv.one(claim.key(prefix, kind))) for kind in (DELAY, WAITING, EXCLUSIVE, SHARED)]
         session.claim()
-        answer = session.gateway.ask("kv/txn", kv.txn((), deletes), NEVER)
-        self._note(request, None)
+        answer = session.gateway.call("kv/txn", kv.txn((), deletes), NO_DEADLINE)
+        self._record(request, None)
         found = sum(int(one["response_delete_range"].get("deleted", 0)) for one in answer["responses"][1:])
         return replies.OK, kv.revision_of(answer), found
 
-    def _while_held(self, command: Command, write: Callable[[LockState, Found], Reply | None]) -> Reply:
+    def _while_held(self, command: Command, write: Callable[[LockState, ClaimKey], Reply | None]) -> Reply:
         name, request, token = command[4:7]
         retries = self._session.gateway.retries(f"update the held lock {name!r}")
         while True:
@@ -179,19 +179,19 @@ class SessionLocks:
 
     def _count_waiters(self, state: LockState) -> int:
         request = {**kv.under(state.prefix + WAITING), "count_only": True}
-        return int(self._session.gateway.ask("kv/range", request, NEVER).get("count", 0))
+        return int(self._session.gateway.call("kv/range", request, NO_DEADLINE).get("count", 0))
 
-    def _enqueue(self, name: str, state: LockState, claim: Claim, ttl: float) -> bool:
+    def _enqueue(self, name: str, state: LockState, claim: LockClaim, ttl: float) -> bool:
         key, value = claim.key(state.prefix, WAITING), claim.encode()
         if created := self._session.commit((), [kv.put(key, value, claim.session)]):
             # Keys that block the request in an older state still do, or their watches report that they have changed.
             watched = self._watched(
                 name, state.with_key(kv.Pair(key, value, created, created, 1, claim.session)), claim
             )
-            self._note(claim.request, Standing(name, claim, 0, ttl, created=created, watched=watched))
+            self._record(claim.request, LockRequestState(name, claim, 0, ttl, created=created, watched=watched))
         return bool(created)
 
-    def _watched(self, name: str, state: LockState, claim: Claim) -> Mapping[bytes, Sequence[kv.Pair]]:
+    def _watched(self, name: str, state: LockState, claim: LockClaim) -> Mapping[bytes, Sequence[kv.Pair]]:
         """Return the keys that the waiter must watch, grouped by prefix. All items of a shard set share one prefix,
         because a worker may wait for a thousand items and each watched prefix needs its own connection."""
         watched, (shards, slash, _) = state.watched(claim), name.partition("/")
@@ -199,7 +199,7 @@ class SessionLocks:
             return watched
         return {self._session.layout.lock(shards + slash)[:-1]: [pair for pairs in watched.values() for pair in pairs]}
 
-    def _take(self, name: str, state: LockState, claim: Claim, replaced: Sequence[Found], ttl: float) -> int:
+    def _take(self, name: str, state: LockState, claim: LockClaim, replaced: Sequence[ClaimKey], ttl: float) -> int:
         """Acquire the lock for `claim`, and delete the keys in `replaced`. Return the fencing token, or 0 if `state` is
         stale."""
         session, prefix = self._session, state.prefix
@@ -213,28 +213,28 @@ class SessionLocks:
             *(kv.compare(kv.under(prefix + part), "MOD", state.revision + 1, "LESS") for part in unchanged),
             kv.compare(kv.one(session.layout.epoch), "MOD", session.epoch.revision),
             # If the joined hold had ended, an exclusive hold with a higher token could have existed in the meantime.
-            *map(still_there, (*replaced, *joined)),
+            *map(still_exists, (*replaced, *joined)),
         ]
         writes = [kv.delete(kv.one(one.pair.key)) for one in replaced]
         writes += self._puts(name, claim, ttl)
         revision = session.commit(compares, writes)
         if not revision:
             return 0
-        self._note(claim.request, Standing(name, claim, claim.token(revision), ttl, clock() + ttl))
+        self._record(claim.request, LockRequestState(name, claim, claim.token(revision), ttl, clock() + ttl))
         return claim.token(revision)
 
-    def _puts(self, name: str, claim: Claim, ttl: float) -> list[Json]:
+    def _puts(self, name: str, claim: LockClaim, ttl: float) -> list[Json]:
         """Return the put operations that record `claim` as a holder of the lock."""
         session, prefix = self._session, self._session.layout.lock(name)
         is_short = ttl < session.options.session_ttl
         puts = [kv.put(claim.held_key(prefix), claim.encode(), self._lease(ttl) if is_short else session.id)]
         if claim.delay:
-            lease = self._lease(ttl + claim.delay) if is_short else session.outlasting(claim.delay)
+            lease = self._lease(ttl + claim.delay) if is_short else session.delay_lease(claim.delay)
             puts.append(kv.put(claim.key(prefix, DELAY), claim.encode(), lease))
         return puts
 
     def _lease(self, seconds: float) -> int:
-        return kv.grant(self._session.gateway, new_lease(OTHER), math.ceil(seconds), NEVER)
+        return kv.grant(self._session.gateway, new_lease(OTHER), math.ceil(seconds), NO_DEADLINE)
 
     def _name_successor(self, name: str, owner: str) -> None:
         retries = self._session.gateway.retries(f"name a successor for {name!r}")
@@ -244,11 +244,11 @@ class SessionLocks:
             if first is None:
                 return
             put = kv.put(first.pair.key, first.claim._replace(named=state.revision).encode(), first.pair.lease)
-            if self._session.commit([still_there(first)], [put]):
+            if self._session.commit([still_exists(first)], [put]):
                 return
             retries.failed()
 
-    def _lose(self, name: str, claim: Claim) -> None:
+    def _lose(self, name: str, claim: LockClaim) -> None:
         """End a request that lost its lock without releasing it. The lock-delay key moves to a new lease that starts
         now, because the current lease may be renewed indefinitely."""
         retries = self._session.gateway.retries(f"clean up the lost lock {name!r}")
@@ -259,14 +259,14 @@ class SessionLocks:
             if self._session.commit((), writes):
                 break
             retries.failed()
-        self._note(claim.request, None)
+        self._record(claim.request, None)
 
     def _read(self, name: str, part: bytes) -> LockState:
         prefix = self._session.layout.lock(name)
         revision, (pairs,) = self._read_spans([kv.under(prefix + part)])
         return LockState(prefix, revision, pairs)
 
-    def _read_for(self, name: str, claim: Claim, created: int) -> LockState:
+    def _read_for(self, name: str, claim: LockClaim, created: int) -> LockState:
         """Read the lock state that `claim` depends on. Include this session's previous waiting request, because
         `LockState.watched` prefers to watch that request's key."""
         prefix = self._session.layout.lock(name)
@@ -284,20 +284,20 @@ class SessionLocks:
         session, layout = self._session, self._session.layout
         revision, (epoch, own, *found) = session.read(kv.one(layout.epoch), kv.one(layout.session(session.id)), *spans)
         if not own or session.over:
-            raise Ended
+            raise SessionEnded
         if not epoch or epoch[0].revision != session.epoch.revision:
             session.read_epoch()
         return revision, found
 
-    def _note(self, request: int, standing: Standing | None) -> None:
-        self._news[request] = standing
-        if standing is None:
+    def _record(self, request: int, request_state: LockRequestState | None) -> None:
+        self._updates[request] = request_state
+        if request_state is None:
             self._requests.pop(request, None)
         else:
-            self._requests[request] = standing
+            self._requests[request] = request_state
 
 
-def still_there(found: Found) -> Json:
+def still_exists(found: ClaimKey) -> Json:
     return kv.compare(kv.one(found.pair.key), "CREATE", found.pair.created)
 
 

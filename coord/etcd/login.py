@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from coord.errors import AuthenticationError, CoordError, Unavailable
-from coord.etcd.address import Address
+from coord.etcd.address import EtcdAddress
 from coord.etcd.retry import backoff
 from coord.system.clock import clock
 from coord.system.logs import Log
@@ -34,7 +34,7 @@ class LoginPending(Exception):
 
 
 @dataclass(slots=True)
-class _Attempt:
+class _LoginAttempt:
     done: Event = field(default_factory=Event)
     #: The fatal error, if there was one.
     error: CoordError | None = None
@@ -45,7 +45,7 @@ class Login:
 
     def __init__(
         self,
-        address: Address,
+        address: EtcdAddress,
         authenticate: Callable[[str, int], str],
         sleep: Callable[[float], None],
         longest_backoff: float,
@@ -60,7 +60,7 @@ class Login:
         self.problem = "the login is in progress"
         #: Reentrant, because a signal handler may use the client.
         self._lock = threading.RLock()
-        self._attempt: _Attempt | None = None
+        self._attempt: _LoginAttempt | None = None
         # The remaining fields belong to the thread that logs in.
         self._series, self._ended_at = 0, -math.inf
         self._has_worked = False
@@ -81,7 +81,7 @@ class Login:
                 raise fresh(attempt.error)
         return self.token
 
-    def _begin(self) -> _Attempt | None:
+    def _begin(self) -> _LoginAttempt | None:
         """Return the login attempt that is in flight, starting a new attempt if necessary. Return None if no login is
         needed."""
         with self._lock:
@@ -89,14 +89,14 @@ class Login:
                 return None
             if self._attempt is not None and not self._attempt.done.is_set():
                 return self._attempt
-            attempt = _Attempt()
+            attempt = _LoginAttempt()
             has_thread = self._start_thread(attempt)
             self._attempt = attempt
         if not has_thread:
             self._run(attempt)
         return attempt
 
-    def _start_thread(self, attempt: _Attempt) -> bool:
+    def _start_thread(self, attempt: _LoginAttempt) -> bool:
         """Start the login thread, and return whether it started.
 
         If no thread is available, a worker gets False and logs in inline, so that its locks survive. An application
@@ -115,7 +115,7 @@ class Login:
             return False
         return True
 
-    def _run(self, attempt: _Attempt) -> None:
+    def _run(self, attempt: _LoginAttempt) -> None:
         token = None
         try:
             token = self._log_in()

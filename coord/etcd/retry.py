@@ -1,7 +1,8 @@
 """Backoff and attempt limits for the retry loops of the etcd backend.
 
 A loop that waits for etcd to come back sleeps for `backoff(failures)`, and ends at its deadline or when the client
-stops. A loop that repeats a step which etcd answered, such as a transaction whose compare failed, uses `Retries`.
+stops. A loop that repeats a step which etcd answered, such as a transaction whose compare failed, uses
+`ConflictRetries`.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def backoff(failures: int, first: float = 0.05, longest: float = 0.5) -> float:
     return min(longest, first * (1 << min(failures - 1, 30))) * random.SystemRandom().uniform(0.5, 1.0)
 
 
-class Retries:
+class ConflictRetries:
     """Applies backoff and an attempt limit to a loop whose failed attempts have no effect. See `Gateway.retries`."""
 
     def __init__(self, sleep: Callable[[float], None], action: str, deadline: float = math.inf) -> None:

@@ -20,14 +20,14 @@ from coord.etcd.layout import OTHER, Layout, new_lease, to_json
 from coord.options import Options
 
 #: The deadline for requests that are retried until etcd responds or the client stops. Callers have their own timeouts.
-NEVER = math.inf
+NO_DEADLINE = math.inf
 
 
-class Ended(Exception):
+class SessionEnded(Exception):
     """The session has ended. The command had no effect."""
 
 
-class GivenUp(Exception):
+class ProposalAbandoned(Exception):
     """The caller has stopped waiting. The command had no effect."""
 
 
@@ -65,12 +65,12 @@ class EtcdSession:
                     "Nothing was started. Wait for `coord move` to finish, or repeat or undo the move."
                 )
             self.read_epoch()
-            kv.grant(self.gateway, self.id, math.ceil(self.options.session_ttl), NEVER)
+            kv.grant(self.gateway, self.id, math.ceil(self.options.session_ttl), NO_DEADLINE)
             if not self.commit([kv.compare(moving, "VERSION", 0)], ()):
                 retries.failed()
 
     def read_epoch(self) -> None:
-        self.epoch = raise_epoch(self.gateway, self.layout, self.epoch.number, NEVER)
+        self.epoch = raise_epoch(self.gateway, self.layout, self.epoch.number, NO_DEADLINE)
 
     def renew(self, deadline: float) -> bool:
         """Renew the session, and return whether it is alive. If so, it is valid for `session_ttl` from the start of
@@ -84,24 +84,24 @@ class EtcdSession:
     def close(self) -> None:
         """End the session, and release its locks without a lock-delay."""
         for lease in (*self._delays.values(), self.id):
-            kv.revoke(self.gateway, lease, NEVER)
+            kv.revoke(self.gateway, lease, NO_DEADLINE)
 
-    def outlasting(self, seconds: int) -> int:
+    def delay_lease(self, seconds: int) -> int:
         """Return a lease that expires `seconds` after the session does."""
         if seconds not in self._delays:
             ttl = math.ceil(self.options.session_ttl) + seconds
-            self._delays[seconds] = kv.grant(self.gateway, new_lease(OTHER), ttl, NEVER)
+            self._delays[seconds] = kv.grant(self.gateway, new_lease(OTHER), ttl, NO_DEADLINE)
         return self._delays[seconds]
 
     def read(self, *spans: Json) -> tuple[int, list[list[kv.Pair]]]:
-        return kv.read(self.gateway, spans, NEVER)
+        return kv.read(self.gateway, spans, NO_DEADLINE)
 
     def commit(self, compares: Sequence[Json], operations: Sequence[Json]) -> int:
         """Apply `operations` if `compares` succeed, and return the revision of the write.
 
-        Returns 0 if nothing was written, in which case the caller should read again and retry. Raises Ended or GivenUp
-        if the command had no effect. Raises OutcomeUnknown if a response was lost and the outcome can no longer be
-        determined. The session must then be abandoned.
+        Returns 0 if nothing was written, in which case the caller should read again and retry. Raises SessionEnded or
+        ProposalAbandoned if the command had no effect. Raises OutcomeUnknown if a response was lost and the outcome can
+        no longer be determined. The session must then be abandoned.
         """
         span, mark = kv.one(self._key), self._mark()
         guard = kv.compare(span, "VERSION", self._version)
@@ -123,14 +123,14 @@ class EtcdSession:
                 return self.revision
             (found,) = kv.ranges_of(answer)
         if not found:
-            raise Ended
+            raise SessionEnded
         return self._outcome(found[0], mark)
 
     def _send(self, request: Json) -> Json:
         attempt = self._lost
         while True:
             try:
-                return self.gateway.send("kv/txn", request, NEVER, attempt=attempt, leaving=self.claim)
+                return self.gateway.send("kv/txn", request, NO_DEADLINE, attempt=attempt, before_send=self.claim)
             except Unavailable:
                 attempt += 1
 
@@ -142,7 +142,7 @@ class EtcdSession:
         why = "the session has since ended"
         try:
             if self._version:
-                self.gateway.ask("kv/txn", fence, NEVER)
+                self.gateway.call("kv/txn", fence, NO_DEADLINE)
             if found := self.read(span)[1][0]:
                 return self._outcome(found[0], mark)
         except CoordError as error:
@@ -154,14 +154,14 @@ class EtcdSession:
 
     def _outcome(self, found: kv.Pair, mark: bytes) -> int:
         if found.version < self._version:
-            raise Ended  # this is an older version of the session, restored from a backup
+            raise SessionEnded  # this is an older version of the session, restored from a backup
         self._version, self.revision = found.version, found.revision
         return found.revision if found.value == mark else 0
 
     def claim(self) -> None:
-        """Mark the current proposal as possibly sent. Raises GivenUp if its caller has stopped waiting."""
+        """Mark the current proposal as possibly sent. Raises ProposalAbandoned if its caller has stopped waiting."""
         if self.proposal is not None and not self.proposal.may_be_sent():
-            raise GivenUp
+            raise ProposalAbandoned
 
     def _mark(self) -> bytes:
         return to_json({"owner": self.owner, "write": next(self._writes)})

@@ -102,18 +102,18 @@ class Stream:
     """The stream of responses to a watch request. Only one thread at a time may use it."""
 
     def __init__(
-        self, wire: socket.socket, parse: Callable[[bytearray], dict[str, Any]], close: Callable[[], None]
+        self, sock: socket.socket, parse: Callable[[bytearray], dict[str, Any]], close: Callable[[], None]
     ) -> None:
-        """Wrap the socket `wire`. `parse` decodes one line, and raises the error that the line reports, if any."""
-        wire.setblocking(False)
-        self.descriptor, self.close = wire.fileno(), close
-        self._wire, self._parse, self._decoder = wire, parse, LineDecoder()
+        """Wrap the socket `sock`. `parse` decodes one line, and raises the error that the line reports, if any."""
+        sock.setblocking(False)
+        self.descriptor, self.close = sock.fileno(), close
+        self._sock, self._parse, self._decoder = sock, parse, LineDecoder()
 
     def read(self) -> Iterator[dict[str, Any]]:
         """Yield the messages that have arrived, without blocking. Raises Unavailable when the stream ends."""
         for _ in range(_RECEIVES_MAX):
             try:
-                lines = self._decoder.decode(self._wire.recv(_RECEIVE_BYTES))
+                lines = self._decoder.decode(self._sock.recv(_RECEIVE_BYTES))
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 return
             except (OSError, ValueError) as error:

@@ -22,10 +22,10 @@ from coord.engine.watches import Watch
 from coord.errors import CoordError, Unavailable, Unsupported
 from coord.etcd import kv
 from coord.etcd.engine import EtcdEngine
-from coord.etcd.feed import Feed
+from coord.etcd.feed import WatchFeed
 from coord.etcd.gateway import Gateway, Json
 from coord.etcd.layout import Layout, from_etcd, record_of, session_of
-from coord.etcd.lock_state import EXCLUSIVE, TAKEN, Claim, Found, LockState
+from coord.etcd.lock_state import EXCLUSIVE, TAKEN, ClaimKey, LockClaim, LockState
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.lock_table import Delay, Hold, Waiting
 from coord.machine.records import DELETE, PUT, Change, Record
@@ -34,7 +34,7 @@ from coord.system.threads import fresh
 from coord.wire.owner_names import shown
 
 #: Maximum seconds between polls while waiting for etcd to reach a revision.
-_LOOK_SECONDS = 0.1
+_POLL_SECONDS = 0.1
 
 
 #: The features that etcd lacks, each with the message of its error.
@@ -69,7 +69,7 @@ class EtcdView:
         self._caller, self._loop = caller, loop
         self.gateway, self.layout = gateway, layout
         self.config: Reader = EtcdReader(self, None, 0)
-        self._feeds: WeakKeyDictionary[Watch, Feed] = WeakKeyDictionary()
+        self._feeds: WeakKeyDictionary[Watch, WatchFeed] = WeakKeyDictionary()
 
     @property
     def engine(self) -> EtcdEngine:
@@ -78,7 +78,7 @@ class EtcdView:
         return engine
 
     @contextmanager
-    def asking(self, timeout: float | None, min_revision: int = 0) -> Iterator[float]:
+    def reading(self, timeout: float | None, min_revision: int = 0) -> Iterator[float]:
         """Wait for etcd to reach `min_revision`, then yield the deadline for the requests of one API call."""
         loop = self._caller.running_loop()
         loop.check()
@@ -86,7 +86,7 @@ class EtcdView:
         deadline = self._caller.deadline(loop, timeout)
         try:
             while self.gateway.revision < min_revision and kv.revision_of(self.probe(deadline)) < min_revision:
-                loop.back_off(min(_LOOK_SECONDS, deadline - loop.clock()))
+                loop.back_off(min(_POLL_SECONDS, deadline - loop.clock()))
             yield deadline
         except Unavailable:
             if self.gateway.revision < min_revision and not self.gateway.all_failed:
@@ -95,7 +95,7 @@ class EtcdView:
 
     def probe(self, deadline: float) -> Json:
         """Make a linearizable read to get a response header with the current revision and term."""
-        return self.gateway.ask("kv/range", kv.one(self.layout.epoch), deadline)
+        return self.gateway.call("kv/range", kv.one(self.layout.epoch), deadline)
 
     # -- the config map
 
@@ -105,7 +105,7 @@ class EtcdView:
         return EtcdReader(self, timeout, min_revision or 0)
 
     def age(self) -> float:
-        return self._loop.clock() - self.engine.heard_at
+        return self._loop.clock() - self.engine.leader_confirmed_at
 
     def group_time(self) -> int:
         """Return the local time in nanoseconds. etcd only reports durations, so any clock works."""
@@ -123,21 +123,21 @@ class EtcdView:
         if not is_possible(watch.prefix):
             return  # no valid key has this prefix
         sink = WatchSink(watch, initial, watch.conflates, waiter.done, lambda: feed.close())
-        tell = sink.begin
+        notify = sink.begin
 
         def changed(pairs: list[kv.Pair], revision: int) -> None:
-            nonlocal tell
-            tell(_changes(layout, pairs), revision)
-            tell = sink.changed
+            nonlocal notify
+            notify(_changes(layout, pairs), revision)
+            notify = sink.changed
 
         span = kv.under(layout.key(watch.prefix))
-        feed: Feed = Feed(
+        feed: WatchFeed = WatchFeed(
             self.engine.feeds.context,
             span,
             changed,
             sink.end,
             first=from_revision,
-            jumps=watch.conflates,
+            skips_compacted=watch.conflates,
             initial=initial,
         )
         self._feeds[watch] = feed
@@ -153,13 +153,13 @@ class EtcdView:
             feed.close()
 
     def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> Following:
-        return _Copy(self.engine, prefix, changed, ended)
+        return _PrefixMirror(self.engine, prefix, changed, ended)
 
     # -- locks
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
         delays: dict[int, Delay] = {}
-        with self.asking(timeout) as deadline:
+        with self.reading(timeout) as deadline:
             state, now = self._lock(name, b"", deadline), time.time_ns()
             for claim, pair in state.delays.values():
                 until = now + (kv.lifetime(self.gateway, pair.lease, deadline)[0] + 1) * NANOSECONDS
@@ -170,7 +170,7 @@ class EtcdView:
         return LockFacts(now, True, state.permits, holders, queue, delays)
 
     def lock_names(self, prefix: str) -> list[str]:
-        with self.asking(None) as deadline:
+        with self.reading(None) as deadline:
             span = {**kv.under(self.layout.lock(prefix)[:-1]), "keys_only": True}
             pairs = kv.scan(self.gateway, span, deadline)[1]
         return sorted({unquote(pair.key[len(self.layout.locks) :].partition(b"/")[0]) for pair in pairs})
@@ -180,7 +180,7 @@ class EtcdView:
         return [(name, self.lock(name, max(0.0, deadline - loop.clock()))) for name in names]
 
     def sighting(self, name: str) -> Sighting | None:
-        with self.asking(None) as deadline:
+        with self.reading(None) as deadline:
             return _sighting(self._lock(name, EXCLUSIVE, deadline))
 
     def observe(
@@ -191,7 +191,7 @@ class EtcdView:
     def stands(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
         if not is_possible(hold.name) or hold.cluster != self.engine.identity.cluster_id:
             return False
-        with self.asking(timeout) as deadline:
+        with self.reading(timeout) as deadline:
             found = self._lock(hold.name, TAKEN, deadline).holders.get((hold.session, hold.request))
         return found is not None and (found.token, found.claim.shared) == (hold.token, hold.shared)
 
@@ -222,32 +222,32 @@ class EtcdReader:
 
     def __init__(self, view: EtcdView, timeout: float | None, min_revision: int) -> None:
         self._view, self._gateway, self._layout = view, view.gateway, view.layout
-        self._asking = partial(view.asking, timeout, min_revision)
+        self._reading = partial(view.reading, timeout, min_revision)
 
     @property
     def revision(self) -> int:
-        with self._asking() as deadline:
+        with self._reading() as deadline:
             return kv.revision_of(self._view.probe(deadline))
 
     def __len__(self) -> int:
-        with self._asking() as deadline:
+        with self._reading() as deadline:
             request = {**kv.under(self._layout.config), "count_only": True}
-            return int(self._gateway.ask("kv/range", request, deadline).get("count", 0))
+            return int(self._gateway.call("kv/range", request, deadline).get("count", 0))
 
     def value(self, key: str) -> bytes | None:
-        with self._asking() as deadline:
+        with self._reading() as deadline:
             return next((from_etcd(pair.value) for pair in self._find(key, deadline)), None)
 
     def get(self, key: str) -> Record | None:
-        with self._asking() as deadline:
-            return next((self._with_end(pair, deadline) for pair in self._find(key, deadline)), None)
+        with self._reading() as deadline:
+            return next((self._with_expiry(pair, deadline) for pair in self._find(key, deadline)), None)
 
     def entries(self, prefix: str) -> list[Entry]:
         """Return the entries under `prefix`, including their expiry times, which `range` omits. This costs one extra
         request for each key that has a TTL."""
-        with self._asking() as deadline:
+        with self._reading() as deadline:
             pairs = self._scan(prefix, keys_only=False)[1]
-            records = [(self._layout.name(pair.key), self._with_end(pair, deadline)) for pair in pairs]
+            records = [(self._layout.name(pair.key), self._with_expiry(pair, deadline)) for pair in pairs]
         now = self._view.group_time()
         return [entry_of(key, record, now) for key, record in records]
 
@@ -258,7 +258,7 @@ class EtcdReader:
     def keys(self, prefix: str = "") -> list[str]:
         return [self._layout.name(pair.key) for pair in self._scan(prefix, keys_only=True)[1]]
 
-    def _with_end(self, pair: kv.Pair, deadline: float) -> Record:
+    def _with_expiry(self, pair: kv.Pair, deadline: float) -> Record:
         if not pair.lease or session_of(pair):
             return record_of(pair)
         now, left = self._view.group_time(), kv.lifetime(self._gateway, pair.lease, deadline)[0]
@@ -267,16 +267,16 @@ class EtcdReader:
     def _find(self, key: str, deadline: float) -> list[kv.Pair]:
         if not is_possible(key):
             return []
-        return kv.pairs_of(self._gateway.ask("kv/range", kv.one(self._layout.key(key)), deadline))
+        return kv.pairs_of(self._gateway.call("kv/range", kv.one(self._layout.key(key)), deadline))
 
     def _scan(self, prefix: str, *, keys_only: bool) -> tuple[int, list[kv.Pair]]:
         if not is_possible(prefix):
             return self.revision, []
-        with self._asking() as deadline:
+        with self._reading() as deadline:
             return kv.scan(self._gateway, {**kv.under(self._layout.key(prefix)), "keys_only": keys_only}, deadline)
 
 
-class _Copy(Mirror):
+class _PrefixMirror(Mirror):
     """A local copy of the keys that a recipe watches. Runs on the loop thread."""
 
     def __init__(
@@ -285,7 +285,9 @@ class _Copy(Mirror):
         super().__init__(lambda: engine.defer(changed), ended)
         layout = engine.layout
         self._feed = engine.follow(
-            kv.under(layout.key(prefix)), lambda pairs, told: self.changed(_changes(layout, pairs), told), self.end
+            kv.under(layout.key(prefix)),
+            lambda pairs, revision: self.changed(_changes(layout, pairs), revision),
+            self.end,
         )
 
     def close(self) -> None:
@@ -301,17 +303,17 @@ def _changes(layout: Layout, pairs: list[kv.Pair]) -> list[Change]:
     ]
 
 
-def _published(claim: Claim) -> bytes:
+def _published(claim: LockClaim) -> bytes:
     return from_etcd(claim.value.encode(errors="replace")) if claim.value else b""
 
 
-def _hold(name: str, found: Found) -> Hold:
+def _hold(name: str, found: ClaimKey) -> Hold:
     claim, pair = found
     rest = claim.delay * NANOSECONDS, _published(claim), claim.since, pair.created
     return Hold(name, claim.session, claim.request, claim.owner, claim.shared, claim.slot, found.token, *rest)
 
 
-def _waiting(name: str, found: Found) -> Waiting:
+def _waiting(name: str, found: ClaimKey) -> Waiting:
     claim, pair = found
     rest = claim.delay * NANOSECONDS, _published(claim), claim.since, pair.created
     return Waiting(name, claim.session, claim.request, claim.owner, claim.shared, claim.priority, *rest)

@@ -11,16 +11,16 @@ from functools import partial
 
 from coord.errors import CoordError
 from coord.etcd import kv
-from coord.etcd.feed import Changed, Feed
+from coord.etcd.feed import Changed, WatchFeed
 from coord.etcd.gateway import Json
 
-Follow = Callable[[Json, Changed, Callable[[CoordError], None]], Feed]
+Follow = Callable[[Json, Changed, Callable[[CoordError], None]], WatchFeed]
 
 
-class _Watch:
+class _PrefixWatch:
     """The keys of one lock that start with `prefix`, as etcd last reported them."""
 
-    feed: Feed
+    feed: WatchFeed
 
     def __init__(self, name: str, prefix: bytes) -> None:
         self.name, self.prefix = name, prefix
@@ -49,7 +49,7 @@ class Waiters:
         """Create an empty tracker. `failed` is called with a lock's name when one of its watches fails. `retry`
         restarts such watches."""
         self._follow, self._failed = follow, failed
-        self._watches: dict[bytes, _Watch] = {}
+        self._watches: dict[bytes, _PrefixWatch] = {}
         self._prefixes: dict[int, set[bytes]] = {}
         #: The requests that the writer must serve, oldest first.
         self.due: dict[int, None] = {}
@@ -61,7 +61,7 @@ class Waiters:
         self._prefixes[request] = set(watched)
         for prefix, pairs in watched.items():
             if prefix not in self._watches:
-                self._watches[prefix] = _Watch(name, prefix)
+                self._watches[prefix] = _PrefixWatch(name, prefix)
                 self._start(self._watches[prefix])
             self._watches[prefix].expected[request] = pairs
         self._check(request)
@@ -90,13 +90,13 @@ class Waiters:
         if not prefixes or any(self._watches[prefix].has_changed(request) for prefix in prefixes):
             self.due[request] = None
 
-    def _start(self, watch: _Watch) -> None:
+    def _start(self, watch: _PrefixWatch) -> None:
         watch.revision, watch.revisions = 0, {}
         watch.feed = self._follow(
             kv.under(watch.prefix), partial(self._changed, watch), partial(self._failed, watch.name)
         )
 
-    def _changed(self, watch: _Watch, changes: list[kv.Pair], revision: int) -> None:
+    def _changed(self, watch: _PrefixWatch, changes: list[kv.Pair], revision: int) -> None:
         watch.revision = revision
         for pair in changes:
             watch.revisions[pair.key] = pair.revision

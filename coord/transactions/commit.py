@@ -28,8 +28,8 @@ from coord.system.logs import Log
 from coord.transactions.commit_hooks import run_commit_hooks
 from coord.transactions.ledger import ledger_of
 from coord.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE
-from coord.transactions.participants.driver_errors import may_pass
-from coord.transactions.records import Records
+from coord.transactions.participants.driver_errors import is_transient_for_participant
+from coord.transactions.records import TransactionRecords
 from coord.transactions.recovery import Branch, is_due
 
 _log = Log("coord.transactions")
@@ -45,7 +45,7 @@ class Commit:
 
     def __init__(self, caller: Caller, timeout: float | None) -> None:
         self._caller, self._timeout, self.ledger = caller, timeout, ledger_of(caller)
-        self.id = self.ledger.draw(caller, timeout)
+        self.id = self.ledger.allocate_id(caller, timeout)
         self.branches: list[Branch] = []
         #: The revision at which the config map was written, or 0 if unknown.
         self.revision = 0
@@ -56,7 +56,7 @@ class Commit:
         #: The marker of an intent that may exist.
         self._intent = ""
         #: The intent that blocked this transaction.
-        self._in_the_way = ""
+        self._blocking_intent = ""
         self._pins = False
         self._mixed: HeuristicMixed | None = None
 
@@ -76,13 +76,17 @@ class Commit:
             else:
                 self._decide(compares, operations)
         except HeuristicMixed as error:
-            self._note(error)
+            self._record_mixed(error)
         except TransactionAborted:
             raise
         except Exception as error:
             if self._state == ABORTED:
                 of_group = isinstance(error, CoordError)
-                retryable = isinstance(error, Conflict | TimeoutError | QueueFull) if of_group else may_pass(error)
+                retryable = (
+                    isinstance(error, Conflict | TimeoutError | QueueFull)
+                    if of_group
+                    else is_transient_for_participant(error)
+                )
                 raise TransactionAborted(str(error).partition("; ")[0].strip() or repr(error), retryable) from error
             if not self.is_known:
                 raise OutcomeUnknown(
@@ -97,7 +101,7 @@ class Commit:
         self._pins = any(compare[0] == commands.COMPARE_HOLD for compare in compares)
         for branch in self.branches:
             branch.participant.tpc_prepare()
-        records = Records(self._caller, self._timeout)
+        records = TransactionRecords(self._caller, self._timeout)
         marker = next(iter(self.of(MARKABLE)), None)
         if marker is None:
             self._state = _UNKNOWN
@@ -105,10 +109,10 @@ class Commit:
             self._intent = marker.key
         state = self._propose(records, compares, operations)
         if state == INTENT and marker is not None:
-            with records.not_counting():
+            with records.timeout_paused():
                 marker.table.mark(self.id)
                 self._commit_locally(marker)
-            self._mirror(records, marker)
+            self._record_marker_commit(records, marker)
         elif state == COMMITTED:
             self._state = COMMITTED
         else:
@@ -118,7 +122,7 @@ class Commit:
         if operations:
             self._caller.view.saw(self.revision)
 
-    def _propose(self, records: Records, compares: Sequence[Command], operations: Sequence[Command]) -> str:
+    def _propose(self, records: TransactionRecords, compares: Sequence[Command], operations: Sequence[Command]) -> str:
         """Propose the commit decision to the group, or the intent to commit if a database decides the outcome. Return
         the resulting transaction state."""
         prepared = [branch.key for branch in self.of(RECOVERABLE)]
@@ -137,7 +141,7 @@ class Commit:
             if state != ABORTED:
                 raise OutcomeUnknown("the session that started the transaction has ended")
         if reply[0] != replies.OK:
-            self._state, self._in_the_way = ABORTED, replies.intent_in(reply)
+            self._state, self._blocking_intent = ABORTED, replies.intent_in(reply)
             outcome(reply, self._caller.view.config)
         self.revision = reply[1]
         return str(reply[3])
@@ -152,7 +156,7 @@ class Commit:
             raise
         self._state = COMMITTED
 
-    def _mirror(self, records: Records, marker: Branch) -> None:
+    def _record_marker_commit(self, records: TransactionRecords, marker: Branch) -> None:
         try:
             state, self.revision = records.resolve(self.id, marker.key, True)
         except CoordError as error:
@@ -167,10 +171,10 @@ class Commit:
         """Finish the branches whose outcome is known, and release the connections. May raise HeuristicMixed."""
         committed = self._state == COMMITTED
         finished: list[str] = []
-        with ExitStack() as in_any_case:  # an interrupt in one step must not leak the other connections
+        with ExitStack() as cleanup:  # an interrupt in one step must not leak the other connections
             for branch in reversed(self.branches):
-                in_any_case.callback(self._attempt, branch, partial(branch.participant.release, committed))
-            in_any_case.callback(self._tell_group, finished)
+                cleanup.callback(self._attempt, branch, partial(branch.participant.release, committed))
+            cleanup.callback(self._notify_group, finished)
             for branch in self.branches:
                 if self._finish(branch) and committed and branch.guarantee == RECOVERABLE:
                     finished.append(branch.key)
@@ -187,49 +191,51 @@ class Commit:
             if self._state == _UNKNOWN and guarantee == RECOVERABLE:
                 return False
             rolled_back = self._attempt(branch, participant.tpc_rollback)
-            if rolled_back and self._in_the_way and guarantee == MARKABLE:
-                self._attempt(branch, partial(self._clear_the_way, branch))
+            if rolled_back and self._blocking_intent and guarantee == MARKABLE:
+                self._attempt(branch, partial(self._resolve_blocking_intent, branch))
             return rolled_back
         if not self.is_known or guarantee == MARKABLE:
             return False
         done = self._attempt(branch, participant.tpc_commit)
         if not done and guarantee == BEST_EFFORT:
             self._attempt(branch, participant.tpc_rollback)  # or its next commit would include these changes
-            self._note(HeuristicMixed(self.id, (branch.name,), "it has committed, but a best-effort commit failed"))
+            self._record_mixed(
+                HeuristicMixed(self.id, (branch.name,), "it has committed, but a best-effort commit failed")
+            )
         return done
 
-    def _note(self, mixed: HeuristicMixed) -> None:
+    def _record_mixed(self, mixed: HeuristicMixed) -> None:
         """Merge `mixed` into the error to raise, so that it names all participants that may be inconsistent."""
         if self._mixed is not None:
             names = dict.fromkeys((*self._mixed.participants, *mixed.participants))
             mixed = HeuristicMixed(self.id, tuple(names), mixed.why)
         self._mixed = mixed
 
-    def _clear_the_way(self, marker: Branch) -> None:
+    def _resolve_blocking_intent(self, marker: Branch) -> None:
         """Resolve the unfinished transaction that blocked this commit, if its recovery is overdue. Otherwise, blocked
         transactions could starve recovery by taking SQLite's write lock one after another."""
         with suppress(CoordError):
-            records = Records(self._caller, _CLEAR_SECONDS)
-            status = records.status(self._in_the_way)
+            records = TransactionRecords(self._caller, _CLEAR_SECONDS)
+            status = records.status(self._blocking_intent)
             if is_due(status, self._caller.options.transaction_grace):
                 marker.finish(records, status)
 
-    def _tell_group(self, finished: list[str]) -> None:
+    def _notify_group(self, finished: list[str]) -> None:
         if self._state == _UNKNOWN and self.is_known:
             self.ledger.send(commands.resolve, self.id)
-            self.ledger.doubt(self.id)
+            self.ledger.mark_in_doubt(self.id)
             return
         if self._intent:
             self.ledger.send(commands.resolve, self.id, self._intent, self._state == COMMITTED)
         counted = "mixed" if self._mixed else "in_doubt" if self._state == _UNKNOWN else self._state
-        at_once = self._pins and bool(finished)
-        self.ledger.close(self.id, finished, known=self.is_known, outcome=counted, at_once=at_once)
+        immediately = self._pins and bool(finished)
+        self.ledger.close(self.id, finished, known=self.is_known, outcome=counted, immediately=immediately)
 
     def _attempt(self, branch: Branch, step: Callable[[], None]) -> bool:
         try:
             step()
         except HeuristicMixed as error:
-            self._note(error)
+            self._record_mixed(error)
         except Exception as error:
             _log.warning(
                 "Transaction %s is %s, but finishing it at resource %r failed: %s",

@@ -19,26 +19,26 @@ from coord.machine import commands
 from coord.machine.transaction_table import numbers_in
 from coord.wire.version import active
 
-_GATHER_SECONDS = 0.1
+_BATCH_SECONDS = 0.1
 #: How many of this process's in-doubt transactions the group keeps the outcomes of, until `resolve` has returned them.
 _DOUBTS_MAX = 64
 _PER_COMMAND = commands.OPERATIONS_MAX
 
 
-class Ledger:
+class TransactionLedger:
     """A process's transaction IDs and pending acknowledgements. Application threads only increment a counter and append
     to queues, so a signal handler can safely interrupt them at any point."""
 
     def __init__(self, loop: Loop) -> None:
         self.loop = loop
         #: The IDs of the transactions whose outcome this process does not know.
-        self.doubts: dict[str, None] = {}
+        self.in_doubt: dict[str, None] = {}
         self._numbers = itertools.count(1)
         #: A session and the prefix of its transaction IDs.
         self._stem = 0, ""
         #: (id, branches that have committed, whether the group may know of it)
-        self._over: deque[tuple[str, Sequence[str], bool]] = deque()
-        self._planned = False
+        self._closed: deque[tuple[str, Sequence[str], bool]] = deque()
+        self._flush_scheduled = False
         # Only the event loop's thread writes these fields.
         self._ceiling = 0
         self._open: set[int] = set()
@@ -54,7 +54,7 @@ class Ledger:
         caller.await_session(deadline)
         while (known := self._stem)[0] != (session := loop.engine.numbering.session):
             if loop.engine.own.is_open:
-                stem, version = caller.view.stem(session, max(_GATHER_SECONDS, deadline - loop.clock()))
+                stem, version = caller.view.stem(session, max(_BATCH_SECONDS, deadline - loop.clock()))
                 if stem is not None and active("transactions", version):
                     self._stem = session, stem
                     continue
@@ -65,16 +65,16 @@ class Ledger:
                         "a release that supports it. No transaction was started. Start or upgrade the other members."
                     )
                 raise caller.no_answer(True, timeout)
-            loop.back_off(min(_GATHER_SECONDS / 2, deadline - loop.clock()))  # clients must poll for the version
+            loop.back_off(min(_BATCH_SECONDS / 2, deadline - loop.clock()))  # clients must poll for the version
             loop.check()
         return known[1]
 
-    def draw(self, caller: Caller, timeout: float | None) -> str:
-        """Allocate a transaction ID. The caller must later pass it to `close` or `doubt`."""
+    def allocate_id(self, caller: Caller, timeout: float | None) -> str:
+        """Allocate a transaction ID. The caller must later pass it to `close` or `mark_in_doubt`."""
         return f"{self.stem(caller, timeout)}-{next(self._numbers)}"
 
     def close(
-        self, id: str, finished: Sequence[str] = (), *, known: bool = True, outcome: str = "", at_once: bool = False
+        self, id: str, finished: Sequence[str] = (), *, known: bool = True, outcome: str = "", immediately: bool = False
     ) -> None:
         """Close a transaction whose record this process no longer needs.
 
@@ -83,22 +83,22 @@ class Ledger:
         """
         if outcome:
             self.count(outcome)
-        self._over.append((id, finished, known))
-        if at_once:
+        self._closed.append((id, finished, known))
+        if immediately:
             self.loop.post(self._flush)
-        elif not self._planned:
-            self._planned = True
-            self.loop.later(_GATHER_SECONDS, self._flush)
+        elif not self._flush_scheduled:
+            self._flush_scheduled = True
+            self.loop.later(_BATCH_SECONDS, self._flush)
 
-    def doubt(self, id: str) -> None:
-        self.doubts[id] = None
+    def mark_in_doubt(self, id: str) -> None:
+        self.in_doubt[id] = None
         self.count("in_doubt")
-        for oldest in list(self.doubts)[:-_DOUBTS_MAX]:
-            self.told(oldest)
+        for oldest in list(self.in_doubt)[:-_DOUBTS_MAX]:
+            self.mark_resolved(oldest)
 
-    def told(self, id: str) -> None:
+    def mark_resolved(self, id: str) -> None:
         """Record that the transaction's outcome is now known, regardless of which process ran it."""
-        if self.doubts.pop(id, False) is None:
+        if self.in_doubt.pop(id, False) is None:
             self.close(id)
 
     def count(self, outcome: str) -> None:
@@ -110,18 +110,18 @@ class Ledger:
 
     def settle(self, deadline: float) -> None:
         """Block until the group has received this process's pending commands, or until `deadline`."""
-        if self._over or self._unanswered:
+        if self._closed or self._unanswered:
             self.loop.call(self._flush, deadline - self.loop.clock())
             self.loop.when(lambda: not self._unanswered or None, deadline)
 
     # On the loop's thread.
 
     def _flush(self) -> None:
-        self._planned = False
+        self._flush_scheduled = False
         finished: list[tuple[str, str]] = []
         opened = 0
-        while self._over:
-            id, branches, known = self._over.popleft()
+        while self._closed:
+            id, branches, known = self._closed.popleft()
             session, number = numbers_in(id)
             opened = max(opened, session * known)
             finished += [(id, branch) for branch in branches]
@@ -139,14 +139,14 @@ class Ledger:
         def answered(reply: Any) -> None:
             self._unanswered -= 1
             if reply is None or isinstance(reply, CoordError):
-                self.loop.later(_GATHER_SECONDS, partial(self._submit, maker, arguments))
+                self.loop.later(_BATCH_SECONDS, partial(self._submit, maker, arguments))
 
         self._unanswered += 1
         if not self.loop.engine.submit(maker, arguments, answered):
             answered(None)
 
 
-def ledger_of(caller: Caller) -> Ledger:
+def ledger_of(caller: Caller) -> TransactionLedger:
     loop = caller.running_loop()
-    ledger: Ledger = caller.ledgers.get(loop) or caller.ledgers.setdefault(loop, Ledger(loop))
+    ledger: TransactionLedger = caller.ledgers.get(loop) or caller.ledgers.setdefault(loop, TransactionLedger(loop))
     return ledger

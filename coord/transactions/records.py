@@ -44,7 +44,7 @@ class TransactionStatus:
     locks: tuple[str, ...] = ()
 
 
-class Records:
+class TransactionRecords:
     """Provides access to the group's transaction records during one API call. `timeout` limits the total waiting
     time."""
 
@@ -57,13 +57,13 @@ class Records:
         return max(0.0, self.deadline - self.ledger.loop.clock())
 
     @contextmanager
-    def not_counting(self) -> Iterator[None]:
+    def timeout_paused(self) -> Iterator[None]:
         """Exclude the time spent in the block, such as a wait for a database, from the timeout."""
-        began = self.ledger.loop.clock()
+        started_at = self.ledger.loop.clock()
         try:
             yield
         finally:
-            self.deadline += self.ledger.loop.clock() - began
+            self.deadline += self.ledger.loop.clock() - started_at
 
     def is_ours(self, id: str) -> bool:
         """Return whether the transaction started in this group. It may instead belong to another group that shares the

@@ -23,7 +23,7 @@ from coord.security.permissions import TRANSACTIONS
 from coord.system.logs import Log, clean_up
 from coord.system.texts import plain
 from coord.transactions.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
-from coord.transactions.records import Records, TransactionStatus
+from coord.transactions.records import TransactionRecords, TransactionStatus
 from coord.transactions.resource import Resource
 
 _log = Log("coord.transactions")
@@ -72,7 +72,7 @@ class Branch:
         """Return the transactions that have a prepared branch with this resource's name."""
         return [xid[1] for xid in self.participant.tpc_recover() if tuple(xid) == self.xid(xid[1])]
 
-    def finish(self, records: Records, status: TransactionStatus) -> str:
+    def finish(self, records: TransactionRecords, status: TransactionStatus) -> str:
         """Finish this resource's part of a transaction, and return the transaction's state."""
         if self.guarantee == MARKABLE:
             return self._finish_marker(records, status)
@@ -82,11 +82,11 @@ class Branch:
         if state == IN_DOUBT:
             state = self._report(records, status)
         if state == COMMITTED:
-            with records.not_counting():
+            with records.timeout_paused():
                 self.participant.tpc_commit(self.xid(id))
             records.acknowledge(id, self.key)
         elif state == ABORTED or (state == FORGOTTEN and ours):
-            with records.not_counting():
+            with records.timeout_paused():
                 self.participant.tpc_rollback(self.xid(id))
             if self.key in status.pending:
                 records.acknowledge(id, self.key)
@@ -97,20 +97,20 @@ class Branch:
         ages: Mapping[Xid, float] = getattr(self.participant, "prepared_ages", dict)()
         return max(0.0, ages[self.xid(id)]) if self.xid(id) in ages else None
 
-    def _finish_marker(self, records: Records, status: TransactionStatus) -> str:
+    def _finish_marker(self, records: TransactionRecords, status: TransactionStatus) -> str:
         if status.state != INTENT or status.marker != self.key:
             return status.state
         id, ours = status.id, records.is_ours(status.id)
-        with records.not_counting():
+        with records.timeout_paused():
             committed = self.table.decide(id) if ours else id in self.table.marked()
         if not (ours or committed):
             return INTENT  # the group that started it may have recorded the commit and deleted the row
         return records.resolve(id, self.key, committed)[0]
 
-    def _report(self, records: Records, status: TransactionStatus) -> str:
+    def _report(self, records: TransactionRecords, status: TransactionStatus) -> str:
         """Reconcile the group's record of an in-doubt transaction with the database, and return its state."""
         id, ours = status.id, records.is_ours(status.id)
-        with records.not_counting():
+        with records.timeout_paused():
             prepared = id in self.prepared()
             age = self.age(id) if prepared and ours else None
         if self.key in status.pending:
@@ -132,7 +132,7 @@ def is_due(status: TransactionStatus, grace: float) -> bool:
     return not status.attended or status.state == ABORTED or status.age >= grace
 
 
-class Resolver:
+class RecoveryRunner:
     """Runs periodic recovery rounds for one resource, on a dedicated thread."""
 
     def __init__(
@@ -142,7 +142,7 @@ class Resolver:
         loop: Loop,
         recover_3pc: Callable[[Branch, list[str]], list[str]] | None,
     ) -> None:
-        """Create the resolver. On a member, `recover_3pc` is `SiteHost.recover`."""
+        """Create the resolver. On a member, `recover_3pc` is `ThreePhaseParticipant.recover`."""
         self._recover_3pc = recover_3pc
         self._caller, self._resource, self._loop = caller, resource, loop
         self._grace = caller.options.transaction_grace
@@ -162,27 +162,27 @@ class Resolver:
             if self._loop.running and (self._has_lock() or not self._key or self._rounds % _UNLOCKED_EVERY == 0):
                 with connected(self._resource) as branch:
                     if branch.key != self._key:
-                        self._let_go()
+                        self._release_lock()
                         self._key = branch.key
                         self._has_lock()
                     self._sweep(branch)
         except Exception as error:
-            self._let_go()  # another worker may be able to reach the database
+            self._release_lock()  # another worker may be able to reach the database
             if self._loop.running:
-                said = self._loop.name, self._resource.name, repr(error)
-                _log.warning("%s: The transactions of %r cannot be recovered now: %s. Retrying.", *said)
+                details = self._loop.name, self._resource.name, repr(error)
+                _log.warning("%s: The transactions of %r cannot be recovered now: %s. Retrying.", *details)
         self._rounds += 1
         self._loop.later(min(_ROUND_SECONDS, self._grace / 4), partial(self._executor.run, self._round))
 
     def _has_lock(self) -> bool:
         if self._key and not (self._hold is not None and self._hold.held()):
-            self._let_go()
+            self._release_lock()
             lock = Lock(self._caller, TRANSACTIONS + self._key, fenced=True)
             with suppress(CoordError):
                 self._hold = None if lock.locked() else lock.acquire(blocking=False)
         return self._hold is not None
 
-    def _let_go(self) -> None:
+    def _release_lock(self) -> None:
         if self._hold is not None:
             give_up(self._hold)
         self._hold = None
@@ -193,7 +193,7 @@ class Resolver:
         prepared = branch.prepared()
         for gtrid in self._recover_3pc(branch, prepared) if self._recover_3pc else ():
             self._warn(gtrid, "this member no longer remembers it")
-        records = Records(self._caller, None)
+        records = TransactionRecords(self._caller, None)
         unfinished = {status.id: status for status in records.unfinished()}
         # Ignore the marker's name, because another service may use this database under another name.
         mirrored = [id for id in marked if id not in unfinished and records.is_ours(id)]
@@ -213,7 +213,7 @@ class Resolver:
             raise errors[0]
 
     def _find_due(
-        self, branch: Branch, records: Records, prepared: list[str], unfinished: dict[str, TransactionStatus]
+        self, branch: Branch, records: TransactionRecords, prepared: list[str], unfinished: dict[str, TransactionStatus]
     ) -> list[TransactionStatus]:
         """Return the transactions whose branch at this resource is due for recovery."""
         now = self._loop.clock()
@@ -232,7 +232,7 @@ class Resolver:
         ]
 
     def _finish(self, branch: Branch, status: TransactionStatus) -> None:
-        records, id = Records(self._caller, None), status.id
+        records, id = TransactionRecords(self._caller, None), status.id
         state = branch.finish(records, status)
         if state not in (INTENT, IN_DOUBT):
             records.ledger.count("recovered")

@@ -18,14 +18,14 @@ from coord.system.callbacks import check_sync
 from coord.system.logs import Log
 from coord.transactions.participants.adapt import Mode, check_mode
 from coord.transactions.participants.base import BEST_EFFORT
-from coord.transactions.records import Records, TransactionStatus
-from coord.transactions.recovery import Branch, Resolver, check_name, connected
+from coord.transactions.records import TransactionRecords, TransactionStatus
+from coord.transactions.recovery import Branch, RecoveryRunner, check_name, connected
 from coord.transactions.resource import Resource
-from coord.transactions.sites import BLOCKED, ID, SiteHost, status_at, unfinished_at
+from coord.transactions.three_phase_participant import BLOCKED, ID, ThreePhaseParticipant, status_at, unfinished_at
 
 _log = Log("coord.transactions")
 
-_OVER = (COMMITTED, ABORTED, FORGOTTEN)
+_FINAL_STATES = (COMMITTED, ABORTED, FORGOTTEN)
 
 
 class Transactions:
@@ -35,7 +35,7 @@ class Transactions:
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
         self._resources: dict[tuple[str, Mode], Resource] = {}
-        self._looked_for: set[str] = set()
+        self._checked_branches: set[str] = set()
 
     def register(
         self,
@@ -80,9 +80,11 @@ class Transactions:
         def begin(loop: Loop) -> None:
             host = None
             if isinstance(member := loop.engine, Replica):
-                host = member.registers.host = member.registers.host or SiteHost(loop, self._resources)
+                host = member.registers.host = member.registers.host or ThreePhaseParticipant(loop, self._resources)
             if self._caller.runs_recovery:
-                Resolver(self._caller, resource, loop, host.recover if isinstance(host, SiteHost) else None)
+                RecoveryRunner(
+                    self._caller, resource, loop, host.recover if isinstance(host, ThreePhaseParticipant) else None
+                )
 
         if resource is new:
             self._caller.at_each_start(begin, f"the recovery of {name!r}")
@@ -96,13 +98,13 @@ class Transactions:
         """
         self._caller.require("transactions")
         records = self._records(timeout)
-        return sorted([*records.unfinished(), *self._at_site()], key=lambda status: -status.age)
+        return sorted([*records.unfinished(), *self._unfinished_three_phase()], key=lambda status: -status.age)
 
     def blocked(self) -> list[TransactionStatus]:
         """Return the three-phase commits for which this member cannot reach a majority of participants. Never
         blocks."""
         self._caller.require("transactions")
-        return [status for status in self._at_site() if status.state == BLOCKED]
+        return [status for status in self._unfinished_three_phase() if status.state == BLOCKED]
 
     def status(self, id: str, *, timeout: float | None = None) -> TransactionStatus:
         """Return the current status of a transaction. Raises ValueError if `id` is not a transaction ID.
@@ -147,7 +149,7 @@ class Transactions:
             if outcome or finished:
                 raise Conflict(f"{id} is a three-phase commit, which only its participants can decide and finish.")
             loop = self._caller.running_loop()
-            loop.when(lambda: self.status(id).state in _OVER or None, self._caller.deadline(loop, timeout))
+            loop.when(lambda: self.status(id).state in _FINAL_STATES or None, self._caller.deadline(loop, timeout))
             return self.status(id)
         records = self._records(timeout)
         status = _repair(records, records.status(id), outcome, finished)
@@ -156,19 +158,19 @@ class Transactions:
         state = self._finish(records, status)
         status = replace(records.status(id), state=state)
         if state != INTENT:
-            records.ledger.told(id)
+            records.ledger.mark_resolved(id)
         return status
 
-    def _at_site(self) -> list[TransactionStatus]:
+    def _unfinished_three_phase(self) -> list[TransactionStatus]:
         loop = self._caller.running_loop()
         return unfinished_at(loop) if isinstance(loop.engine, Replica) else []
 
-    def _records(self, timeout: float | None) -> Records:
-        records = Records(self._caller, timeout)
+    def _records(self, timeout: float | None) -> TransactionRecords:
+        records = TransactionRecords(self._caller, timeout)
         records.ledger.settle(records.deadline - records.left / 2)
         return records
 
-    def _finish(self, records: Records, status: TransactionStatus) -> str:
+    def _finish(self, records: TransactionRecords, status: TransactionStatus) -> str:
         """Finish the transaction's branches at this process's resources. Return the first outcome observed, because the
         group may remove the record in the meantime."""
         if status.state not in (COMMITTED, ABORTED, IN_DOUBT):
@@ -177,7 +179,7 @@ class Transactions:
         for resource in sorted(self._resources.values(), key=lambda resource: resource.name != marker):
             try:
                 with ExitStack() as stack:
-                    with records.not_counting():
+                    with records.timeout_paused():
                         branch = stack.enter_context(connected(resource))
                     state = branch.finish(records, status)
             except Exception as error:
@@ -188,7 +190,7 @@ class Transactions:
 
 
 def _repair(
-    records: Records, status: TransactionStatus, outcome: str | None, finished: Sequence[str]
+    records: TransactionRecords, status: TransactionStatus, outcome: str | None, finished: Sequence[str]
 ) -> TransactionStatus:
     """Record an operator's manual repair, and return the new status. Raises Conflict if the repair does not match the
     transaction's state."""
@@ -214,7 +216,7 @@ def _repair(
     return status
 
 
-def _witness(records: Records, status: TransactionStatus, outcome: str | None) -> str:
+def _witness(records: TransactionRecords, status: TransactionStatus, outcome: str | None) -> str:
     """Return the branch to pass as the witness to `commands.resolve` when an operator decides the outcome, or "" if
     there is no such branch."""
     if not status.pending:
@@ -230,7 +232,7 @@ def is_registered(transactions: Transactions, name: str) -> bool:
 
 def warn_if_unattended(transactions: Transactions, branch: Branch, mode: Mode, timeout: float) -> None:
     """Log a warning, once per resource, if no worker is registered to recover it."""
-    known = (branch.name, mode) in transactions._resources or branch.key in transactions._looked_for
+    known = (branch.name, mode) in transactions._resources or branch.key in transactions._checked_branches
     if not known and branch.guarantee != BEST_EFFORT:
         try:
             holders = transactions._caller.view.lock(TRANSACTIONS + branch.key, timeout).holders
@@ -243,4 +245,4 @@ def warn_if_unattended(transactions: Transactions, branch: Branch, mode: Mode, t
                 branch.name,
                 branch.name,
             )
-        transactions._looked_for.add(branch.key)
+        transactions._checked_branches.add(branch.key)

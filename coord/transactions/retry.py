@@ -22,7 +22,7 @@ _ATTEMPTS_MAX = 1_000_000
 _FIRST_BACKOFF, _BACKOFF_MAX = 0.1, 2.0
 
 
-class Retries:
+class TransactionRetries:
     """Tracks the attempts and the backoff of one `run_transaction` call."""
 
     def __init__(self, attempts: int) -> None:
@@ -57,7 +57,7 @@ def run_transaction(
 ) -> T:
     """Implement `Coordinator.run_transaction`. `begin` returns a new transaction."""
     check_sync(fn, "run_transaction")
-    retries = Retries(attempts)
+    retries = TransactionRetries(attempts)
     while True:
         tx = begin()
         try:

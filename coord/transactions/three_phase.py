@@ -30,14 +30,14 @@ from coord.transactions.ledger import ledger_of
 from coord.transactions.participants.adapt import adapt
 from coord.transactions.recovery import Branch, check_name
 from coord.transactions.registry import Transactions, is_registered
-from coord.transactions.sites import branch_id, is_retryable, must_prepare
+from coord.transactions.three_phase_participant import branch_id, is_retryable, require_recoverable
 
 T = TypeVar("T")
 
 _log = Log("coord.transactions")
 
 #: The fraction of the timeout within which all participants must vote.
-_FOR_VOTES = 0.7
+_VOTING_FRACTION = 0.7
 
 
 class _NeedsDurableMember(Unsupported, ConfigurationError):
@@ -74,9 +74,9 @@ class ThreePhaseTransaction:
                 "member, so that a majority can continue if this member fails. A participant without work can serve "
                 "as a witness."
             )
-        if strangers := self._work.keys() - member.core.membership.members.keys():
+        if non_members := self._work.keys() - member.core.membership.members.keys():
             raise ConfigurationError(
-                f"{min(map(repr, strangers))} is not a member. Only members can participate, because participants "
+                f"{min(map(repr, non_members))} is not a member. Only members can participate, because participants "
                 "must store their votes on disk."
             )
         #: The ID to pass to `Transactions.status` at any participant.
@@ -97,7 +97,7 @@ class ThreePhaseTransaction:
                 "resource only once."
             )
         branch = Branch(name, adapt(resource))
-        must_prepare(branch)
+        require_recoverable(branch)
         branch.begin(branch_id(self._loop, self.id))
         self._branches.append(branch)
         return resource
@@ -176,12 +176,12 @@ class ThreePhaseTransaction:
         loop = self._loop
         self._caller.require_time(self._timeout)
         deadline = self._caller.deadline(loop, self._timeout)
-        if (work := loop.when(self._seated, deadline)) is None:
+        if (work := loop.when(self._work_by_member_number, deadline)) is None:
             raise TimeoutError(
                 "the participants are not in the roster yet; updating the roster of members requires a leader and "
                 "protocol version 2"
             )
-        sites, begun, told = self._registers.start().sites, loop.waiter(), loop.waiter()
+        sites, started, decision = self._registers.start().sites, loop.waiter(), loop.waiter()
         if len(sites.records) >= RECORDS_MAX:
             raise QuotaExceeded(
                 f"{RECORDS_MAX} transactions are waiting for participants that are unreachable and have not been "
@@ -189,9 +189,16 @@ class ThreePhaseTransaction:
             )
         try:
             loop.post(
-                partial(sites.begin, self.id, work, _FOR_VOTES * (deadline - loop.clock()), begun.done, told.done)
+                partial(
+                    sites.begin,
+                    self.id,
+                    work,
+                    _VOTING_FRACTION * (deadline - loop.clock()),
+                    started.done,
+                    decision.done,
+                )
             )
-            if not begun.wait(deadline - loop.clock()):
+            if not started.wait(deadline - loop.clock()):
                 raise TimeoutError("this member's disk did not respond in time")
             for branch in self._branches:
                 branch.participant.tpc_prepare()
@@ -200,12 +207,12 @@ class ThreePhaseTransaction:
             raise
         self._state = YES
         loop.post(partial(sites.vote, self.id, tuple(branch.key for branch in self._branches)))
-        if told.wait(deadline - loop.clock()) and told.answer[0] in (COMMIT, ABORT):
-            self._state = told.answer[0]
-            return str(told.answer[1])
+        if decision.wait(deadline - loop.clock()) and decision.answer[0] in (COMMIT, ABORT):
+            self._state = decision.answer[0]
+            return str(decision.answer[1])
         return ""
 
-    def _seated(self) -> dict[int, bytes] | None:
+    def _work_by_member_number(self) -> dict[int, bytes] | None:
         """Return the encoded work, keyed by member number, or None if a participant has no number yet. Runs on the loop
         thread."""
         if not self._registers.may_start or not (post := self._registers.start().post).ready:

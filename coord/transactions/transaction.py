@@ -16,7 +16,7 @@ from coord.system.logs import Log
 from coord.transactions.commit import Commit
 from coord.transactions.participants.adapt import Mode, adapt
 from coord.transactions.participants.base import MARKABLE
-from coord.transactions.records import Records
+from coord.transactions.records import TransactionRecords
 from coord.transactions.recovery import Branch, check_name
 from coord.transactions.registry import Transactions, warn_if_unattended
 
@@ -65,7 +65,7 @@ class DistributedTransaction(Transaction):
         self._check_open()
         self._check_process()
         name = check_name(name)
-        records = Records(self._caller, self._timeout)
+        records = TransactionRecords(self._caller, self._timeout)
         commit = self._commit or Commit(self._caller, self._timeout)
         left = records.left
         if self._commit is None:

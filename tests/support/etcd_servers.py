@@ -124,7 +124,7 @@ class Server:
 
     def status(self):
         with closing(Gateway(parse(self.address))) as gateway:
-            return gateway.ask("maintenance/status", {}, soon())
+            return gateway.call("maintenance/status", {}, soon())
 
 
 class Etcd(ExitStack):
@@ -161,7 +161,7 @@ class Etcd(ExitStack):
             self.callback(server.kill)
             server.start()
         self.gateway = self.enter_context(closing(Gateway(parse(self.address))))
-        self.ask("kv/range", key="AA==")
+        self.call("kv/range", key="AA==")
 
     def founding(self, server):
         """The flags that say who a server is."""
@@ -169,8 +169,8 @@ class Etcd(ExitStack):
         own = f"--name={server.name}", f"--data-dir={server.data}", f"--initial-advertise-peer-urls={server.peer_url}"
         return *own, f"--initial-cluster={peers}"
 
-    def ask(self, path, **request):
-        return self.gateway.ask(path, request, soon())
+    def call(self, path, **request):
+        return self.gateway.call(path, request, soon())
 
     def connect(self, address=None, **arguments):
         arguments = {"options": STEADY, "timeout": MAX_WAIT, **arguments}

@@ -12,7 +12,7 @@ from coord.transactions.participants.async_session import AsyncSession
 from coord.transactions.participants.asyncpg_driver import Asyncpg, AsyncpgInSQLAlchemy
 from coord.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, BestEffort, Participant
 from coord.transactions.participants.django import participant_for
-from coord.transactions.participants.driver import FAILED, Await, Driver
+from coord.transactions.participants.driver import FAILED, Await, PostgresDriver
 from coord.transactions.participants.postgresql_marker import Marked
 from coord.transactions.participants.postgresql_prepare import Prepared
 from coord.transactions.participants.psycopg_drivers import psycopg_driver
@@ -125,7 +125,7 @@ def _for_async_session(session: Any, mode: Mode, connection: Any) -> Participant
     return _for_connection(connection, session, mode, wait)
 
 
-def _postgresql(driver: Driver, mode: Mode) -> Participant:
+def _postgresql(driver: PostgresDriver, mode: Mode) -> Participant:
     return Marked(driver) if mode == "marker" else Prepared(driver)
 
 

@@ -11,10 +11,18 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from coord.transactions.participants.driver import IDLE, IN_TRANSACTION, STANDBY_WAIT, Await, Driver, Rows, literal
+from coord.transactions.participants.driver import (
+    IDLE,
+    IN_TRANSACTION,
+    STANDBY_WAIT,
+    Await,
+    PostgresDriver,
+    Rows,
+    literal,
+)
 
 
-class Asyncpg(Driver):
+class Asyncpg(PostgresDriver):
     """The driver for an asyncpg connection, or for the connection proxy that an asyncpg pool returns."""
 
     def __init__(self, connection: Any, wait: Await) -> None:

@@ -18,7 +18,7 @@ CREATE = "CREATE TABLE IF NOT EXISTS coord_decisions (id TEXT PRIMARY KEY, outco
 _INSERT = "INSERT INTO coord_decisions VALUES (?, ?) ON CONFLICT DO NOTHING"
 _SELECT = "SELECT outcome FROM coord_decisions WHERE id = ?"
 #: Small enough for the limit that older SQLite versions place on a statement's parameters.
-_DELETED_AT_ONCE = 900
+_DELETE_BATCH_SIZE = 900
 
 
 class DecisionTable(ABC):
@@ -68,8 +68,8 @@ class DecisionTable(ABC):
         return self._read("SELECT id FROM coord_decisions WHERE outcome = 'commit'")
 
     def unmark(self, ids: Sequence[str]) -> None:
-        for start in range(0, len(ids), _DELETED_AT_ONCE):
-            some = ids[start : start + _DELETED_AT_ONCE]
+        for start in range(0, len(ids), _DELETE_BATCH_SIZE):
+            some = ids[start : start + _DELETE_BATCH_SIZE]
             self._write(f"DELETE FROM coord_decisions WHERE id IN ({', '.join('?' * len(some))})", *some)
 
     def tpc_recover(self) -> Iterable[Xid]:

@@ -12,7 +12,7 @@ from typing import Any
 from coord.errors import ConfigurationError, TransactionAborted
 from coord.transactions.participants.base import BEST_EFFORT, RECOVERABLE, BestEffort, Xid
 from coord.transactions.participants.driver import FAILED
-from coord.transactions.participants.driver_errors import may_pass
+from coord.transactions.participants.driver_errors import is_transient_for_participant
 from coord.transactions.participants.wrapper import Adapt, Wrapper
 
 
@@ -164,7 +164,9 @@ class TestBlock(AtomicBlock):
         try:
             self._connection.check_constraints()  # a real commit checks deferred constraints; a savepoint does not
         except sys.modules["django.db"].Error as error:
-            raise TransactionAborted(f"{self._connection.alias!r} refused: {error}", may_pass(error)) from error
+            raise TransactionAborted(
+                f"{self._connection.alias!r} refused: {error}", is_transient_for_participant(error)
+            ) from error
         self._prepared = True
 
     def tpc_commit(self, xid: Xid | None = None) -> None:

@@ -18,7 +18,7 @@ Await = Callable[[Any], Any]
 Rows = list[tuple[str, ...]]
 
 
-class Driver(ABC):
+class PostgresDriver(ABC):
     """Wraps a connection for the duration of one transaction or one round of recovery. All methods block.
 
     Statements are complete SQL without parameters, and return only text columns. Errors are those of the library, with

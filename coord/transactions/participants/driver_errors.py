@@ -57,7 +57,7 @@ def is_transient(error: BaseException) -> bool:
     return any(text in str(error) for text in transient) and not any(text in str(error) for text in _LOGIN_REJECTED)
 
 
-def may_pass(error: BaseException) -> bool:
+def is_transient_for_participant(error: BaseException) -> bool:
     """Return whether an error that a participant raised is transient. Such an error is known to concern the resource,
     so unlike `is_transient`, this function also accepts any OSError, and the OperationalError of an unknown driver."""
     if is_transient(error):

@@ -12,8 +12,8 @@ from contextlib import contextmanager
 
 from coord.errors import ConfigurationError, TransactionAborted
 from coord.transactions.participants.base import Xid, ended_early, failed_statement, in_transaction
-from coord.transactions.participants.driver import FAILED, IDLE, IN_TRANSACTION, Driver, Rows, literal
-from coord.transactions.participants.driver_errors import may_pass, sqlstate
+from coord.transactions.participants.driver import FAILED, IDLE, IN_TRANSACTION, PostgresDriver, Rows, literal
+from coord.transactions.participants.driver_errors import is_transient_for_participant, sqlstate
 
 NO_PERMISSION, _TRANSACTION_FAILED, _NOT_A_NUMBER = "42501", "25P02", "22P02"
 #: Classes of errors that leave the outcome of a commit open: the connection or the server ended, or its disk failed.
@@ -42,10 +42,10 @@ class PostgresTransaction(ABC):
 
     _xid: Xid
 
-    def __init__(self, driver: Driver) -> None:
+    def __init__(self, driver: PostgresDriver) -> None:
         self._driver = driver
         #: An SQL condition that holds in any database but the one that `identity` found.
-        self._elsewhere = "false"
+        self._wrong_database = "false"
         #: The session's role when the transaction began.
         self._role = "none"
         #: The block may have ended the transaction, and that is not checked yet.
@@ -118,7 +118,7 @@ class PostgresTransaction(ABC):
 
     def _checks(self) -> dict[str, str]:
         """Return the SQL conditions under which the open transaction must not commit, keyed by their error messages."""
-        return {_ENDED: self._ended, _MOVED: self._elsewhere}
+        return {_ENDED: self._ended, _MOVED: self._wrong_database}
 
     def _end(self, *statements: str) -> None:
         self._unchecked = False
@@ -139,7 +139,9 @@ class PostgresTransaction(ABC):
                 raise TransactionAborted(self._moved(), True) from error
             if not code or code.startswith(_UNCERTAIN) or self._driver.closed:
                 raise
-            raise TransactionAborted(f"{self._xid.bqual!r} refused: {error}".strip(), may_pass(error)) from error
+            raise TransactionAborted(
+                f"{self._xid.bqual!r} refused: {error}".strip(), is_transient_for_participant(error)
+            ) from error
 
     @contextmanager
     def _replicated(self) -> Iterator[None]:
@@ -169,7 +171,9 @@ class PostgresTransaction(ABC):
         """Run statements in a transaction of their own, in the database that `identity` found."""
         self._check_idle()
         try:
-            return self._driver.transact(READ_COMMITTED, f"SELECT {fail_if({_MOVED: self._elsewhere})}", *statements)
+            return self._driver.transact(
+                READ_COMMITTED, f"SELECT {fail_if({_MOVED: self._wrong_database})}", *statements
+            )
         except Exception as error:
             if has_failed(error, _MOVED):
                 raise ConnectionError(self._moved()) from error

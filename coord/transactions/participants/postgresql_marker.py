@@ -148,7 +148,7 @@ class Marked(PostgresTransaction, DecisionTable):
         """Make later transactions verify the server process and the table's OID. They cannot verify the identity row,
         because `mark` must not read the table."""
         oid = f"to_regclass({literal(self._table)})::oid"
-        self._elsewhere = f"{_SERVER_PROCESS} || '.' || {oid} IS DISTINCT FROM {literal(place)}"
+        self._wrong_database = f"{_SERVER_PROCESS} || '.' || {oid} IS DISTINCT FROM {literal(place)}"
 
     def _create_table(self) -> None:
         """Create the table in `public`, or else in the current schema. Since PostgreSQL 15, only the database's owner

@@ -50,7 +50,7 @@ class Prepared(PostgresTransaction):
             _identities[self._driver.connection] = identity
         cluster, oid = identity.split(".")
         # A catalog's path contains the database's OID. A query on pg_database would slow every commit down.
-        self._elsewhere = (
+        self._wrong_database = (
             f"(pg_control_system()).system_identifier <> {cluster} "
             f"OR strpos(pg_relation_filepath('pg_catalog.pg_class'), '/{oid}/') = 0"
         )

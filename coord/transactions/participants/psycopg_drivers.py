@@ -13,21 +13,21 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
-from coord.transactions.participants.driver import FAILED, IN_TRANSACTION, STANDBY_WAIT, Await, Driver, Rows
+from coord.transactions.participants.driver import FAILED, IN_TRANSACTION, STANDBY_WAIT, Await, PostgresDriver, Rows
 
 
-def psycopg_driver(connection: Any, wait: Await | None = None) -> Driver:
+def psycopg_driver(connection: Any, wait: Await | None = None) -> PostgresDriver:
     """Return the driver for a psycopg or psycopg2 connection. An asynchronous connection requires `wait`."""
     return _Psycopg3(connection, wait) if hasattr(connection, "pgconn") else _Psycopg2(connection)
 
 
-class _Psycopg(Driver):
+class _Psycopg(PostgresDriver):
     """The base class of the psycopg 3 and psycopg2 drivers."""
 
     def __init__(self, connection: Any, wait: Await | None = None) -> None:
         super().__init__(connection)
         self._is_async, self._wait = wait is not None, wait or (lambda result: result)
-        self._begun = self._was_autocommit = False
+        self._started = self._was_autocommit = False
 
     @property
     def closed(self) -> bool:
@@ -49,7 +49,7 @@ class _Psycopg(Driver):
         except BaseException:
             self._set_autocommit(self._was_autocommit)
             raise
-        self._begun = True
+        self._started = True
 
     def execute(self, *statements: str) -> Rows:
         cursor = self._send("; ".join(statements))
@@ -57,8 +57,8 @@ class _Psycopg(Driver):
         return [tuple(value.decode() if isinstance(value, bytes) else value for value in row) for row in rows]
 
     def release(self) -> None:
-        begun, self._begun = self._begun, False
-        if begun and not self.closed:
+        started, self._started = self._started, False
+        if started and not self.closed:
             try:
                 self._roll_back()
             finally:
@@ -176,7 +176,7 @@ class _Psycopg2(_Psycopg):
         return {name: value for name, value in values.items() if value is not None}
 
     @property
-    def _has_begun(self) -> bool:
+    def _has_started(self) -> bool:
         """Whether psycopg2 itself has begun a transaction. It does not track BEGIN and ROLLBACK in SQL."""
         return bool(self.connection.status == sys.modules["psycopg2.extensions"].STATUS_BEGIN)
 
@@ -195,7 +195,7 @@ class _Psycopg2(_Psycopg):
         transaction is then rolled back."""
         with ExitStack() as stack:
             self._send("BEGIN")
-            if self._has_begun:  # within `with connection:`, psycopg2 tracks one even in autocommit mode
+            if self._has_started:  # within `with connection:`, psycopg2 tracks one even in autocommit mode
                 base = sys.modules["psycopg2.extensions"].connection  # a subclass may close itself at the exit
                 base.__exit__(self.connection, None, None, None)
                 stack.callback(base.__enter__, self.connection)
@@ -204,7 +204,7 @@ class _Psycopg2(_Psycopg):
             yield
 
     def _roll_back(self) -> None:
-        if not self._has_begun:
+        if not self._has_started:
             # set_isolation_level() has rolled back. `tpc_rollback` ends two-phase mode, but needs a transaction.
             self._set_autocommit(False)
             self._send("SELECT")

@@ -11,7 +11,7 @@ from typing import Any, cast
 
 from coord.errors import ConfigurationError, HeuristicMixed, TransactionAborted
 from coord.transactions.participants.base import RECOVERABLE, MarkableParticipant, Xid
-from coord.transactions.participants.driver_errors import may_pass
+from coord.transactions.participants.driver_errors import is_transient_for_participant
 from coord.transactions.participants.wrapper import Adapt, Wrapper
 
 _FLUSHES_MAX = 100
@@ -60,10 +60,10 @@ class SQLAlchemySession(Wrapper):
         self._inner = adapt(driver)
         self._listeners = [
             (self._connection, "commit", self._refuse_commit),
-            (self._connection, "rollback", self._give_back),
+            (self._connection, "rollback", self._return_connection),
             (session, "before_commit", self._check),
         ]
-        self._given_back = self._commit_failed = False
+        self._connection_returned = self._commit_failed = False
         #: Found by a rollback within the block, and raised at the end, where the application cannot swallow it.
         self._mixed: HeuristicMixed | None = None
 
@@ -90,7 +90,7 @@ class SQLAlchemySession(Wrapper):
     def tpc_commit(self, xid: Xid | None = None) -> None:
         if not self._is_durable:
             self._check(self._session)
-        elif self._given_back:
+        elif self._connection_returned:
             raise ConnectionError("The Session was closed during the commit. Recovery will commit its prepared branch.")
         try:
             super().tpc_commit(xid)
@@ -100,21 +100,21 @@ class SQLAlchemySession(Wrapper):
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
         with suppress(Exception):  # the whole transaction is rolled back next
-            while not self._given_back and (savepoint := self._session.get_nested_transaction()):
+            while not self._connection_returned and (savepoint := self._session.get_nested_transaction()):
                 savepoint.rollback()
         if self._mixed is not None:
             raise self._mixed
-        if not self._given_back:
+        if not self._connection_returned:
             self._inner.tpc_rollback(xid)
 
     def release(self, committed: bool) -> None:
         for listener in self._listeners:
             sys.modules["sqlalchemy.event"].remove(*listener)
         try:
-            if not self._given_back:
+            if not self._connection_returned:
                 self._release_driver(committed)
         finally:
-            (self._commit_session if committed and not self._given_back else self._session.rollback)()
+            (self._commit_session if committed and not self._connection_returned else self._session.rollback)()
 
     def _release_driver(self, committed: bool) -> None:
         try:
@@ -145,7 +145,7 @@ class SQLAlchemySession(Wrapper):
         return self._prepared and self._inner.guarantee == RECOVERABLE
 
     def _check(self, session: Any) -> None:
-        if self._given_back:
+        if self._connection_returned:
             raise TransactionAborted("the Session was rolled back within the block")
         # `get_bind` may choose any engine, and the Session would commit that one after the decision.
         if any(connection is not self._connection for connection in connections_of(self._session)):
@@ -163,24 +163,26 @@ class SQLAlchemySession(Wrapper):
                 while savepoint := session.get_nested_transaction():
                     savepoint.commit()
             except Exception as error:
-                raise TransactionAborted(f"the Session could not be flushed: {error}", may_pass(error)) from error
+                raise TransactionAborted(
+                    f"the Session could not be flushed: {error}", is_transient_for_participant(error)
+                ) from error
             self._check(session)
             if not (session.new or session.dirty or session.deleted):
                 return
         raise TransactionAborted(f"the Session still has new changes after {_FLUSHES_MAX} flushes")
 
     def _refuse_commit(self, connection: Any) -> None:
-        self._give_back(connection)
+        self._return_connection(connection)
         raise TransactionAborted(
             "Session.commit() was called within the block, but the transaction may only commit when the block ends"
         )
 
-    def _give_back(self, connection: Any) -> None:
+    def _return_connection(self, connection: Any) -> None:
         """Release the driver's connection when the Session rolls back, for example after a failed flush. The pool may
         then give the connection to another thread."""
-        if self._given_back:
+        if self._connection_returned:
             return
-        self._given_back = True
+        self._connection_returned = True
         try:
             if not self._is_durable:
                 self._inner.tpc_rollback()

@@ -15,7 +15,7 @@ from typing import Any
 from coord.errors import ConfigurationError, HeuristicMixed, TransactionAborted
 from coord.transactions.participants.base import Xid, ended_early, in_transaction
 from coord.transactions.participants.decision_table import CREATE, DecisionTable
-from coord.transactions.participants.driver_errors import may_pass
+from coord.transactions.participants.driver_errors import is_transient_for_participant
 
 _FULL = 2
 #: Without a rowid, so that writing it leaves `last_insert_rowid()` unchanged.
@@ -31,7 +31,7 @@ class SQLite(DecisionTable):
         #: From Python 3.12 on: the module keeps a transaction open at all times.
         self._always_open = getattr(connection, "autocommit", None) is False
         self._needs_extra = False
-        self._begun = False
+        self._started = False
         #: The open transaction, until its savepoint has been checked.
         self._unchecked: Xid | None = None
         #: The result of `_count_writes` at the start of the block.
@@ -72,7 +72,7 @@ class SQLite(DecisionTable):
         except self._connection.Error as error:
             if xid is not None and "closed database" in str(error):  # with or without a commit() before
                 raise ended_early(xid) from error
-            raise TransactionAborted(f"SQLite cannot commit: {error}", may_pass(error)) from error
+            raise TransactionAborted(f"SQLite cannot commit: {error}", is_transient_for_participant(error)) from error
 
     def _was_rolled_back(self, failure: BaseException | None) -> bool:
         """Return whether the transaction was rolled back within the block. Raise HeuristicMixed if part of the block
@@ -127,7 +127,9 @@ class SQLite(DecisionTable):
         except self._connection.Error as error:
             # Any other error that ends the transaction, such as a failed fsync, may have followed the commit point.
             if self._connection.in_transaction or str(error) == _DISK_FULL:
-                raise TransactionAborted(f"SQLite refused the commit: {error}", may_pass(error)) from error
+                raise TransactionAborted(
+                    f"SQLite refused the commit: {error}", is_transient_for_participant(error)
+                ) from error
             raise
         self._end()  # now, because the callbacks of another participant may use this connection
 
@@ -153,7 +155,7 @@ class SQLite(DecisionTable):
     def _begin(self, setup: str = "") -> None:
         """Run `setup` outside any transaction. Then begin a transaction that takes the write lock immediately, so that
         it can write to the decision table later."""
-        self._begun = True
+        self._started = True
         if self._always_open and self._connection.in_transaction:
             self._change("COMMIT")
         if self._needs_extra:
@@ -164,8 +166,8 @@ class SQLite(DecisionTable):
 
     def _end(self) -> None:
         """Roll back any uncommitted changes, and restore the connection's original state."""
-        begun, self._begun = self._begun, False
-        if begun:
+        started, self._started = self._started, False
+        if started:
             if self._connection.in_transaction:
                 self._change("ROLLBACK")
             if self._needs_extra:

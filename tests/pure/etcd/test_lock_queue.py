@@ -13,7 +13,7 @@ from coord.errors import Unavailable
 from coord.etcd.kv import Pair
 from coord.etcd.layout import to_json
 from coord.etcd.lock_reads import read_for
-from coord.etcd.lock_state import DELAY, WAITING, WATCHED_MAX, Claim, LockState
+from coord.etcd.lock_state import DELAY, WAITING, WATCHED_MAX, LockClaim, LockState
 from coord.etcd.waiters import Waiters
 
 PREFIX = b"/lock/"
@@ -35,7 +35,7 @@ class Lock:
 
     def enqueue(self, ranked=True, **fields):
         fields = {"owner": str(self.random.random()), "session": self.revision, "request": self.revision, **fields}
-        claim = Claim(**fields)
+        claim = LockClaim(**fields)
         self.put(claim.key(PREFIX, WAITING), claim, ranked)
         return claim
 
@@ -116,7 +116,7 @@ def test_a_partial_read_grants_the_same_slot_as_the_whole_lock():
         lock = RandomLock(seed)
         for _ in range(12):
             lock.step()
-            whole, newcomer = lock.state(), Claim(permits=lock.permits, shared=bool(lock.shares))
+            whole, newcomer = lock.state(), LockClaim(permits=lock.permits, shared=bool(lock.shares))
             for claim in (newcomer, *(one.claim for one in whole.queue.values())):
                 assert lock.read_for(claim).slot_for(claim) == whole.slot_for(claim), seed
 
@@ -147,7 +147,7 @@ def test_a_hand_over_costs_the_same_in_a_long_queue(permits, priorities):
     def cost(length):
         lock, sleeping = Lock(), {}
         for slot in range(permits):
-            lock.hold(Claim(session=1, request=slot, permits=permits, slot=slot))
+            lock.hold(LockClaim(session=1, request=slot, permits=permits, slot=slot))
         for priority in itertools.islice(itertools.cycle(priorities), length):
             claim = lock.enqueue(permits=permits, priority=priority)
             sleeping[claim] = lock.read_for(claim).watched(claim)

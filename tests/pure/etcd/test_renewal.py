@@ -3,30 +3,30 @@
 from __future__ import annotations
 
 from coord.etcd.feeds import CHECK_SECONDS
-from coord.etcd.pace import Pace
+from coord.etcd.renewal_schedule import RenewalSchedule
 from coord.options import Options
 
 OPTIONS = Options()
 
 
-def renew(pace, now, unused=True):
-    plan = pace.plan(now)
-    pace.renewed(plan, now, unused and plan.checks_use)
+def renew(schedule, now, unused=True):
+    plan = schedule.plan(now)
+    schedule.renewed(plan, now, unused and plan.checks_use)
     return plan
 
 
-def idle_pace():
-    pace = Pace(OPTIONS)
-    renew(pace, 0.0)
-    assert pace.idle
-    return pace
+def idle_schedule():
+    schedule = RenewalSchedule(OPTIONS)
+    renew(schedule, 0.0)
+    assert schedule.idle
+    return schedule
 
 
 def test_an_idle_client_with_watches_makes_less_than_two_requests_in_five_seconds():
-    pace, now, requests, verified = idle_pace(), 0.0, 0, [0.0]
+    schedule, now, requests, verified = idle_schedule(), 0.0, 0, [0.0]
     while now < 600:
-        now += pace.interval
-        plan = renew(pace, now)
+        now += schedule.interval
+        plan = renew(schedule, now)
         requests += 1 + plan.verifies + plan.checks_use
         verified += [now] * plan.verifies
     assert requests / now + 1 / CHECK_SECONDS < 0.4
@@ -34,27 +34,27 @@ def test_an_idle_client_with_watches_makes_less_than_two_requests_in_five_second
 
 
 def test_a_command_waits_for_a_verified_renewal():
-    pace = idle_pace()
-    in_flight = pace.plan(3.0)
-    assert not in_flight.verifies and not pace.use(3.1)
-    pace.renewed(in_flight, 3.0, False)
-    assert not pace.use(3.2)
-    assert renew(pace, 3.3).verifies and pace.use(3.4)
-    assert pace.interval == OPTIONS.keepalive
+    schedule = idle_schedule()
+    in_flight = schedule.plan(3.0)
+    assert not in_flight.verifies and not schedule.use(3.1)
+    schedule.renewed(in_flight, 3.0, False)
+    assert not schedule.use(3.2)
+    assert renew(schedule, 3.3).verifies and schedule.use(3.4)
+    assert schedule.interval == OPTIONS.keepalive
 
 
 def test_a_check_that_a_command_overtakes_does_not_count():
-    pace = Pace(OPTIONS)
-    plan = pace.plan(0.0)
-    assert plan.checks_use and pace.use(0.0)
-    pace.renewed(plan, 0.0, True)
-    assert not pace.idle
+    schedule = RenewalSchedule(OPTIONS)
+    plan = schedule.plan(0.0)
+    assert plan.checks_use and schedule.use(0.0)
+    schedule.renewed(plan, 0.0, True)
+    assert not schedule.idle
 
 
 def test_a_session_is_idle_only_after_its_last_key_is_gone():
-    pace = Pace(OPTIONS)
-    plans = [renew(pace, float(second), unused=False) for second in range(30)]
-    assert not pace.idle and all(plan.verifies for plan in plans)
+    schedule = RenewalSchedule(OPTIONS)
+    plans = [renew(schedule, float(second), unused=False) for second in range(30)]
+    assert not schedule.idle and all(plan.verifies for plan in plans)
     assert sum(plan.checks_use for plan in plans) == 3
-    renew(pace, 30.0)
-    assert pace.idle
+    renew(schedule, 30.0)
+    assert schedule.idle

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coord.errors import Unavailable
-from coord.etcd.retry import ATTEMPTS_MAX, Retries, backoff
+from coord.etcd.retry import ATTEMPTS_MAX, ConflictRetries, backoff
 from coord.system.clock import clock
 
 
@@ -17,7 +17,7 @@ def test_backoff_doubles_up_to_its_limit_with_jitter(failures, limit):
 
 def test_only_the_first_retry_is_immediate_and_attempts_are_bounded():
     delays = []
-    retries = Retries(delays.append, "write 'k'")
+    retries = ConflictRetries(delays.append, "write 'k'")
     for _ in range(ATTEMPTS_MAX - 1):
         retries.failed()
     with pytest.raises(Unavailable, match="Could not write 'k'"):
@@ -27,4 +27,4 @@ def test_only_the_first_retry_is_immediate_and_attempts_are_bounded():
 
 def test_retries_end_at_the_deadline():
     with pytest.raises(Unavailable):
-        Retries(pytest.fail, "read", clock()).failed()
+        ConflictRetries(pytest.fail, "read", clock()).failed()

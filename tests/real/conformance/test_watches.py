@@ -138,7 +138,7 @@ def test_a_revision_that_is_no_longer_kept_raises_compacted(entry, deployment, c
         before = open_watches(node)
         revisions = [node.config.put("k", number) for number in range(10)]
         if entry.is_etcd:
-            deployment.etcd.ask("kv/compaction", revision=str(revisions[4]))
+            deployment.etcd.call("kv/compaction", revision=str(revisions[4]))
         with pytest.raises(coord.Compacted) as caught:
             node.config.watch(from_revision=revisions[4])
         oldest = caught.value.revision + 1

@@ -41,7 +41,7 @@ def around_a_write(client, monkeypatch, act):
     send, done = client._backend._gateway.send, []
 
     def intercept(path, request, *arguments, **more):
-        if "leaving" not in more or done:
+        if "before_send" not in more or done:
             return send(path, request, *arguments, **more)
         done.append(request)
         return act(lambda: send(path, request, *arguments, **more), request)
@@ -81,7 +81,7 @@ def test_a_write_that_arrives_late_does_nothing(etcd, monkeypatch):
     held_back = around_a_write(client, monkeypatch, hold_back)
     client.config["k"] = 1
     client.config["k"] = 2
-    etcd.ask("kv/txn", **held_back[0])
+    etcd.call("kv/txn", **held_back[0])
     never(client.config["k"] != 2, "an old write has overtaken a newer one")
 
 
@@ -143,7 +143,7 @@ def test_a_lock_is_not_lost_in_silence(etcd, reason):
     if reason == "expired":
         kv.revoke(etcd.gateway, client.session.id, soon())
     else:
-        etcd.ask("kv/deleterange", **kv.under(LAYOUT.lock("lock") + b"taken/exclusive/"))
+        etcd.call("kv/deleterange", **kv.under(LAYOUT.lock("lock") + b"taken/exclusive/"))
     other = etcd.connect().lock("lock")
     never(other.acquire(blocking=False), "granted within the lock-delay")
     assert told.get(timeout=MAX_WAIT) == reason and not hold.held()
@@ -193,7 +193,7 @@ def test_no_key_is_left_without_a_lease_by_a_grant_that_has_expired(etcd, monkey
 
 def test_a_hold_that_ends_while_a_write_is_on_its_way_stops_that_write(etcd, monkeypatch):
     client, hold = etcd.connect(), take(etcd.connect())
-    before_a_write(client, monkeypatch, lambda request: etcd.ask("kv/deleterange", **kv.under(LAYOUT.locks)))
+    before_a_write(client, monkeypatch, lambda request: etcd.call("kv/deleterange", **kv.under(LAYOUT.locks)))
     transaction = client.config.transaction()
     transaction.require(hold)
     transaction.put("k", 1)
@@ -206,7 +206,7 @@ def test_a_job_whose_lock_is_lost_notes_nothing_and_is_taken_over(etcd):
 
     @first.once("report", key="monday")
     def report():
-        etcd.ask("kv/deleterange", **kv.under(LAYOUT.locks))
+        etcd.call("kv/deleterange", **kv.under(LAYOUT.locks))
 
     with pytest.raises(coord.LockLost):
         report()
@@ -217,14 +217,14 @@ def test_a_job_whose_lock_is_lost_notes_nothing_and_is_taken_over(etcd):
 
 def test_a_job_notes_its_end_though_a_read_gets_no_answer_just_then(etcd, monkeypatch):
     client, outages = etcd.connect(), []
-    ask, newest = client._backend._gateway.ask, kv.one(LAYOUT.key(NEWEST + "report"))
+    ask, newest = client._backend._gateway.call, kv.one(LAYOUT.key(NEWEST + "report"))
 
     def failing(path, request, deadline):
         if outages and request == newest:
             raise outages.pop()
         return ask(path, request, deadline)
 
-    monkeypatch.setattr(client._backend._gateway, "ask", failing)
+    monkeypatch.setattr(client._backend._gateway, "call", failing)
     report = client.once("report", key="monday")(lambda: outages.append(coord.Unavailable("timed out")))
     assert [report.run().outcome for _ in range(2)] == ["ran", "done"] and not outages
 
@@ -257,7 +257,7 @@ def test_a_stop_frees_locks_without_a_delay(etcd):
 def test_renewals_of_a_deposed_leader_do_not_count(etcd, monkeypatch):
     """etcd 15247. A disk that hangs cannot be had here, so this answers as that leader does: yes, in its old term."""
     client = etcd.connect(options=QUICK)
-    hold, ask = take(client), client._backend._gateway.ask
+    hold, ask = take(client), client._backend._gateway.call
 
     def stale(path, request, deadline):
         answer = ask(path, request, deadline)
@@ -265,7 +265,7 @@ def test_renewals_of_a_deposed_leader_do_not_count(etcd, monkeypatch):
             answer["header"]["raft_term"] = kv.term_of(answer) - 1
         return answer
 
-    monkeypatch.setattr(client._backend._gateway, "ask", stale)
+    monkeypatch.setattr(client._backend._gateway, "call", stale)
     until(lambda: not hold.held(), "the end of the lease")
 
 
@@ -280,7 +280,7 @@ def test_a_watch_overtaken_by_compaction_catches_up_or_says_so(etcd):
     behind.watch(conflate=False, callback=repr, on_end=ends.put)
     relay.cut()
     del config["goes"]
-    etcd.ask("kv/compaction", revision=config.put("comes", 1), physical=True)
+    etcd.call("kv/compaction", revision=config.put("comes", 1), physical=True)
     relay.heal()
     assert [(one.kind, one.key) for one in (next(latest), next(latest))] == [("put", "comes"), ("delete", "goes")]
     assert isinstance(ends.get(timeout=MAX_WAIT), coord.Compacted)
@@ -292,7 +292,7 @@ def test_a_delete_at_the_revision_of_a_compaction_is_not_missed(etcd):
     watch = etcd.connect(relay.address).config.watch(initial=False, timeout=MAX_WAIT)
     relay.cut()
     del config["k"]
-    etcd.ask("kv/compaction", revision=config.revision, physical=True)
+    etcd.call("kv/compaction", revision=config.revision, physical=True)
     relay.heal()
     assert next(watch).kind == "delete"
 

@@ -24,7 +24,7 @@ SHORT = replace(QUICK, heartbeat=0.02, election_timeout=(0.1, 0.2), session_ttl=
 
 
 def is_idle(client):
-    return client._caller.loop.engine._pace.idle
+    return client._caller.loop.engine._renewal_schedule.idle
 
 
 def threads_of(client):
@@ -37,7 +37,7 @@ def record_requests(client, monkeypatch):
 
     def record(path, request, deadline, **more):
         answer = send(path, request, deadline, **more)
-        paths.append("write" if "leaving" in more else path)
+        paths.append("write" if "before_send" in more else path)
         return answer
 
     monkeypatch.setattr(client._backend._gateway, "send", record)
@@ -128,7 +128,7 @@ def test_an_idle_client_replaces_a_revoked_session(shared_etcd, connect, group):
 
 
 def test_an_idle_client_notices_that_revisions_went_back(connect, monkeypatch):
-    monkeypatch.setattr("coord.etcd.pace._VERIFY_SECONDS", 10 * MAX_WAIT)
+    monkeypatch.setattr("coord.etcd.renewal_schedule._VERIFY_SECONDS", 10 * MAX_WAIT)
     client = connect("node", SHORT)
     until(lambda: is_idle(client))
     client._backend._gateway.revision += 10**6

@@ -108,7 +108,7 @@ def test_clients_survive_the_space_alarm_and_continue_after_it(etcd, caplog):
 def test_a_watch_cannot_begin_in_what_is_compacted(etcd):
     config = etcd.connect().config
     first, second, third = (config.put("k", number) for number in range(3))
-    etcd.ask("kv/compaction", revision=second)
+    etcd.call("kv/compaction", revision=second)
     with pytest.raises(coord.Compacted) as caught:
         config.watch(from_revision=first)
     assert next(config.watch(from_revision=caught.value.revision, timeout=MAX_WAIT)).revision == third
@@ -127,7 +127,7 @@ def test_a_key_is_renewed_for_its_own_ttl_and_keeps_one_lease(etcd):
     config = etcd.connect().config
     config.put("k", 0, ttl=1000)
     revision = config.put("k", 1, ttl=1000)
-    assert len(etcd.ask("lease/leases")["leases"]) == 2, "the session's, and the key's"
+    assert len(etcd.call("lease/leases")["leases"]) == 2, "the session's, and the key's"
     until(lambda: config.entries()[0].expires < 997)
     until(lambda: config.renew("k", 1000, revision=revision) or config.entry("k").expires > 997)
     assert config.entry("k").revision == revision
@@ -163,7 +163,7 @@ def test_other_programs_read_and_write_the_map(etcd):
     (pair,) = kv.scan(etcd.gateway, kv.one(b"/coord/orders/config/db/pool"), soon())[1]
     assert json.loads(pair.value) == config["db/pool"]
     for stored, value in {b"[1]": [1], b"text": "text", b"\xff": b"\xff", b"NaN": "NaN", b"": ""}.items():
-        etcd.ask("kv/txn", success=[kv.put(b"/coord/orders/config/k", stored)])
+        etcd.call("kv/txn", success=[kv.put(b"/coord/orders/config/k", stored)])
         assert config["k"] == value
     assert len(etcd.connect(group="orders/config").config) == 0
     assert len(config) == 2
@@ -171,7 +171,7 @@ def test_other_programs_read_and_write_the_map(etcd):
 
 def test_a_foreign_key_in_a_lock_closes_that_lock_alone(etcd):
     client = etcd.connect()
-    etcd.ask("kv/txn", success=[kv.put(LAYOUT.lock("lock") + b"x", b"{}")])
+    etcd.call("kv/txn", success=[kv.put(LAYOUT.lock("lock") + b"x", b"{}")])
     with pytest.raises(coord.IdentityError, match="Delete that key"):
         take(client)
     take(client, "lock/x")
@@ -203,7 +203,7 @@ def test_a_leader_names_its_successor(connect):
 
 
 def test_nobody_starts_while_a_move_is_under_way(etcd):
-    etcd.ask("kv/txn", success=[kv.put(LAYOUT.moving, b"")])
+    etcd.call("kv/txn", success=[kv.put(LAYOUT.moving, b"")])
     with pytest.raises(coord.Unavailable, match="coord move"):
         etcd.connect()
     assert [pair.key for pair in kv.scan(etcd.gateway, kv.under(LAYOUT.root), soon())[1]] == [LAYOUT.moving]

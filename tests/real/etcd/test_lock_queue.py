@@ -9,9 +9,9 @@ import pytest
 import coord
 from api.holds import take
 from coord.etcd import kv
-from coord.etcd.feed import Feed
+from coord.etcd.feed import WatchFeed
 from coord.etcd.layout import Layout, to_json
-from coord.etcd.lock_state import WAITING, Claim
+from coord.etcd.lock_state import WAITING, LockClaim
 from support.etcd_servers import soon
 from support.safety import never
 from support.waiting import MAX_WAIT, until
@@ -35,14 +35,14 @@ class Queue:
         return future
 
     def add_paused(self, count=1, ranked=True, **fields):
-        claims = [Claim("paused", next(self._sessions), 1, **fields) for _ in range(count)]
+        claims = [LockClaim("paused", next(self._sessions), 1, **fields) for _ in range(count)]
         for claim in claims:
             value = claim.encode() if ranked else to_json(claim._asdict())
-            self.etcd.ask("kv/txn", success=[kv.put(claim.key(self.prefix, WAITING), value)])
+            self.etcd.call("kv/txn", success=[kv.put(claim.key(self.prefix, WAITING), value)])
         return [claim.key(self.prefix, WAITING) for claim in claims]
 
     def delete(self, keys):
-        return kv.revision_of(self.etcd.ask("kv/txn", success=[kv.delete(kv.one(key)) for key in keys]))
+        return kv.revision_of(self.etcd.call("kv/txn", success=[kv.delete(kv.one(key)) for key in keys]))
 
 
 @pytest.fixture
@@ -148,7 +148,7 @@ def test_a_wake_up_survives_compaction(queue, group):
     relay.cut()
     queue.delete(ahead)
     queue.client.config["later"] = 1
-    queue.etcd.ask("kv/compaction", revision=queue.client.config.revision, physical=True)
+    queue.etcd.call("kv/compaction", revision=queue.client.config.revision, physical=True)
     relay.heal()
     assert waiting.result(MAX_WAIT).held()
 
@@ -163,11 +163,11 @@ def test_max_waiters_counts_waiters_that_were_not_read(queue):
 def test_a_blocking_request_that_loses_races_joins_the_queue(queue, monkeypatch):
     client = queue.connect("waiter")
     gateway, (rival,) = client._backend._gateway, queue.add_paused(shared=True)
-    send, value = gateway.send, Claim("paused", 1, 1, shared=True).encode()
+    send, value = gateway.send, LockClaim("paused", 1, 1, shared=True).encode()
 
     def racing(path, request, *arguments, **more):
-        if "leaving" in more:
-            queue.etcd.ask("kv/txn", success=[kv.put(rival, value)])
+        if "before_send" in more:
+            queue.etcd.call("kv/txn", success=[kv.put(rival, value)])
         return send(path, request, *arguments, **more)
 
     monkeypatch.setattr(gateway, "send", racing)
@@ -192,5 +192,5 @@ def test_a_change_between_the_listing_and_a_late_watch_wakes_the_waiter(queue, m
     monkeypatch.setattr(gateway, "watch", late_watch)
     monkeypatch.setattr(gateway, "send", early_listing)
     # The periodic check of silent watches would hide a missed change.
-    monkeypatch.setattr(Feed, "is_silent", lambda feed, since: False)
+    monkeypatch.setattr(WatchFeed, "is_silent", lambda feed, since: False)
     assert take(client).held()

@@ -85,23 +85,23 @@ def test_tls_with_certificates_on_both_sides(tmp_path):
 def add_users(etcd):
     """The user "app" may use the group "coord"."""
     for name in ("root", "app"):
-        etcd.ask("auth/user/add", name=name, password="secret")
-        etcd.ask("auth/role/add", name=name)
-        etcd.ask("auth/user/grant", user=name, role=name)
-    etcd.ask("auth/role/grant", name="app", perm={"permType": "READWRITE", **kv.under(b"/coord/coord/")})
+        etcd.call("auth/user/add", name=name, password="secret")
+        etcd.call("auth/role/add", name=name)
+        etcd.call("auth/user/grant", user=name, role=name)
+    etcd.call("auth/role/grant", name="app", perm={"permType": "READWRITE", **kv.under(b"/coord/coord/")})
 
 
 @pytest.fixture
 def guarded():
     with Etcd(1, "--bcrypt-cost=4") as etcd:
         add_users(etcd)
-        etcd.ask("auth/enable")
+        etcd.call("auth/enable")
         yield etcd
 
 
 def as_root(etcd, path, **request):
     with closing(Gateway(parse(login(etcd.address, "root:secret")))) as root:
-        return root.ask(path, request, soon())
+        return root.call(path, request, soon())
 
 
 def login(address, who):
@@ -121,11 +121,11 @@ def test_a_watch_that_etcd_cancels_goes_on_or_says_why_not(guarded):
     relay, root = guarded.relay(), guarded.connect(login(guarded.address, "root:secret"))
     watch = guarded.connect(login(relay.address, "app:secret")).config.watch(conflate=False, timeout=MAX_WAIT)
     # This ends the user's logins.
-    root._backend._gateway.ask("auth/user/changepw", {"name": "app", "password": "secret"}, soon())
+    root._backend._gateway.call("auth/user/changepw", {"name": "app", "password": "secret"}, soon())
     relay.reset()
     root.config["k"] = 1
     assert next(watch).value == 1
-    root._backend._gateway.ask("auth/user/revoke", {"name": "app", "role": "app"}, soon())
+    root._backend._gateway.call("auth/user/revoke", {"name": "app", "role": "app"}, soon())
     relay.reset()
     with pytest.raises(coord.AuthenticationError):
         next(watch)
@@ -133,7 +133,7 @@ def test_a_watch_that_etcd_cancels_goes_on_or_says_why_not(guarded):
 
 def test_a_login_that_expires_under_two_requests_is_no_wrong_password(guarded):
     def expire():
-        root.ask("auth/user/changepw", {"name": "app", "password": "secret"}, soon())
+        root.call("auth/user/changepw", {"name": "app", "password": "secret"}, soon())
         with pytest.raises(coord.Unavailable):
             app.send("kv/range", request, soon())
 
@@ -141,15 +141,15 @@ def test_a_login_that_expires_under_two_requests_is_no_wrong_password(guarded):
     request = kv.one(b"/coord/coord/k")
     with closing(root), closing(app):
         with pytest.raises(coord.Unavailable):
-            app.send("kv/range", request, soon(), leaving=expire)
-        app.ask("kv/range", request, soon())
+            app.send("kv/range", request, soon(), before_send=expire)
+        app.call("kv/range", request, soon())
 
 
 def test_a_gateway_that_cannot_reach_its_own_server_is_no_wrong_password(etcd, monkeypatch):
     words = 'connection error: desc = "transport: authentication handshake failed: EOF"'
     read, failures = etcd.gateway._read, [json.dumps({"error": words, "message": words, "code": 14}).encode()]
     monkeypatch.setattr(etcd.gateway, "_read", lambda line: read(failures.pop() if failures else line))
-    assert etcd.ask("kv/range", **kv.one(b"k")) and not failures
+    assert etcd.call("kv/range", **kv.one(b"k")) and not failures
 
 
 def test_threads_share_one_slow_login_and_the_lease_is_renewed_meanwhile(guarded, monkeypatch):
@@ -194,7 +194,7 @@ def test_a_login_avoids_a_server_that_hangs(guarded):
     address = login(f"{relay.address},127.0.0.1:{guarded.servers[0].port}", "app:secret")
     with closing(Gateway(parse(address), 0.2)) as gateway:
         gateway._server = "127.0.0.1", relay.port
-        gateway.ask("kv/range", kv.one(b"/coord/coord/k"), soon())
+        gateway.call("kv/range", kv.one(b"/coord/coord/k"), soon())
     assert sent_there and not any(b"authenticate" in sent for sent in sent_there)
 
 
@@ -256,4 +256,4 @@ def test_the_grpc_proxy_is_reported_or_skipped(etcd):
             etcd.connect(address)
     with closing(Gateway(parse(f"{proxy.address},127.0.0.1:{port}"))) as gateway:
         gateway._server = "127.0.0.1", proxy.port
-        assert gateway.ask("kv/range", kv.one(b"k"), soon())
+        assert gateway.call("kv/range", kv.one(b"k"), soon())

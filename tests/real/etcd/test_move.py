@@ -115,8 +115,8 @@ def paused(command, when, meanwhile):
         return request
 
     with (
-        mock.patch.object(Gateway, "ask", counted(Gateway.ask)),
         mock.patch.object(ControlClient, "_request", counted(ControlClient._request)),
+        mock.patch.object(Gateway, "call", counted(Gateway.call)),
         mock.patch.object(move_target, "_BATCH_KEYS", 2),
         suppress(Cut),
     ):

@@ -24,7 +24,7 @@ def test_leases_are_found_if_keys_only_reads_omit_them(etcd):
         other["mine"] = 4
     del config["timed"]
     assert config["mine"] == 3
-    assert len(etcd.ask("lease/leases")["leases"]) == 2  # only the sessions' leases are left
+    assert len(etcd.call("lease/leases")["leases"]) == 2  # only the sessions' leases are left
 
 
 def test_a_transaction_deletes_more_than_one_response_can_carry(alone, monkeypatch):

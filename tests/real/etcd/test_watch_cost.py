@@ -9,7 +9,7 @@ from queue import SimpleQueue
 import pytest
 
 from coord.etcd import feed, feeds, kv
-from coord.etcd.feed import Feed
+from coord.etcd.feed import WatchFeed
 from coord.etcd.layout import Layout
 from support.etcd_servers import Etcd, program
 from support.safety import never
@@ -63,7 +63,7 @@ def test_a_quiet_watch_resumes_from_its_last_progress_notification(notifying_etc
     until(lambda: only_feed(client)._revision >= revision, "a progress notification")
     starts = record_watch_requests(client, monkeypatch)
     relay.cut()
-    notifying_etcd.ask("kv/compaction", revision=revision, physical=True)
+    notifying_etcd.call("kv/compaction", revision=revision, physical=True)
     config["quiet/k"] = 1
     relay.heal()
     assert next(watch).key == "quiet/k" and starts[0] >= revision
@@ -82,8 +82,8 @@ def test_a_silent_watch_keeps_its_connection_while_its_keys_are_unchanged(connec
         check(self, answer)
         checks.append(self._stream)
 
-    check, checks = Feed.reconnect_if_behind, []
-    monkeypatch.setattr(Feed, "reconnect_if_behind", count)
+    check, checks = WatchFeed.reconnect_if_behind, []
+    monkeypatch.setattr(WatchFeed, "reconnect_if_behind", count)
     monkeypatch.setattr(feeds, "CHECK_SECONDS", 0.1)
     config = connect("node").config
     config["quiet/a"] = config["quiet/b"] = 1
@@ -124,8 +124,8 @@ def test_a_watch_leaves_a_failed_server_without_waiting_for_a_renewal(shared_etc
     address = "etcd://" + ",".join(f"127.0.0.1:{port}" for port in relays)
     client = shared_etcd.connect(address, group=group)
     engine = client._caller.loop.engine
-    until(lambda: engine._pace.idle)
-    monkeypatch.setattr(engine, "_take_pulse", lambda: None)
+    until(lambda: engine._renewal_schedule.idle)
+    monkeypatch.setattr(engine, "_start_keepalive", lambda: None)
     watch = client.config.watch(conflate=False, timeout=MAX_WAIT)
     failed = relays[client._backend._gateway._server[1]]
     failed.judge = lambda sent, upward: failed.reset()
@@ -162,7 +162,7 @@ def test_a_watch_downloads_only_changed_values_after_a_compaction(etcd, monkeypa
 
     def change_again(gateway, span, deadline):
         if overtaken and "max_mod_revision" in span:
-            etcd.ask("kv/txn", success=[kv.put(Layout("coord").key("w/a"), b'"newer"')])
+            etcd.call("kv/txn", success=[kv.put(Layout("coord").key("w/a"), b'"newer"')])
         return scan(gateway, span, deadline)
 
     relay, config, scan = etcd.relay(), etcd.connect().config, kv.scan
@@ -175,7 +175,7 @@ def test_a_watch_downloads_only_changed_values_after_a_compaction(etcd, monkeypa
         transaction.put("w/a", "new")
         transaction.put("w/b", "new")
         transaction.delete("w/c")
-    etcd.ask("kv/compaction", revision=config.put("other", 2), physical=True)
+    etcd.call("kv/compaction", revision=config.put("other", 2), physical=True)
     values = record_values(monkeypatch)
     monkeypatch.setattr(kv, "scan", change_again)
     relay.heal()

@@ -19,7 +19,7 @@ from coord.machine import commands
 from coord.testing.participants import Watched
 from coord.transactions.participants.adapt import adapt
 from coord.transactions.participants.base import FORMAT_ID
-from coord.transactions.records import Records
+from coord.transactions.records import TransactionRecords
 from support.waiting import MAX_WAIT, until
 from transactions.databases import run, write
 from transactions.test_hosts import leave_in_doubt
@@ -71,7 +71,7 @@ def directory():
 
 def prefixes(nodes):
     """Return the prefixes of the transaction ids of these members."""
-    return {Records(caller := caller_of(node), None).ledger.stem(caller, None)[:16] for node in nodes}
+    return {TransactionRecords(caller := caller_of(node), None).ledger.stem(caller, None)[:16] for node in nodes}
 
 
 def test_each_restored_or_recovered_group_has_its_own_ids(directory):

@@ -20,7 +20,7 @@ from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import create_async_engine
 
 import coord
-from coord.transactions.participants.driver_errors import is_transient, may_pass
+from coord.transactions.participants.driver_errors import is_transient, is_transient_for_participant
 from support.waiting import MAX_WAIT, until
 from transactions.databases import connect, make_sqlite, run, write
 
@@ -90,7 +90,7 @@ def verdict(fail):
     """Return whether the error of `fail()` is retryable, in the function and at the commit alike."""
     with pytest.raises(ERRORS) as caught:
         fail()
-    assert is_transient(caught.value) == may_pass(caught.value), repr(caught.value)
+    assert is_transient(caught.value) == is_transient_for_participant(caught.value), repr(caught.value)
     return is_transient(caught.value)
 
 
@@ -221,5 +221,5 @@ def test_an_unknown_driver_is_trusted_only_as_a_participant():
         """As of Celery's broker library, or of a database driver."""
 
     for error in (OperationalError(), ConnectionResetError(), TimeoutError()):
-        assert (is_transient(error), may_pass(error)) == (False, True)
-    assert not may_pass(sqlite3.InterfaceError())
+        assert (is_transient(error), is_transient_for_participant(error)) == (False, True)
+    assert not is_transient_for_participant(sqlite3.InterfaceError())

@@ -54,7 +54,7 @@ class Committer:
 
         caller.loop.send = proposing
         caller.write = self._hooked(caller.write, "decision")
-        Commit._tell_group = self._hooked(Commit._tell_group, "acknowledgement")
+        Commit._notify_group = self._hooked(Commit._notify_group, "acknowledgement")
 
     def _hooked(self, function, name):
         def call(*arguments):

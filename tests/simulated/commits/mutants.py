@@ -12,9 +12,9 @@ from coord.machine.outcomes import Outcomes
 from coord.machine.state_machine import Machine
 from coord.machine.transaction_table import TransactionTable
 from coord.transactions.commit import Commit
-from coord.transactions.ledger import Ledger
+from coord.transactions.ledger import TransactionLedger
 from coord.transactions.participants.decision_table import DecisionTable
-from coord.transactions.recovery import Branch, Resolver
+from coord.transactions.recovery import Branch, RecoveryRunner
 from simulation.rewrite import Edit, rewritten
 
 _NEEDED = "not table.records[id].unfinished and not is_open(state, id)"
@@ -64,7 +64,9 @@ _OF_PROTOCOL_2 = {
     "databases of one name are taken for the same": Edit(
         Branch, "__init__", "{participant.identity()}", "{participant.identity() and 1}"
     ),
-    "a row is deleted before it is mirrored": Edit(Resolver, "_sweep", "id not in unfinished and records", "records"),
+    "a row is deleted before it is mirrored": Edit(
+        RecoveryRunner, "_sweep", "id not in unfinished and records", "records"
+    ),
     '"abort" is forgotten': Edit(DecisionTable, "marked", "outcome = 'commit'", "id != 'identity'"),
     '"abort" is not written': Edit(DecisionTable, "decide", 'self._write(_INSERT, id, "abort")', "return False"),
     "a prepare that did not happen is trusted": Edit(
@@ -76,14 +78,17 @@ _OF_PROTOCOL_2 = {
     "a commit that fails is acknowledged": Edit(Commit, "_finish", "return done", "return True"),
     "no answer of the group counts as an abort": Edit(Commit, "_propose", "not isinstance(error, OutcomeUnknown)", "1"),
     "no answer of the database counts as an abort": Edit(Commit, "_commit_locally", "= _UNKNOWN", "= ABORTED"),
-    "a transaction in doubt is closed": Edit(Ledger, "doubt", "self.doubts[id] = None", "self.close(id)"),
+    "a transaction in doubt is closed": Edit(TransactionLedger, "doubt", "self.doubts[id] = None", "self.close(id)"),
 }
 _OF_FAILOVER = {
     "a commit is not remembered": Edit(rules, "_forget", "state.protocol >= _OUTCOMES_SINCE", "False"),
     "an evicted commit is presumed to have aborted": Edit(rules, "decision_of", "if evicted", "if False"),
     "a branch of any age is presumed to have aborted": Edit(Outcomes, "covers", "2 * age < now - self.horizon", "True"),
     "a row is deleted under the other name of its database": Edit(
-        Resolver, "_sweep", "id not in unfinished", "(id not in unfinished or unfinished[id].marker != branch.key)"
+        RecoveryRunner,
+        "_sweep",
+        "id not in unfinished",
+        "(id not in unfinished or unfinished[id].marker != branch.key)",
     ),
 }
 MISTAKES = _OF_PROTOCOL_2 | _OF_FAILOVER

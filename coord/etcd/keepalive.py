@@ -10,15 +10,15 @@ from coord.errors import CoordError, IdentityError
 from coord.etcd import kv
 from coord.etcd.epoch import raise_epoch
 from coord.etcd.gateway import Gateway
-from coord.etcd.locks import Standing
-from coord.etcd.pace import Plan
+from coord.etcd.locks import LockRequestState
+from coord.etcd.renewal_schedule import RenewalPlan
 from coord.etcd.session import EtcdSession
 from coord.system.clock import clock
 
-_KEYS_AT_ONCE = 64
+_KEYS_PER_READ = 64
 
 
-class Pulse(NamedTuple):
+class KeepaliveResult(NamedTuple):
     ended: bool
     #: Requests whose holds have no key.
     missing: list[int]
@@ -26,7 +26,9 @@ class Pulse(NamedTuple):
     unused: bool = False
 
 
-def take_pulse(session: EtcdSession, holds: Sequence[Standing], plan: Plan | None) -> Pulse:
+def send_keepalive(
+    session: EtcdSession, holds: Sequence[LockRequestState], plan: RenewalPlan | None
+) -> KeepaliveResult:
     """Renew the session, or only read its key if `plan` is None. Raises Unavailable if the session's state is unknown.
     Any other error is fatal for the client."""
     gateway, layout = session.gateway, session.layout
@@ -35,20 +37,20 @@ def take_pulse(session: EtcdSession, holds: Sequence[Standing], plan: Plan | Non
         if plan is None:
             was_open = bool(session.revision)
             (found,) = kv.read(gateway, [kv.one(layout.session(session.id))], deadline)[1]
-            return Pulse(was_open and not found, [])
+            return KeepaliveResult(was_open and not found, [])
         if not plan.verifies and _extend(session, deadline):
-            return Pulse(False, [])
+            return KeepaliveResult(False, [])
         if not session.renew(deadline):
-            return Pulse(True, [])
+            return KeepaliveResult(True, [])
         missing = []
-        for start in range(0, len(holds), _KEYS_AT_ONCE):
-            some = holds[start : start + _KEYS_AT_ONCE]
+        for start in range(0, len(holds), _KEYS_PER_READ):
+            some = holds[start : start + _KEYS_PER_READ]
             spans = [{**kv.one(hold.claim.held_key(layout.lock(hold.name))), "keys_only": True} for hold in some]
-            there = kv.read(gateway, spans, deadline)[1]
-            missing += [hold.claim.request for hold, pairs in zip(some, there, strict=True) if not pairs]
-        return Pulse(False, missing, plan.checks_use and _is_unused(session))
+            found_keys = kv.read(gateway, spans, deadline)[1]
+            missing += [hold.claim.request for hold, pairs in zip(some, found_keys, strict=True) if not pairs]
+        return KeepaliveResult(False, missing, plan.checks_use and _is_unused(session))
     except IdentityError:
-        if gateway.went_back:
+        if gateway.revision_regressed:
             # etcd was restored with its old cluster id, which a new client could not detect.
             with closing(Gateway(gateway.address)) as other, suppress(CoordError):
                 raise_epoch(other, layout, session.epoch.number + 1, clock() + session.options.default_timeout)
@@ -59,14 +61,14 @@ def _extend(session: EtcdSession, deadline: float) -> bool:
     """Renew the session's lease with one request. Returns False if the lease is gone, or if the server's revision is
     behind: only a linearizable read can distinguish a lagging server from a restored backup."""
     reached = session.gateway.revision
-    answer = session.gateway.ask("lease/keepalive", {"ID": str(session.id)}, deadline)
+    answer = session.gateway.call("lease/keepalive", {"ID": str(session.id)}, deadline)
     return int(answer.get("TTL", 0)) > 0 and kv.revision_of(answer) >= reached
 
 
 def _is_unused(session: EtcdSession) -> bool:
     request = {"ID": str(session.id), "keys": True}
     try:
-        answer = session.gateway.ask("lease/timetolive", request, clock() + session.options.keepalive)
+        answer = session.gateway.call("lease/timetolive", request, clock() + session.options.keepalive)
     except CoordError:
         return False  # the renewal is still valid
     return len(answer.get("keys", ())) == 1

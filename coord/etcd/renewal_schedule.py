@@ -18,7 +18,7 @@ from coord.options import Options
 _VERIFY_SECONDS = 30.0
 
 
-class Plan(NamedTuple):
+class RenewalPlan(NamedTuple):
     """The checks that a renewal performs in addition to extending the session's lease."""
 
     verifies: bool
@@ -26,7 +26,7 @@ class Plan(NamedTuple):
     checks_use: bool
 
 
-class Pace:
+class RenewalSchedule:
     """The renewal schedule of one session."""
 
     def __init__(self, options: Options) -> None:
@@ -50,17 +50,17 @@ class Pace:
         self._check_at = now + self._idle_interval
         return not self.waking
 
-    def plan(self, now: float) -> Plan:
+    def plan(self, now: float) -> RenewalPlan:
         if self.idle:
-            return Plan(verifies=now + self._idle_interval > self._verify_at, checks_use=False)
-        return Plan(verifies=True, checks_use=not self.waking and now >= self._check_at)
+            return RenewalPlan(verifies=now + self._idle_interval > self._verify_at, checks_use=False)
+        return RenewalPlan(verifies=True, checks_use=not self.waking and now >= self._check_at)
 
-    def renewed(self, plan: Plan, began: float, unused: bool) -> None:
+    def renewed(self, plan: RenewalPlan, started_at: float, unused: bool) -> None:
         """Record a successful renewal. `unused` is True if the renewal found that nothing depends on the lease."""
         if plan.verifies:
-            self.waking, self._verify_at = False, began + _VERIFY_SECONDS
-        if plan.checks_use and self._check_at <= began:  # otherwise a command has used the lease since
-            self.idle, self._check_at = unused, began + self._options.session_ttl
+            self.waking, self._verify_at = False, started_at + _VERIFY_SECONDS
+        if plan.checks_use and self._check_at <= started_at:  # otherwise a command has used the lease since
+            self.idle, self._check_at = unused, started_at + self._options.session_ttl
 
 
 def uses_lease(proposal: Proposal) -> bool:

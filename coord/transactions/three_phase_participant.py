@@ -19,7 +19,7 @@ from coord.system.callbacks import check_result
 from coord.system.logs import Log
 from coord.transactions.participants.adapt import Mode, adapt
 from coord.transactions.participants.base import RECOVERABLE
-from coord.transactions.participants.driver_errors import may_pass
+from coord.transactions.participants.driver_errors import is_transient_for_participant
 from coord.transactions.records import TransactionStatus
 from coord.transactions.recovery import Branch, connected
 from coord.transactions.resource import Resource
@@ -37,7 +37,7 @@ def branch_id(loop: Loop, id: str) -> str:
     return f"{id}-{member_of(loop).identity.incarnation:016x}"
 
 
-def must_prepare(branch: Branch) -> None:
+def require_recoverable(branch: Branch) -> None:
     if branch.guarantee != RECOVERABLE:
         raise ConfigurationError(
             f"Resource {branch.name!r} has the guarantee {branch.guarantee!r}. Three-phase commit needs a durable "
@@ -46,7 +46,7 @@ def must_prepare(branch: Branch) -> None:
 
 
 def is_retryable(error: Exception) -> bool:
-    return error.retryable if isinstance(error, TransactionAborted) else may_pass(error)
+    return error.retryable if isinstance(error, TransactionAborted) else is_transient_for_participant(error)
 
 
 def status_at(loop: Loop, id: str) -> TransactionStatus:
@@ -66,7 +66,7 @@ def unfinished_at(loop: Loop) -> list[TransactionStatus]:
     return [status_at(loop, record.id) for record in (paxos.sites.unfinished() if paxos is not None else ())]
 
 
-class SiteHost:
+class ThreePhaseParticipant:
     """Implements `coord.paxos.sites.Resources`. Its threads start with the first three-phase commit."""
 
     def __init__(self, loop: Loop, resources: Mapping[tuple[str, Mode], Resource]) -> None:
@@ -93,9 +93,9 @@ class SiteHost:
 
     def finish_branches(self, id: str, committed: bool) -> None:
         self._decided[id] = committed
-        self._go_on()
+        self._finish_next()
 
-    def _go_on(self) -> None:
+    def _finish_next(self) -> None:
         if self._decided and not self._finishing and self._loop.running:
             decided, self._decided, self._finishing = self._decided, {}, True
             self._finisher.run(lambda: self._loop.post(partial(self._finished, decided, self._finish(decided))))
@@ -104,7 +104,7 @@ class SiteHost:
         for id in decided:
             self._registers.start().sites.finished(id, branches)
         self._finishing = False
-        self._go_on()
+        self._finish_next()
 
     # On the other threads.
 
@@ -129,7 +129,7 @@ class SiteHost:
             raise ConfigurationError(f"no work is registered for {name!r}")
         connection = stack.enter_context(resource.connection())
         branch = Branch(name, adapt(connection, resource.mode))
-        must_prepare(branch)
+        require_recoverable(branch)
         stack.callback(branch.participant.release, False)
         branch.participant.tpc_begin(branch.xid(branch_id(self._loop, id)))
         for argument in arguments:

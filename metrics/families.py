@@ -180,7 +180,7 @@ _MEMBER_COUNTERS: _Counted = {
     "coord_clients_shed": (_counter("Client requests refused or dropped.", "reason"), lambda c: c.clients_shed),
     "coord_register_rounds": (
         _counter(
-            "Paxos rounds for registers on this member, by kind: started, in conflict, or with an unknown outcome.",
+            "Paxos rounds for registers that this member started, that conflicted, or whose outcome is unknown.",
             "kind",
         ),
         lambda c: c.registers,

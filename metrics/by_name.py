@@ -1,6 +1,6 @@
 """Computes per-name metrics for locks, jobs and elections. For shards, it computes only totals.
 
-An engine only appends events to a queue (`Counters.events`), which adds almost no overhead to a call. A `Ledger`
+An engine only appends events to a queue (`Counters.events`), which adds almost no overhead to a call. A `PerNameTotals`
 aggregates the events later. In its samples, the `name` label is an id from the name table until `with_labels` replaces
 the id with the name.
 """
@@ -93,7 +93,7 @@ class Reader(Protocol):
     def read(self) -> Reading: ...
 
 
-class Ledger:
+class PerNameTotals:
     """Aggregates one coordinator's metrics by lock, job and election name.
 
     Only one thread at a time may call `update`. Any thread may call `sample`.

@@ -20,7 +20,7 @@ from coord.metrics.promql import (
 )
 
 
-class Query(NamedTuple):
+class PanelQuery(NamedTuple):
     #: The legend, which may contain labels such as {{node}}. In a table, the heading of the column.
     legend: str
     expression: str
@@ -30,7 +30,7 @@ class Query(NamedTuple):
 
 class Panel(NamedTuple):
     title: str
-    queries: tuple[Query, ...]
+    queries: tuple[PanelQuery, ...]
     #: As Grafana names them: "s", "bytes", "ops", "percentunit", "short", "dateTimeFromNow".
     unit: str = "short"
     #: "timeseries", or "bars" for events per interval. "stat" and "table" show values at the end of the time range.
@@ -62,29 +62,29 @@ def _legend(labels: tuple[str, ...]) -> str:
     return " ".join((_BY_NODE, *(f"{{{{{label}}}}}" for label in labels)))
 
 
-def _gauge(metric: str, *labels: str) -> tuple[Query, ...]:
-    return (Query(_legend(labels), per_node(f"{metric}{{{_NODE}}}", *labels)),)
+def _gauge(metric: str, *labels: str) -> tuple[PanelQuery, ...]:
+    return (PanelQuery(_legend(labels), per_node(f"{metric}{{{_NODE}}}", *labels)),)
 
 
-def _rate(metric: str, *labels: str, suffix: str = "") -> tuple[Query, ...]:
-    return (Query(_legend(labels) + suffix, per_node(f"rate({metric}{{{_NODE}}}[{_RATE}])", *labels)),)
+def _rate(metric: str, *labels: str, suffix: str = "") -> tuple[PanelQuery, ...]:
+    return (PanelQuery(_legend(labels) + suffix, per_node(f"rate({metric}{{{_NODE}}}[{_RATE}])", *labels)),)
 
 
-def _quantiles(histogram: str) -> tuple[Query, ...]:
+def _quantiles(histogram: str) -> tuple[PanelQuery, ...]:
     buckets = f"{histogram}_bucket{{{_NODE}}}"
-    return tuple(Query(f"{_BY_NODE} p{percent}", quantile(percent / 100, buckets, _RATE)) for percent in (50, 99))
+    return tuple(PanelQuery(f"{_BY_NODE} p{percent}", quantile(percent / 100, buckets, _RATE)) for percent in (50, 99))
 
 
-def _group_gauge(metric: str) -> tuple[Query, ...]:
-    return (Query(_BY_GROUP, f"max by (group) ({metric}{{{_GROUP}}})"),)
+def _group_gauge(metric: str) -> tuple[PanelQuery, ...]:
+    return (PanelQuery(_BY_GROUP, f"max by (group) ({metric}{{{_GROUP}}})"),)
 
 
 def _stat(title: str, legend: str, expression: str, unit: str = "short", limit: float | None = None) -> Panel:
-    return Panel(title, (Query(legend, expression),), unit, "stat", width=6, limit=limit)
+    return Panel(title, (PanelQuery(legend, expression),), unit, "stat", width=6, limit=limit)
 
 
 def _bars(title: str, legend: str, expression: str, unit: str = "short") -> Panel:
-    return Panel(title, (Query(legend, expression),), unit, "bars")
+    return Panel(title, (PanelQuery(legend, expression),), unit, "bars")
 
 
 def _current(gauge: str) -> str:
@@ -118,20 +118,20 @@ _LAST_SUCCESS = f"coord_job_last_success_timestamp_seconds{{{_NAME}}}"
 _JOBS = Panel(
     "Jobs",
     (
-        Query(
+        PanelQuery(
             "Last success",
             f"1000 * max by (group, name) ({_LAST_SUCCESS})",
             _TIME_OR_NEVER,
         ),
-        Query(
+        PanelQuery(
             "Consecutive failures",
             per_job(f"coord_job_consecutive_failures{{{_NAME}}}", _LAST_SUCCESS),
             _RED_FROM_ONE,
         ),
-        Query("Running", _current("coord_job_running")),
-        Query("Succeeded", _total("coord_job_runs_total", result="succeeded")),
-        Query("Failed", _total("coord_job_runs_total", result="failed"), _RED_FROM_ONE),
-        Query("Mean duration", _mean("coord_job_duration_seconds"), _SECONDS),
+        PanelQuery("Running", _current("coord_job_running")),
+        PanelQuery("Succeeded", _total("coord_job_runs_total", result="succeeded")),
+        PanelQuery("Failed", _total("coord_job_runs_total", result="failed"), _RED_FROM_ONE),
+        PanelQuery("Mean duration", _mean("coord_job_duration_seconds"), _SECONDS),
     ),
     kind="table",
     width=15,
@@ -143,17 +143,17 @@ _OVERDUE = per_schedule("coord_schedule_overdue_seconds", f"{{{_NAME}}}")
 _SCHEDULES = Panel(
     "Schedules",
     (
-        Query(
+        PanelQuery(
             "Last success",
             f"1000 * max by (group, name) (coord_schedule_last_success_timestamp_seconds{{{_NAME}}})",
             _TIME_OR_NEVER,
         ),
-        Query(
+        PanelQuery(
             "Next run",
             "1000 * " + per_schedule("coord_schedule_next_due_timestamp_seconds", f"{{{_NAME}}}"),
             {"unit": "dateTimeFromNow"},
         ),
-        Query("Overdue", _OVERDUE, {**_SECONDS, **_COLORED, "thresholds": _thresholds(60, below="text")}),
+        PanelQuery("Overdue", _OVERDUE, {**_SECONDS, **_COLORED, "thresholds": _thresholds(60, below="text")}),
     ),
     kind="table",
     width=15,
@@ -164,13 +164,13 @@ _SCHEDULES = Panel(
 _ELECTIONS = Panel(
     "Elections",
     (
-        Query(
+        PanelQuery(
             "Has leader",
             f"{per_node(f'coord_election_is_leader{{{_NAME}}}', 'name')} == 1 "
             f"or on (group, name) {election_has_leader(f'{{{_NAME}}}')}",
             {**_COLORED, "thresholds": _thresholds(1, "red", "green"), "mappings": _texts({0: "no", 1: "yes"})},
         ),
-        Query("Leader changes", _total("coord_election_leader_changes_total")),
+        PanelQuery("Leader changes", _total("coord_election_leader_changes_total")),
     ),
     kind="table",
     width=9,
@@ -181,15 +181,15 @@ _ELECTIONS = Panel(
 _LOCKS = Panel(
     "Locks",
     (
-        Query("Waiters", _current("coord_named_lock_waiters")),
-        Query("Holders", _current("coord_named_lock_holders")),
-        Query(
+        PanelQuery("Waiters", _current("coord_named_lock_waiters")),
+        PanelQuery("Holders", _current("coord_named_lock_holders")),
+        PanelQuery(
             "Oldest hold", f"max by (group, name) (coord_named_lock_oldest_hold_seconds{{{_NODE_AND_NAME}}})", _SECONDS
         ),
-        Query("Acquired", _total("coord_named_lock_wait_seconds_count")),
-        Query("Mean wait", _mean("coord_named_lock_wait_seconds"), _SECONDS),
-        Query("Mean hold", _mean("coord_named_lock_hold_seconds"), _SECONDS),
-        Query("Lost", _total("coord_named_lock_losses_total"), _RED_FROM_ONE),
+        PanelQuery("Acquired", _total("coord_named_lock_wait_seconds_count")),
+        PanelQuery("Mean wait", _mean("coord_named_lock_wait_seconds"), _SECONDS),
+        PanelQuery("Mean hold", _mean("coord_named_lock_hold_seconds"), _SECONDS),
+        PanelQuery("Lost", _total("coord_named_lock_losses_total"), _RED_FROM_ONE),
     ),
     kind="table",
     width=24,
@@ -197,7 +197,7 @@ _LOCKS = Panel(
     description="'Waiters', 'Holders' and 'Oldest hold' are current values. The other columns cover the time range.",
 )
 _JOB_RUNS = tuple(
-    Query(f"{_BY_NAME} {result}", _total("coord_job_runs_total", _INTERVAL, result))
+    PanelQuery(f"{_BY_NAME} {result}", _total("coord_job_runs_total", _INTERVAL, result))
     for result in ("succeeded", "failed")
 )
 _LOCKS_LOST = increase(f'coord_lock_losses_total{{{_NODE},reason!~"closed|stopped"}}', _RANGE, "reason")
@@ -206,11 +206,11 @@ _WRITES = increase(f"coord_raft_proposals_total{{{_NODE}}}", _RANGE, "result")
 _WRITES_GIVEN_UP = increase(f'coord_raft_proposals_total{{{_NODE},result="given_up"}}', _RANGE)
 _MEMBER_ROLES = per_node(f'coord_raft_role{{{_GROUP},role!~"client|spare"}}')
 _HOSTS = tuple(
-    Query(f"{_BY_GROUP} {metric.rpartition('_')[2]}", f"max by (group) ({metric}{{{_GROUP}}})")
+    PanelQuery(f"{_BY_GROUP} {metric.rpartition('_')[2]}", f"max by (group) ({metric}{{{_GROUP}}})")
     for metric in ("coord_raft_voters", "coord_raft_learners", "coord_elastic_spares")
 )
 _SHARD_ITEMS = tuple(
-    Query(f"{_BY_GROUP} {what}", f"max by (group) ({replicated(f'coord_shards_{what}{{{_GROUP}}}')})")
+    PanelQuery(f"{_BY_GROUP} {what}", f"max by (group) ({replicated(f'coord_shards_{what}{{{_GROUP}}}')})")
     for what in ("items", "unowned")
 )
 _ROLE_CHANGES = increase(f"coord_elastic_role_changes_total{{{_GROUP}}}", _INTERVAL, "role")
@@ -229,14 +229,14 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         _stat("Locks and leaderships lost", _BY_GROUP, f"sum by (group) ({_LOCKS_LOST})", limit=1),
         _stat("Election and shard errors", _BY_GROUP, f"sum by (group) ({_HOOK_ERRORS})", limit=1),
     ),
-    "Schedules": (_SCHEDULES, Panel("Time overdue", (Query(_BY_NAME, _OVERDUE),), "s", width=9)),
+    "Schedules": (_SCHEDULES, Panel("Time overdue", (PanelQuery(_BY_NAME, _OVERDUE),), "s", width=9)),
     "Shards": (
         Panel("Shard items", _SHARD_ITEMS, width=6, description="Totals for all shard sets, as reported by members."),
         Panel("Items owned", _gauge("coord_shards_owned"), width=6),
         Panel("Items waited for", _gauge("coord_shards_waiting"), width=6),
         Panel(
             "Item moves",
-            (Query(_BY_NODE, increase(f"coord_shards_moves_total{{{_NODE}}}", _INTERVAL)),),
+            (PanelQuery(_BY_NODE, increase(f"coord_shards_moves_total{{{_NODE}}}", _INTERVAL)),),
             kind="bars",
             width=6,
             description="Number of items assigned to the node's processes, including initial assignments.",
@@ -258,11 +258,11 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             f"1000 * {per_node(f'coord_raft_leader_contact_timestamp_seconds{{{_GROUP}}}')}",
             "dateTimeFromNow",
         ),
-        Panel("Role", (Query(_legend(("role",)), per_node(f"coord_raft_role{{{_NODE}}} == 1", "role")),), width=6),
+        Panel("Role", (PanelQuery(_legend(("role",)), per_node(f"coord_raft_role{{{_NODE}}} == 1", "role")),), width=6),
         Panel("Term", _gauge("coord_raft_term"), width=6),
         Panel(
             "Raft elections",
-            (Query(_BY_NODE, per_node(f"increase(coord_raft_elections_total{{{_NODE}}}[{_RATE}])")),),
+            (PanelQuery(_BY_NODE, per_node(f"increase(coord_raft_elections_total{{{_NODE}}}[{_RATE}])")),),
             width=6,
         ),
     ),
@@ -278,7 +278,11 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         Panel("Round trip time, by peer", _gauge("coord_peer_round_trip_seconds", "peer"), "s"),
         Panel(
             "Committed entries not yet applied",
-            (Query(_BY_NODE, per_node(f"coord_raft_commit_index{{{_NODE}}} - coord_raft_applied_index{{{_NODE}}}")),),
+            (
+                PanelQuery(
+                    _BY_NODE, per_node(f"coord_raft_commit_index{{{_NODE}}} - coord_raft_applied_index{{{_NODE}}}")
+                ),
+            ),
         ),
         Panel("Messages sent", _rate("coord_messages_sent_total"), "ops"),
         Panel("Messages that could not be sent", _rate("coord_messages_unsent_total"), "ops"),
@@ -381,7 +385,7 @@ def _panel(panel: Panel) -> dict[str, Any]:
     return result
 
 
-def _override(query: Query) -> dict[str, Any]:
+def _override(query: PanelQuery) -> dict[str, Any]:
     properties = [{"id": option, "value": value} for option, value in (query.column or {}).items()]
     return {"matcher": {"id": "byName", "options": query.legend}, "properties": properties}
 

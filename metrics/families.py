@@ -100,7 +100,7 @@ _GAUGES: tuple[tuple[str, str, Callable[[StatusView], float]], ...] = (
 )
 
 #: The name and help text of each gauge, and its key in `coord.member.figures`. Values that a node lacks are omitted.
-_FIGURES: tuple[tuple[str, str, str], ...] = (
+_VALUE_GAUGES: tuple[tuple[str, str, str], ...] = (
     ("coord_raft_voter", "1 if this member is a voter.", "voter"),
     ("coord_raft_voters", "Number of voters in the group.", "voters"),
     ("coord_raft_learners", "Number of non-voting members in the group.", "learners"),
@@ -218,8 +218,8 @@ _ACTIVITY_COUNTERS: _Counted = {
     ),
 }
 
-#: Like `_FIGURES`, but every process of a node contributes.
-_ACTIVITY_FIGURES = (
+#: Like `_VALUE_GAUGES`, but every process of a node contributes.
+_ACTIVITY_GAUGES = (
     ("coord_raft_proposals_pending", "Writes on this node that are waiting for a response.", "pending"),
     ("coord_locks_held", "Number of locks and election leaderships held on this node.", "locks_held"),
     ("coord_watchers", "Number of active watches on this node.", "watches"),
@@ -232,8 +232,8 @@ def _named(kind: str, type: Any, help: str, *labels: str, merge: Callable[[float
 
 FAMILIES: dict[str, Family] = {
     "coord_up": Family("gauge", "1 if the node is running. A worker reports 0 if its member has stopped reporting."),
-    **{name: Family("gauge", help) for name, help, _ in (*_GAUGES, *_FIGURES)},
-    **{name: Family("gauge", help, merge=operator.add) for name, help, _ in _ACTIVITY_FIGURES},
+    **{name: Family("gauge", help) for name, help, _ in (*_GAUGES, *_VALUE_GAUGES)},
+    **{name: Family("gauge", help, merge=operator.add) for name, help, _ in _ACTIVITY_GAUGES},
     "coord_insecure": Family("gauge", "1 if the member accepts unauthenticated connections from other machines."),
     "coord_raft_role": Family("gauge", "1 for this node's current role, and 0 for all other roles.", ("role",)),
     "coord_peer_alive": Family("gauge", "1 if the peer has sent a message recently.", ("peer",)),
@@ -286,7 +286,7 @@ FAMILIES: dict[str, Family] = {
 
 def activity_sample(counters: Counters) -> Sample:
     """Return the application activity metrics of one coordinator, excluding the per-name families."""
-    gauges = {(name,): counters.figures[figure] for name, _, figure in _ACTIVITY_FIGURES if figure in counters.figures}
+    gauges = {(name,): counters.figures[key] for name, _, key in _ACTIVITY_GAUGES if key in counters.figures}
     return Sample(_counted(_ACTIVITY_COUNTERS, counters), dict(gauges))
 
 
@@ -304,7 +304,7 @@ def member_sample(name: str, status: StatusView, counters: Counters) -> Sample:
     gauges = sample.gauges
     gauges.update(_up_as("spare" if counters.figures.get("spare") else status.role))
     gauges.update({(family,): read(status) for family, _, read in _GAUGES})
-    gauges.update({(family,): counters.figures[one] for family, _, one in _FIGURES if one in counters.figures})
+    gauges.update({(family,): counters.figures[one] for family, _, one in _VALUE_GAUGES if one in counters.figures})
     gauges["coord_insecure",] = counters.insecure
     for peer, seconds in counters.round_trips.items():
         gauges["coord_peer_round_trip_seconds", peer] = seconds

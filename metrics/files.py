@@ -39,14 +39,14 @@ _FORMAT = b"coord metrics 1"
 _NO_ATIME = getattr(os, "O_NOATIME", 0)
 
 
-class Directory:
+class MetricsDirectory:
     """The metrics files of one data directory. All methods may raise OSError."""
 
     def __init__(self, path: str) -> None:
         self.path = path
         self._seed = zlib.crc32(_FORMAT + boot_id())
 
-    def claim(self) -> File:
+    def claim(self) -> MetricsFile:
         """Lock and return the first file that is not in use by another process."""
         for number in itertools.count():
             name = f"{_PREFIX}{number}"
@@ -61,7 +61,7 @@ class Directory:
                 return file
         raise AssertionError("unreachable")
 
-    def files(self) -> Iterator[File]:
+    def files(self) -> Iterator[MetricsFile]:
         """Yield the metrics file of each current or former process.
 
         Each file stays open for reading until the next file is yielded.
@@ -88,14 +88,14 @@ class Directory:
             file.write(dict(table))
         return table
 
-    def _open(self, name: str, flags: int) -> File:
+    def _open(self, name: str, flags: int) -> MetricsFile:
         if flags & os.O_CREAT:
             # A member refuses a directory that has files but no identity, so add none to one that was wiped.
             os.stat(os.path.join(self.path, IDENTITY))
-        return File(os.path.join(self.path, name), flags, self._seed)
+        return MetricsFile(os.path.join(self.path, name), flags, self._seed)
 
 
-class File:
+class MetricsFile:
     """An open metrics file, which stores one dict.
 
     Forked children close the file, so that its lock is released when the owning process exits.

@@ -39,7 +39,7 @@ logger = logging.getLogger("coord.metrics")
 #: Maximum number of concurrent requests. The server refuses further connections.
 _REQUESTS_MAX = 32
 #: Seconds after which the server closes a connection, whether or not the request is done.
-_PATIENCE = 5.0
+_REQUEST_TIMEOUT = 5.0
 #: Seconds for which a metrics response is cached. Only a misconfigured Prometheus scrapes more often.
 _METRICS_SECONDS = 0.5
 
@@ -94,13 +94,13 @@ def asgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistr
     async def app(scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] != "http":
             raise ValueError(f"coord.metrics.http only serves HTTP, but the ASGI scope type is {scope['type']}.")
-        said: list[Any] = []
+        captured: list[Any] = []
 
         def answer() -> bytes:
-            return b"".join(served(_environment(scope), lambda status, headers: said.extend((status, headers))))
+            return b"".join(served(_environment(scope), lambda status, headers: captured.extend((status, headers))))
 
         body = await asyncio.get_running_loop().run_in_executor(None, answer)
-        status, headers = said
+        status, headers = captured
         named = [(name.lower().encode(), value.encode()) for name, value in headers]
         await send({"type": "http.response.start", "status": int(status[:3]), "headers": named})
         await send({"type": "http.response.body", "body": body})
@@ -196,9 +196,9 @@ class _Metrics:
         return last[1]
 
     def _make(self, environ: dict[str, Any]) -> _Response:
-        said: list[Any] = []
-        body = b"".join(self._app(environ, lambda status, headers: said.extend((status, headers))))
-        return said[0], said[1], body
+        captured: list[Any] = []
+        body = b"".join(self._app(environ, lambda status, headers: captured.extend((status, headers))))
+        return captured[0], captured[1], body
 
 
 @cache
@@ -259,11 +259,11 @@ class Server(ThreadingMixIn, WSGIServer):
         super().__init__((host, port), _Handler)
         app = _wsgi(health, registry)
 
-        def still(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+        def guarded_app(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
             with guard.lock if environ["PATH_INFO"] == "/metrics" else contextlib.nullcontext():
                 return app(environ, start_response)
 
-        self.set_app(still)
+        self.set_app(guarded_app)
         self._thread = threading.Thread(target=self.serve_forever, name=f"coord-http-{port}", daemon=True)
         self._thread.start()
 
@@ -292,7 +292,7 @@ class Server(ThreadingMixIn, WSGIServer):
         return len(self._open) < _REQUESTS_MAX
 
     def process_request(self, request: Any, client_address: Any) -> None:
-        self._open[request] = time.monotonic() + _PATIENCE
+        self._open[request] = time.monotonic() + _REQUEST_TIMEOUT
         super().process_request(request, client_address)
 
     def shutdown_request(self, request: Any) -> None:

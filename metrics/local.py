@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 
-from coord.metrics.by_name import Ledger, Reader, with_labels
+from coord.metrics.by_name import PerNameTotals, Reader, with_labels
 from coord.metrics.families import Key
 from coord.metrics.names import MemoryStore
 from coord.system.clock import clock
@@ -19,7 +19,7 @@ class LocalSource:
 
     def __init__(self, group: str, name: str, reader: Reader) -> None:
         self.group, self.name = group, name
-        self._reader, self._ledger = reader, Ledger(reader, MemoryStore())
+        self._reader, self._totals = reader, PerNameTotals(reader, MemoryStore())
         self._updating = threading.Lock()
         self._pid = os.getpid()
 
@@ -28,9 +28,9 @@ class LocalSource:
 
         Call this about once a second.
         """
-        if self._ledger.events and self._updating.acquire(blocking=False):
+        if self._totals.events and self._updating.acquire(blocking=False):
             try:
-                self._ledger.update()
+                self._totals.update()
             finally:
                 self._updating.release()
 
@@ -40,7 +40,7 @@ class LocalSource:
         reading = self._reader.read()
         if self._updating.acquire(timeout=_BUSY_SECONDS):
             try:
-                self._ledger.update(reading)
+                self._totals.update(reading)
             finally:
                 self._updating.release()
-        return with_labels(self._ledger.sample(reading), self._ledger.table, clock())
+        return with_labels(self._totals.sample(reading), self._totals.table, clock())

@@ -27,14 +27,14 @@ from coord.system.forks import Guard
 
 logger = logging.getLogger("coord.metrics")
 
-_PAUSE = 1.0
+_INTERVAL_SECONDS = 1.0
 #: If several processes have run this node, use the latest one's gauges, unless `mark_process_dead` was called for it.
 _NEWEST = "livemostrecent"
 
 _Key = tuple[str, frozenset[tuple[str, object]]]
 
 
-class Mirror:
+class MultiprocessWriter:
     """Copies one node's metrics to prometheus_client's multiprocess files until `close` is called."""
 
     def __init__(self, source: Source, guard: Guard) -> None:
@@ -47,19 +47,19 @@ class Mirror:
         #: because earlier processes wrote part of its counts. None until that part has been read.
         self._counted: dict[_Key, float] | None = None if isinstance(source, SharedSource) else {}
         self._pid = os.getpid()
-        self._over = threading.Event()
+        self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._work, name=f"coord-metrics-{source.name}", daemon=True)
         self._thread.start()
 
     def close(self) -> None:
         """Stop updating the files. The counts remain, as they do when a process exits. Blocks for at most a second."""
-        self._over.set()
-        self._thread.join(_PAUSE)
+        self._stopping.set()
+        self._thread.join(_INTERVAL_SECONDS)
 
     def _work(self) -> None:
-        while not self._over.is_set():
+        while not self._stopping.is_set():
             self._write()
-            self._over.wait(_PAUSE)
+            self._stopping.wait(_INTERVAL_SECONDS)
             if os.getpid() != self._pid:
                 return  # under gevent the thread is a greenlet, which continues in a forked child
         self._write()

@@ -94,19 +94,19 @@ def expose(
     wanted = collector.Registry() if registry is None else registry
     chosen = collector.GLOBAL if isinstance(wanted, Unset) else wanted
     collector.register(source, chosen)
-    shared = multiprocess.Mirror(source, forks.Guard()) if mirror and collector.is_multiprocess() else None
+    shared = multiprocess.MultiprocessWriter(source, forks.Guard()) if mirror and collector.is_multiprocess() else None
 
-    def take_back() -> None:
+    def unexport() -> None:
         collector.unregister(source, chosen)
         if shared is not None:
             shared.close()
 
     if site is None or health is None:
-        return take_back
+        return unexport
     try:
-        return _serve(site, health, chosen, take_back)
+        return _serve(site, health, chosen, unexport)
     except BaseException:
-        take_back()
+        unexport()
         raise
 
 
@@ -123,7 +123,7 @@ def has_application_metrics(registry: Registry | Unset | None) -> bool:
         return True
 
 
-def _serve(site: Address, health: Health, registry: Registry, take_back: Callable[[], None]) -> Callable[[], None]:
+def _serve(site: Address, health: Health, registry: Registry, unexport: Callable[[], None]) -> Callable[[], None]:
     from coord.metrics.http import Server
 
     try:
@@ -139,7 +139,7 @@ def _serve(site: Address, health: Health, registry: Registry, take_back: Callabl
     def close() -> None:
         forks.forget(server)
         server.close()
-        take_back()
+        unexport()
 
     return close
 

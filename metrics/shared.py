@@ -15,9 +15,9 @@ import time
 from functools import cache
 from typing import Any
 
-from coord.metrics.by_name import Ledger, Reader, Reading, with_labels
+from coord.metrics.by_name import PerNameTotals, Reader, Reading, with_labels
 from coord.metrics.families import Key, Sample
-from coord.metrics.files import Directory, File
+from coord.metrics.files import MetricsDirectory, MetricsFile
 from coord.metrics.names import REFRESH_SECONDS
 from coord.system import forks
 from coord.system.clock import clock
@@ -47,9 +47,9 @@ class Publisher:
 
     def __init__(self, path: str, reader: Reader, *, member: bool) -> None:
         """Start publishing to the data directory `path`. Raises Unavailable if the thread cannot be started."""
-        self.directory, self._reader, self._member = Directory(path), reader, member
-        self._ledger = Ledger(reader, self.directory)
-        self.file: File | None = None
+        self.directory, self._reader, self._member = MetricsDirectory(path), reader, member
+        self._totals = PerNameTotals(reader, self.directory)
+        self.file: MetricsFile | None = None
         #: The counts left by the processes that used the file before.
         self._inherited: dict[Key, float] = {}
         #: The file's content without its timestamp, and the time since which the file is stale (infinity if it is not).
@@ -106,13 +106,13 @@ class Publisher:
     def _run(self) -> None:
         # Under gevent the thread is a greenlet, which continues in a forked child.
         while self.runs_here():
-            closed, tried, began = self._closed, self._tried, time.thread_time()
+            closed, tried, started = self._closed, self._tried, time.thread_time()
             self._reader.counters.published = True
             pause = self._publish()
             tried.set()
             if closed:
                 break
-            delay = min(_INTERVAL_SECONDS, max(_DELAY_SECONDS, (time.thread_time() - began) / _CPU_SHARE))
+            delay = min(_INTERVAL_SECONDS, max(_DELAY_SECONDS, (time.thread_time() - started) / _CPU_SHARE))
             if self._changed.wait(pause):
                 self._urgent.wait(delay)
             self._changed.clear()
@@ -130,7 +130,7 @@ class Publisher:
                 self._claim()
             assert self.file is not None
             try:
-                self._ledger.update(reading)
+                self._totals.update(reading)
             except BlockingIOError:
                 pause = _DELAY_SECONDS
             finally:
@@ -160,16 +160,16 @@ class Publisher:
         if deleted is not None:
             deleted.close()
 
-    def _write(self, file: File, content: dict[str, Any]) -> None:
+    def _write(self, file: MetricsFile, content: dict[str, Any]) -> None:
         if content != self._written:
             file.write({**content, "at": clock()})
             self._written = content
         self._behind_since = math.inf
 
     def _content(self, reading: Reading) -> dict[str, Any]:
-        sample = self._ledger.sample(reading)
+        sample = self._totals.sample(reading)
         inherited = self._inherited
-        if table := self._ledger.table:
+        if table := self._totals.table:
             ids = {id for id, _ in table.values()}
             inherited = {key: value for key, value in inherited.items() if not _is_evicted(key, ids)}
         sample.add_counters(inherited)
@@ -207,7 +207,7 @@ class SharedSource:
 
     def __init__(self, group: str, name: str, path: str) -> None:
         self.group, self.name = group, name
-        self._directory = Directory(path)
+        self._directory = MetricsDirectory(path)
 
     def read(self) -> dict[Key, float]:
         contents, now = self._contents(), clock()

@@ -24,7 +24,7 @@ DOWN = "down"
 #: "Fast failover" in docs/internals/design.md.
 GONE = "gone"
 #: The peer's process appears to be paused, and `why` shows whether its machine responds. This is only a hint, and is
-#: reported only after `doubt`.
+#: reported only after `check_paused`.
 STILL = "still"
 STANDS_STILL, UNREACHABLE = "stands still", "cannot be reached"
 #: An explicit refusal: the peer rejected this process's key, only one end has keys, or no key is known for the peer.
@@ -94,10 +94,10 @@ class Transport(Protocol):
         """Return the connection events since the last call."""
         ...
 
-    def doubt(self, peer: str, patience: float) -> None:
+    def check_paused(self, peer: str, timeout: float) -> None:
         """Start checking whether the peer's process is paused.
 
-        If it is, `events` reports STILL after about `patience` seconds, or after three times as long if its machine
+        If it is, `events` reports STILL after about `timeout` seconds, or after three times as long if its machine
         does not respond either. A CPU-bound process does not count as paused. If the check is inconclusive, nothing is
         reported.
         """

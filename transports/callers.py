@@ -34,42 +34,42 @@ _FAILED = zmq.Event.HANDSHAKE_FAILED_NO_DETAIL | zmq.Event.HANDSHAKE_FAILED_PROT
 _MONITORED = zmq.Event.LISTENING | zmq.Event.ACCEPTED | zmq.Event.DISCONNECTED | _FAILED
 
 #: Seconds between checks of all connections. Most have sent a message by then, and can be skipped.
-_PAUSE = 10.0
+_CHECK_SECONDS = 10.0
 #: Seconds between two checks while memory grows: for _GROWING seconds after it has grown by _GROWTH bytes.
-_HURRY, _GROWING, _GROWTH = 0.02, 1.0, 8 << 20
+_FAST_CHECK_SECONDS, _GROWING, _GROWTH = 0.02, 1.0, 8 << 20
 #: Seconds between memory checks while no untrusted peer is connected.
-_AMONG_OURSELVES = 0.5
+_TRUSTED_CHECK_SECONDS = 0.5
 #: Checks take no more than this share of the time.
 _SHARE = 0.05
 #: The allowed overhead of a message, in bytes, in addition to its single frame.
-_AROUND_MESSAGE = 64 << 10
+_MESSAGE_OVERHEAD_BYTES = 64 << 10
 #: The allowance for heartbeat traffic, in bytes per second.
 _HEARTBEATS = 512
 #: The kernel does not count the bytes received on a Unix socket. Such a connection is closed when this many consecutive
 #: checks find unread bytes, and the process's memory has grown by more than one message.
-_LOOKS_MAX = 4
+_UNREAD_CHECKS_MAX = 4
 #: The maximum number of consecutive checks that may be postponed because messages are waiting.
-_PUT_OFF_MAX = 10
+_POSTPONED_MAX = 10
 #: The offset of `tcpi_bytes_received` in Linux's tcp_info. On other systems, byte counts and memory use are not read.
 _COUNTED, _RECEIVED_AT = sys.platform == "linux", 128
 _PAGE = resource.getpagesize()
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class _Caller:
+class _IncomingConnection:
     made_at: float
     #: The connection uses a Unix socket.
-    near: bool
+    is_unix: bool
     #: It has sent a whole message.
-    heard: bool = False
+    has_sent: bool = False
     #: The byte count and time of the first check after the last message. None if there has been no such check.
     mark: int | None = 0
     marked_at: float = 0.0
     #: How many checks in a row have found unread bytes.
-    looks: int = 0
+    unread_checks: int = 0
     hung_up: bool = False
 
-    def in_endless_message(self, count: int, now: float, longest: int, memory: int = 0) -> bool:
+    def in_endless_message(self, count: int, now: float, max_frame_bytes: int, memory: int = 0) -> bool:
         """Return whether the peer is sending a multipart message that never ends.
 
         Call this only if libzmq has delivered nothing from the connection since the last check. `count` comes from
@@ -77,19 +77,19 @@ class _Caller:
         """
         if self.hung_up:
             return False
-        if self.near:
-            self.looks = self.looks + 1 if count else 0
-            if self.looks <= 1:
+        if self.is_unix:
+            self.unread_checks = self.unread_checks + 1 if count else 0
+            if self.unread_checks <= 1:
                 self.mark = memory
             # While libzmq gets no CPU time, every check finds unread bytes although the message does not grow.
-            brought = memory - (self.mark or 0) > longest or not memory
-            return self.looks >= _LOOKS_MAX and brought
+            brought = memory - (self.mark or 0) > max_frame_bytes or not memory
+            return self.unread_checks >= _UNREAD_CHECKS_MAX and brought
         if self.mark is None:
             self.mark, self.marked_at = count, now
-        return count - self.mark - _HEARTBEATS * (now - self.marked_at) > longest
+        return count - self.mark - _HEARTBEATS * (now - self.marked_at) > max_frame_bytes
 
 
-class Callers:
+class IncomingConnections:
     """Tracks the incoming connections of one ROUTER socket. Create this object before binding the socket."""
 
     def __init__(
@@ -98,7 +98,7 @@ class Callers:
         router: zmq.Socket[bytes],
         endpoint: str,
         *,
-        longest: int,
+        max_frame_bytes: int,
         handshake: float,
         dropped: dict[str, int],
         clock: Callable[[], float],
@@ -106,12 +106,12 @@ class Callers:
         """Start monitoring `router`.
 
         endpoint: an unused endpoint for the monitor.
-        longest: the maximum message size, in bytes.
+        max_frame_bytes: the maximum message size, in bytes.
         handshake: the handshake timeout, in seconds.
         dropped: the counters for failed and closed connections.
         """
         self._router = router
-        self._longest = longest + _AROUND_MESSAGE
+        self._max_message_bytes = max_frame_bytes + _MESSAGE_OVERHEAD_BYTES
         self._handshake = handshake
         self._dropped = dropped
         self._clock = clock
@@ -133,18 +133,18 @@ class Callers:
         #: The descriptor of the connection that was made last.
         self.newest = 0
         #: By route, the descriptor of each connection that has brought a message since the last check.
-        self.heard: dict[bytes, int] = {}
-        self._callers: dict[int, _Caller] = {}
+        self.active: dict[bytes, int] = {}
+        self._connections: dict[int, _IncomingConnection] = {}
         #: Descriptors of connections that are not known to have sent anything, the oldest first.
         self._silent: dict[int, None] = {}
         #: The paths and ports that this end listens on.
-        self._places: set[Any] = set()
+        self._local_addresses: set[Any] = set()
         #: The monitor's last event about a failed handshake; 0: none.
         self._failed = 0
-        self._put_off = 0
-        #: The time at which `mind` is next due.
+        self._postponed = 0
+        #: The time at which `run_checks` is next due.
         self.due = -math.inf
-        self._due = self._look_at = self._hurry_until = -math.inf
+        self._due = self._check_at = self._fast_checks_until = -math.inf
         #: The least memory that this process has used since it last grew.
         self._memory = math.inf
 
@@ -165,8 +165,8 @@ class Callers:
 
     def abandon(self) -> None:
         """Close the file descriptors in a forked child, including those of libzmq's listeners and connections."""
-        for fd in (*self.listening, *self._callers):
-            close_socket_if(fd, lambda found: _place(found) in self._places)
+        for fd in (*self.listening, *self._connections):
+            close_socket_if(fd, lambda found: _local_address(found) in self._local_addresses)
         for fd in (self._statm, self._spare):
             os.close(fd)
 
@@ -175,7 +175,7 @@ class Callers:
         without reporting any events."""
         self.read()
         self.listening.clear()
-        self._callers.clear()
+        self._connections.clear()
         self._silent.clear()
 
     def read(self) -> None:
@@ -189,33 +189,33 @@ class Callers:
             if kind == zmq.Event.LISTENING:
                 self.listening.append(value)
                 with self._opened(value) as listener:
-                    self._places.add(_place(listener))
+                    self._local_addresses.add(_local_address(listener))
             elif kind == zmq.Event.ACCEPTED:
                 now = self.due = self._clock()
-                self._callers[value] = _Caller(now, endpoint.startswith(b"ipc"), marked_at=now)
+                self._connections[value] = _IncomingConnection(now, endpoint.startswith(b"ipc"), marked_at=now)
                 self._silent.pop(value, None)
                 self._silent[value] = None
                 self.newest = value
-                self._leave_room(value)
+                self._close_silent(value)
             elif kind == zmq.Event.DISCONNECTED:
-                self._gone(value)
+                self._on_disconnected(value)
             else:
                 self._failed = kind  # the next event identifies the connection
 
-    def _gone(self, fd: int) -> None:
+    def _on_disconnected(self, fd: int) -> None:
         failed, self._failed = self._failed, 0
         self._silent.pop(fd, None)
-        caller = self._callers.pop(fd, None)
-        if caller is None or caller.hung_up or failed == zmq.Event.HANDSHAKE_FAILED_AUTH:
+        incoming = self._connections.pop(fd, None)
+        if incoming is None or incoming.hung_up or failed == zmq.Event.HANDSHAKE_FAILED_AUTH:
             return  # already counted
         # libzmq reports no failed handshake for a connection whose first bytes are invalid.
-        silent = not caller.heard and fd not in self.heard.values()
-        if failed or (silent and self._clock() < caller.made_at + self._handshake):
+        silent = not incoming.has_sent and fd not in self.active.values()
+        if failed or (silent and self._clock() < incoming.made_at + self._handshake):
             self._dropped["handshake"] += 1
         else:
             self._dropped["ended"] += 1
 
-    def mind(self, now: float, waiting: Callable[[], bool], trusted: int) -> float:
+    def run_checks(self, now: float, waiting: Callable[[], bool], trusted: int) -> float:
         """Run the checks that are due, and return the maximum time to sleep.
 
         Call this before sleeping if the time in `due` has been reached.
@@ -224,19 +224,19 @@ class Callers:
         trusted: the number of connections from this process's own user.
         """
         if now >= self._due:
-            self._due = now + _HURRY
+            self._due = now + _FAST_CHECK_SECONDS
             memory = self._memory_used()
             if memory > self._memory + _GROWTH:
-                self._hurry_until = now + _GROWING
+                self._fast_checks_until = now + _GROWING
                 self._memory = memory
             self._memory = min(self._memory, memory)  # freed memory may fill up again
-            if now >= self._look_at or now < self._hurry_until:
-                self._look(now, waiting, memory)
+            if now >= self._check_at or now < self._fast_checks_until:
+                self._check_all(now, waiting, memory)
                 took = self._clock() - now
                 self._due = max(self._due, now + took / _SHARE)
-        if now < self._hurry_until:
-            return _HURRY
-        self.due = self._due if len(self._callers) > trusted else now + _AMONG_OURSELVES
+        if now < self._fast_checks_until:
+            return _FAST_CHECK_SECONDS
+        self.due = self._due if len(self._connections) > trusted else now + _TRUSTED_CHECK_SECONDS
         return math.inf
 
     def _memory_used(self) -> int:
@@ -245,28 +245,30 @@ class Callers:
             return int(os.pread(self._statm, 256, 0).split()[1]) * _PAGE if _COUNTED else 0
         return 0
 
-    def _look(self, now: float, waiting: Callable[[], bool], memory: int) -> None:
+    def _check_all(self, now: float, waiting: Callable[[], bool], memory: int) -> None:
         self.read()
-        heard = set(self.heard.values())
-        brought = {fd: self._bytes_read(fd, caller.near) for fd, caller in self._callers.items() if fd not in heard}
+        active = set(self.active.values())
+        brought = {
+            fd: self._bytes_read(fd, incoming.is_unix) for fd, incoming in self._connections.items() if fd not in active
+        }
         # Call `waiting` only now: every message that was complete when the bytes were counted has been delivered or is
         # waiting. The limit counts checks instead of seconds. Under a flood, every connection is served within a few
         # loop iterations, but no iterations run while the application holds the GIL.
-        if waiting() and self._put_off < _PUT_OFF_MAX:
-            self._put_off += 1
+        if waiting() and self._postponed < _POSTPONED_MAX:
+            self._postponed += 1
             return
-        self._put_off = 0
-        self._look_at = now + _PAUSE
-        self.heard.clear()
-        for fd in heard & self._callers.keys():
-            caller = self._callers[fd]
-            caller.heard, caller.mark, caller.looks = True, None, 0
+        self._postponed = 0
+        self._check_at = now + _CHECK_SECONDS
+        self.active.clear()
+        for fd in active & self._connections.keys():
+            incoming = self._connections[fd]
+            incoming.has_sent, incoming.mark, incoming.unread_checks = True, None, 0
             self._silent.pop(fd, None)
         for fd, count in brought.items():
-            if self._callers[fd].in_endless_message(count, now, self._longest, memory):
+            if self._connections[fd].in_endless_message(count, now, self._max_message_bytes, memory):
                 self._hang_up(fd, "endless")
 
-    def _leave_room(self, newest: int) -> None:
+    def _close_silent(self, newest: int) -> None:
         """Close connections that have sent nothing, if file descriptors are scarce.
 
         The kernel allocates the lowest free number, so the newest descriptor shows how many are in use.
@@ -274,21 +276,21 @@ class Callers:
         limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         while limit != resource.RLIM_INFINITY and len(self._silent) > max(0, limit - newest):
             fd = next(iter(self._silent))
-            if fd in self.heard.values():
-                self._callers[fd].heard = True
+            if fd in self.active.values():
+                self._connections[fd].has_sent = True
                 del self._silent[fd]
             else:
                 self._hang_up(fd, "descriptors")
 
     def _hang_up(self, fd: int, reason: str) -> None:
-        caller = self._callers[fd]
-        caller.hung_up = True
+        incoming = self._connections[fd]
+        incoming.hung_up = True
         self._silent.pop(fd, None)
         self._dropped[reason] += 1
         with contextlib.suppress(OSError), self._opened(fd) as connection:
             # libzmq may have closed the descriptor, and another socket may have reused its number. Shut the socket down
             # only if its local address belongs to this ROUTER.
-            if _place(connection) in self._places:
+            if _local_address(connection) in self._local_addresses:
                 connection.shutdown(socket.SHUT_RDWR)
 
     @contextlib.contextmanager
@@ -304,17 +306,17 @@ class Callers:
         finally:
             os.dup2(self._statm, self._spare, inheritable=False)
 
-    def _bytes_read(self, fd: int, near: bool) -> int:
+    def _bytes_read(self, fd: int, is_unix: bool) -> int:
         """Return the number of bytes that libzmq has read from a TCP connection.
 
         For a Unix socket, return the number of unread bytes instead.
         """
-        if not near and not _COUNTED:
+        if not is_unix and not _COUNTED:
             return 0
         try:
             with self._opened(fd) as connection:
                 received = 0
-                if not near:
+                if not is_unix:
                     info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _RECEIVED_AT + 8)
                     (received,) = struct.unpack_from("=Q", info, _RECEIVED_AT)
                 (unread,) = struct.unpack("=i", fcntl.ioctl(connection, termios.FIONREAD, bytes(4)))
@@ -331,7 +333,7 @@ def source_of(frame: zmq.Frame) -> int:
         return -1
 
 
-def _place(opened: socket.socket) -> Any:
+def _local_address(opened: socket.socket) -> Any:
     """Return the socket's local path or port."""
     name = opened.getsockname()
     return name[1] if isinstance(name, tuple) else name

@@ -18,7 +18,7 @@ TERM_TIMEOUT = 0.7
 _SOCKETS_MAX = 65_535
 
 
-class _Shared:
+class _SharedContext:
     """The reference-counted libzmq context that all client transports in a process share."""
 
     def __init__(self) -> None:
@@ -26,7 +26,7 @@ class _Shared:
         self._context: zmq.Context[zmq.Socket[bytes]] | None = None
         self._users = 0
 
-    def take(self) -> zmq.Context[zmq.Socket[bytes]]:
+    def acquire(self) -> zmq.Context[zmq.Socket[bytes]]:
         with self._lock:
             if self._context is None:
                 self._context = new_context()
@@ -34,7 +34,7 @@ class _Shared:
             self._users += 1
             return self._context
 
-    def give_back(self) -> None:
+    def release(self) -> None:
         with self._lock:
             self._users -= 1
             if self._users:
@@ -46,8 +46,8 @@ class _Shared:
 
 #: Contexts by PID. A forked child has none of libzmq's threads, and must not use or terminate its parent's context.
 #: That context moves to `_orphans`, so that a later process that reuses the parent's PID does not find it.
-_shared: dict[int, _Shared] = {}
-_orphans: list[_Shared] = []
+_shared: dict[int, _SharedContext] = {}
+_orphans: list[_SharedContext] = []
 
 
 def new_context() -> zmq.Context[zmq.Socket[bytes]]:
@@ -56,14 +56,14 @@ def new_context() -> zmq.Context[zmq.Socket[bytes]]:
     return TrackedContext()
 
 
-def take() -> zmq.Context[zmq.Socket[bytes]]:
-    """Return the context that this process's clients share. Each caller must release it with `give_back`."""
-    return _shared.setdefault(os.getpid(), _Shared()).take()
+def acquire() -> zmq.Context[zmq.Socket[bytes]]:
+    """Return the context that this process's clients share. Each caller must release it with `release`."""
+    return _shared.setdefault(os.getpid(), _SharedContext()).acquire()
 
 
-def give_back() -> None:
+def release() -> None:
     """Release the shared context after closing all sockets. The last release terminates the context."""
-    _shared[os.getpid()].give_back()
+    _shared[os.getpid()].release()
 
 
 def abandon() -> None:

@@ -1,7 +1,7 @@
 """Encrypts and authenticates connections with ZeroMQ's CURVE (RFC 26) and ZAP (RFC 27).
 
 Each end proves that it has the secret key for its public key, and the traffic is then encrypted with per-connection
-keys. CURVE alone admits any process that knows the server's public key, so the ZAP handler (`Gatekeeper`) admits only
+keys. CURVE alone admits any process that knows the server's public key, so the ZAP handler (`ZapHandler`) admits only
 trusted keys. libzmq consults the handler for each connection, and the handler responds on the loop thread.
 """
 
@@ -24,11 +24,11 @@ _ZAP_ENDPOINT = "inproc://zeromq.zap.01"
 _ENCRYPTION_BYTES = 33
 _ZAP_DOMAIN = b"coord"
 #: The maximum number of ZAP requests handled in one batch.
-_JUDGED_AT_ONCE = 256
+_ZAP_BATCH_MAX = 256
 #: Seconds between two checks whether the keys have changed.
-_KEYS_PAUSE = 1.0
+_KEY_REFRESH_SECONDS = 1.0
 #: The maximum number of connections whose keys are cached. Beyond that, the cache is cleared.
-_CALLERS_MAX = 8192
+_PEER_KEYS_MAX = 8192
 
 
 class Keyring(Protocol):
@@ -74,7 +74,7 @@ def public_of(secret: bytes) -> bytes:
     return z85.decode(zmq.curve_public(z85.encode(secret)))
 
 
-class Door:
+class Authenticator:
     """Authenticates and encrypts a transport's connections, and verifies the sender of each frame.
 
     Without keys, nothing is encrypted and every sender is trusted.
@@ -83,31 +83,31 @@ class Door:
     def __init__(self, keys: Keyring | None, name_of: Callable[[bytes], str], dropped: dict[str, int]) -> None:
         """Set up authentication. `name_of` extracts a frame's sender name, and `dropped` counts rejected
         connections."""
-        self.locked = keys is not None
+        self.has_keys = keys is not None
         self._keys = keys
         self._name_of = name_of
         self._dropped = dropped
         self._keys_due = -math.inf
-        self._gatekeeper: Gatekeeper | None = None
+        self._zap_handler: ZapHandler | None = None
         #: The peer's public key by route. It is empty if the peer connected to an address that needs no key.
-        self.callers: dict[bytes, bytes] = {}
-        #: The routes whose entry in `callers` is current. A peer may choose the route of a connection that has ended,
+        self.peer_keys: dict[bytes, bytes] = {}
+        #: The routes whose entry in `peer_keys` is current. A peer may choose the route of a connection that has ended,
         #: so this is emptied whenever a connection is admitted.
         self.identified: set[bytes] = set()
 
-    def lock(self, context: zmq.Context[zmq.Socket[bytes]], router: zmq.Socket[bytes], poller: Poller) -> None:
+    def secure_router(self, context: zmq.Context[zmq.Socket[bytes]], router: zmq.Socket[bytes], poller: Poller) -> None:
         """Require authentication on every address that `router` binds from now on. This cannot be undone."""
         if self._keys is None:
             return
-        self._gatekeeper = Gatekeeper(context, self._keys, poller, self._dropped, self.identified.clear)
+        self._zap_handler = ZapHandler(context, self._keys, poller, self._dropped, self.identified.clear)
         router.setsockopt(zmq.CURVE_SERVER, 1)
         router.setsockopt(zmq.CURVE_SECRETKEY, self._keys.secret)
         router.setsockopt(zmq.ZAP_DOMAIN, _ZAP_DOMAIN)
-        router.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)  # without a gatekeeper, no process can connect
+        router.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)  # without a ZAP handler, no process can connect
 
-    def longest(self, frame_bytes: int) -> int:
+    def frame_limit(self, frame_bytes: int) -> int:
         """Return the frame size limit for libzmq, which includes the encryption overhead."""
-        return frame_bytes + _ENCRYPTION_BYTES if self.locked else frame_bytes
+        return frame_bytes + _ENCRYPTION_BYTES if self.has_keys else frame_bytes
 
     def keys_of(self, peer: str | None) -> list[bytes]:
         """Return the valid keys of `peer`, or of all members if it is None. An empty key means no encryption."""
@@ -115,7 +115,7 @@ class Door:
             peer = None
         return [b""] if self._keys is None else self._keys.of_member(peer)
 
-    def unlock(self, dealer: zmq.Socket[bytes], key: bytes) -> None:
+    def secure_dealer(self, dealer: zmq.Socket[bytes], key: bytes) -> None:
         """Configure `dealer` to present this process's key, and to connect only to the owner of the public key
         `key`."""
         if key:
@@ -126,8 +126,8 @@ class Door:
 
     def identify(self, route: bytes, frame: zmq.Frame) -> None:
         """Record the public key of the connection that delivered `frame`, unless it is known already."""
-        if self.locked and route not in self.identified:
-            self.callers[route] = _caller(frame)
+        if self.has_keys and route not in self.identified:
+            self.peer_keys[route] = _peer_key(frame)
             self.identified.add(route)
 
     def accepts(self, route: bytes, frame: bytes) -> bool:
@@ -137,43 +137,43 @@ class Door:
         """
         if self._keys is None:
             return True
-        key, name = self.callers[route], self._name_of(frame)
+        key, name = self.peer_keys[route], self._name_of(frame)
         if self._keys.may_speak_as(key, name) if key else "~" in name:
             return True
         self._dropped["forged"] += 1
         return False
 
-    def of_clients(self, arrived: list[Arrival]) -> list[Arrival]:
+    def client_frames(self, arrived: list[Arrival]) -> list[Arrival]:
         """Return the unauthenticated frames that come from clients. Count all other frames as forged."""
-        believed = [arrival for arrival in arrived if "~" in self._name_of(arrival[1])]
-        self._dropped["forged"] += len(arrived) - len(believed)
-        return believed
+        trusted = [arrival for arrival in arrived if "~" in self._name_of(arrival[1])]
+        self._dropped["forged"] += len(arrived) - len(trusted)
+        return trusted
 
-    def believes(self, key: bytes, frame: bytes) -> bool:
+    def may_send(self, key: bytes, frame: bytes) -> bool:
         """Return whether the owner of `key` is allowed to use the sender name in `frame`."""
         return self._keys is None or self._keys.may_speak_as(key, self._name_of(frame))
 
-    def mind(self, now: float) -> bool:
+    def run_checks(self, now: float) -> bool:
         """Do periodic work before each sleep. Return True if work remains, in which case the caller must not sleep."""
         if self._keys is None:
             return False
         if now >= self._keys_due:
-            self._keys_due = now + _KEYS_PAUSE
+            self._keys_due = now + _KEY_REFRESH_SECONDS
             self._keys.refresh()
-        if len(self.callers) > _CALLERS_MAX:
-            self.callers.clear()
+        if len(self.peer_keys) > _PEER_KEYS_MAX:
+            self.peer_keys.clear()
             self.identified.clear()
-        if self._gatekeeper is None or not self._gatekeeper.behind:
+        if self._zap_handler is None or not self._zap_handler.has_backlog:
             return False
-        self._gatekeeper.judge()
+        self._zap_handler.handle_requests()
         return True
 
     def close(self) -> None:
-        if self._gatekeeper is not None:
-            self._gatekeeper.close()
+        if self._zap_handler is not None:
+            self._zap_handler.close()
 
 
-class Gatekeeper:
+class ZapHandler:
     """The ZAP handler, which decides whether a key may connect. Create it before binding any address that uses it."""
 
     def __init__(
@@ -192,19 +192,19 @@ class Gatekeeper:
         self._socket.setsockopt(zmq.LINGER, 0)
         self._socket.bind(_ZAP_ENDPOINT)
         #: More connections may wait for an answer.
-        self.behind = False
-        poller.watch(self._fd, self.judge)
-        self.judge()  # the queue does not signal before it was read once
+        self.has_backlog = False
+        poller.watch(self._fd, self.handle_requests)
+        self.handle_requests()  # the queue does not signal before it was read once
 
-    def judge(self) -> None:
+    def handle_requests(self) -> None:
         """Answer libzmq's pending authentication requests."""
         socket = self._socket
         self._keys.refresh()
-        for _ in range(_JUDGED_AT_ONCE):
+        for _ in range(_ZAP_BATCH_MAX):
             try:
                 version, request, _, _, _, mechanism, *credentials = socket.recv_multipart(zmq.NOBLOCK)
             except zmq.Again:
-                self.behind = False
+                self.has_backlog = False
                 return
             public = credentials[0] if mechanism == b"CURVE" and credentials else b""
             if self._keys.admits(public):
@@ -214,7 +214,7 @@ class Gatekeeper:
                 self._dropped["unknown_key"] += 1
                 verdict = [b"400", b"unknown key", b"", b""]
             socket.send_multipart([version, request, *verdict], zmq.NOBLOCK)
-        self.behind = True
+        self.has_backlog = True
 
     def close(self) -> None:
         self._poller.forget(self._fd)
@@ -235,7 +235,7 @@ def _require_curve() -> None:
         )
 
 
-def _caller(frame: zmq.Frame) -> bytes:
+def _peer_key(frame: zmq.Frame) -> bytes:
     """Return the public key of the frame's sender, or b"" if it connected to an address that needs no key."""
     try:
         return bytes.fromhex(str(frame.get("User-Id")))

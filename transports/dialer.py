@@ -18,7 +18,7 @@ from coord.transports.base import Arrival
 from coord.transports.link import Link, Services
 from coord.transports.poller import Poller
 from coord.transports.router import RECEIVE_BYTES
-from coord.transports.side import Side, SideConnection
+from coord.transports.side import InlineConnection, InlineConnectionPool
 from coord.transports.zeromq import ZeroMQTransport
 
 
@@ -37,32 +37,32 @@ class Dialer(ZeroMQTransport):
         super().__init__(None, **settings)
         self._unlocked = unlocked
         #: Links that may have data to read, and links that have sent a frame since they were last checked for data.
-        self._heard: dict[Link, None] = {}
+        self._readable: dict[Link, None] = {}
         self._used: dict[Link, None] = {}
-        self.side = Side(self._max_frame_bytes, self._clock)
+        self.side = InlineConnectionPool(self._max_frame_bytes, self._clock)
 
     def _take_context(self) -> zmq.Context[zmq.Socket[bytes]]:
-        return contexts.take()
+        return contexts.acquire()
 
     def _end_context(self, context: zmq.Context[zmq.Socket[bytes]]) -> None:
-        contexts.give_back()
+        contexts.release()
 
     def _services(self, poller: Poller) -> Services:
-        return super()._services(poller)._replace(heard=self._hear, keys_of=self._keys_of)
+        return super()._services(poller)._replace(on_readable=self._mark_readable, keys_of=self._keys_of)
 
     def _keys_of(self, peer: str) -> list[bytes]:
         # The member at an address is unknown until it sends its name, so accept any member's key.
-        return [b""] if peer == self._unlocked else self._door.keys_of(None)
+        return [b""] if peer == self._unlocked else self._auth.keys_of(None)
 
     def _make_dealer(self, peer: str, target: Target, key: bytes) -> zmq.Socket[bytes]:
         dealer = super()._make_dealer(peer, target, key)
         # Set no limit, for the same reason as in `Router`. A member sends a client only what the client requested.
         dealer.setsockopt(zmq.RCVHWM, 0)
-        dealer.setsockopt(zmq.MAXMSGSIZE, self._door.longest(self._max_frame_bytes))
+        dealer.setsockopt(zmq.MAXMSGSIZE, self._auth.frame_limit(self._max_frame_bytes))
         return dealer
 
-    def _hear(self, link: Link) -> None:
-        self._heard[link] = None
+    def _mark_readable(self, link: Link) -> None:
+        self._readable[link] = None
 
     def _route_of(self, peer: str) -> bytes:
         return peer.encode()
@@ -77,7 +77,7 @@ class Dialer(ZeroMQTransport):
     def reply(self, route: bytes, frame: bytes) -> bool:
         return self.send(route.decode(errors="replace"), frame)
 
-    def take_side(self, peer: str) -> SideConnection | None:
+    def take_side(self, peer: str) -> InlineConnection | None:
         """Borrow the connection for inline calls to a directly connected peer. May be called from any thread.
 
         The caller must return the connection to its pool after use.
@@ -91,12 +91,12 @@ class Dialer(ZeroMQTransport):
             return None
         return self.side.take(direct, target.endpoint)
 
-    def patience(self, timeout: float) -> float:
+    def prepare_to_sleep(self, timeout: float) -> float:
         # Sending to a socket may clear its descriptor's signal that something has arrived, so check here.
         used, self._used = self._used, {}
         for link in used:
-            link.look()
-        return super().patience(0.0 if self._heard else timeout)
+            link.check_readable()
+        return super().prepare_to_sleep(0.0 if self._readable else timeout)
 
     def fileno(self) -> int:
         """Return the poller's file descriptor. See `Poller.fileno`."""
@@ -109,27 +109,27 @@ class Dialer(ZeroMQTransport):
         Call `poll(0)` when that time has passed, or as soon as `fileno` becomes readable.
         """
         assert self._poller is not None, "start() must be called first"
-        timeout = self.patience(timeout)
+        timeout = self.prepare_to_sleep(timeout)
         return timeout if self._poller.park() else 0.0
 
     def receive(self, limit: int) -> list[Arrival]:
-        direct, room = self._direct, (limit + 1) // 2 if self._heard else limit
+        direct, room = self._direct, (limit + 1) // 2 if self._readable else limit
         arrived = direct.receive(room) if direct is not None and direct.readable else []
         size = 0
-        while self._heard and len(arrived) < limit and size < RECEIVE_BYTES:
-            link = next(iter(self._heard))
+        while self._readable and len(arrived) < limit and size < RECEIVE_BYTES:
+            link = next(iter(self._readable))
             # Read no more than a fair share from each link, so that none has to wait for the others.
-            share = max(1, (limit - len(arrived)) // len(self._heard))
-            frames, thrown, empty = link.receive(share)
-            del self._heard[link]
+            share = max(1, (limit - len(arrived)) // len(self._readable))
+            frames, discarded, empty = link.receive(share)
+            del self._readable[link]
             if not empty:
-                self._heard[link] = None
-            self._dropped["parts"] += thrown
+                self._readable[link] = None
+            self._dropped["parts"] += discarded
             if self._links.get(link.peer) is not link:
                 continue  # the link was replaced, and another process now has the peer's name
             route = link.peer.encode()
             for frame in frames:
-                if link.key and not self._door.believes(link.key, frame):
+                if link.key and not self._auth.may_send(link.key, frame):
                     self._dropped["forged"] += 1
                     continue
                 arrived.append((route, frame))
@@ -139,10 +139,10 @@ class Dialer(ZeroMQTransport):
     def close(self) -> None:
         self.side.close()
         super().close()
-        self._heard, self._used = {}, {}
+        self._readable, self._used = {}, {}
 
     def abandon(self) -> None:
         self.side.close()
         super().abandon()
         contexts.abandon()
-        self._heard, self._used = {}, {}
+        self._readable, self._used = {}, {}

@@ -21,10 +21,10 @@ from coord.system.descriptors import owned_socket
 from coord.transports import nonblocking
 from coord.transports.base import Arrival
 from coord.transports.poller import Poller
-from coord.transports.room import is_plenty
+from coord.transports.room import has_spare_descriptors
 
 #: The only frame sent on a libzmq connection that has a direct connection. Otherwise, it would look like a silent peer.
-BESIDE = b"\0direct"
+DIRECT_MARKER = b"\0direct"
 #: Added to the path of an endpoint, for the socket that accepts direct connections.
 _SUFFIX = ".direct"
 
@@ -58,7 +58,7 @@ class Connection:
     def _write(self, data: bytes) -> bool:
         assert self.socket is not None
         if self._unsent:
-            if len(self._unsent) > _BACKLOG_FRAMES * self._direct.longest:
+            if len(self._unsent) > _BACKLOG_FRAMES * self._direct.max_frame_bytes:
                 return False
             self._unsent += data
         elif (sent := nonblocking.send(self.socket, data)) < len(data):
@@ -93,26 +93,26 @@ class Connection:
         """
         unread = self._unread
         # Read nothing while complete frames are buffered, so that a flood stays in the sender's memory.
-        if (not unread or not self._cut(limit, arrived)) and self.socket is not None:
+        if (not unread or not self._split_frames(limit, arrived)) and self.socket is not None:
             data = self._direct.read(self.socket)
             if data:
                 size = len(data) - LENGTH.size
-                if not unread and 0 <= size <= self._direct.longest and LENGTH.unpack_from(data)[0] == size:
+                if not unread and 0 <= size <= self._direct.max_frame_bytes and LENGTH.unpack_from(data)[0] == size:
                     arrived.append((self.route, data[LENGTH.size :]))
                     return False
                 unread += data
-                return self._cut(limit, arrived) == limit
+                return self._split_frames(limit, arrived) == limit
             if data is not None:
                 self.close()
             return False
         return self.socket is not None
 
-    def _cut(self, limit: int, arrived: list[Arrival]) -> int:
+    def _split_frames(self, limit: int, arrived: list[Arrival]) -> int:
         """Move complete frames from the read buffer to `arrived`, and return how many were moved."""
         unread, count = self._unread, 0
         while count < limit and len(unread) >= LENGTH.size:
             (size,) = LENGTH.unpack_from(unread)
-            if size > self._direct.longest:
+            if size > self._direct.max_frame_bytes:
                 self._direct.dropped["oversize"] += 1
                 self.close()
             end = LENGTH.size + size
@@ -144,10 +144,10 @@ class Connection:
 class Direct:
     """Manages the connections that a transport serves on its own thread, bypassing libzmq."""
 
-    def __init__(self, poller: Poller, longest: int, dropped: dict[str, int], *, wanted: bool) -> None:
-        """Create an empty set. `longest` is the frame size limit in bytes, and `dropped` counts oversized frames. If
-        `wanted` is false, no direct connections are made."""
-        self.poller, self.longest, self.dropped = poller, longest, dropped
+    def __init__(self, poller: Poller, max_frame_bytes: int, dropped: dict[str, int], *, wanted: bool) -> None:
+        """Start with no connections. `dropped` counts oversized frames. If `wanted` is false, no direct connections are
+        made."""
+        self.poller, self.max_frame_bytes, self.dropped = poller, max_frame_bytes, dropped
         self.read = nonblocking.receiver()
         #: Connections that may have data to receive, in the order in which they are served.
         self.readable: dict[Connection, None] = {}
@@ -156,15 +156,15 @@ class Direct:
         #: The routes of the connections that came through the `attach` address.
         self.workers: set[bytes] = set()
         #: The routes of the connections that replace a connection to the ROUTER.
-        self._beside_libzmq: set[bytes] = set()
+        self._paired_routes: set[bytes] = set()
         self.wanted = wanted and sys.platform == "linux"
         self._connections: set[Connection] = set()
         self._numbers = itertools.count()
 
     @property
-    def beside(self) -> int:
+    def paired_count(self) -> int:
         """The number of incoming libzmq connections that have an accompanying direct connection."""
-        return len(self._beside_libzmq)
+        return len(self._paired_routes)
 
     def accept(self, connected: socket.socket, *, worker: bool) -> None:
         """Accept an incoming direct connection, or close it if it is not allowed.
@@ -174,12 +174,12 @@ class Direct:
         if _set_up(connected) and (connection := self._serve(Connection, connected)) is not None:
             if worker:
                 self.workers.add(connection.route)
-            elif not _is_side(connected):
-                self._beside_libzmq.add(connection.route)
+            elif not _is_inline(connected):
+                self._paired_routes.add(connection.route)
 
     def accept_worker(self, kind: type[Connection], connected: socket.socket) -> None:
         """Serve a connection to the `attach` address itself. `kind` is the class that implements its protocol."""
-        self.make_room(connected.fileno())
+        self.free_descriptors(connected.fileno())
         connected.setblocking(False)
         if (connection := self._serve(kind, connected)) is not None:
             self.workers.add(connection.route)
@@ -224,9 +224,9 @@ class Direct:
                 readable[connection] = None
         return arrived
 
-    def make_room(self, newest: int) -> None:
+    def free_descriptors(self, newest: int) -> None:
         """Close direct connections if file descriptors are running out. `newest` is the last accepted descriptor."""
-        if self.accepted and not is_plenty(newest, _CROWDED):
+        if self.accepted and not has_spare_descriptors(newest, _CROWDED):
             for connection in self.accepted.values():
                 if type(connection) is Connection:  # other connection types have no fallback
                     connection.hang_up()
@@ -237,7 +237,7 @@ class Direct:
         self.readable.pop(connection, None)
         self.accepted.pop(connection.route, None)
         self.workers.discard(connection.route)
-        self._beside_libzmq.discard(connection.route)
+        self._paired_routes.discard(connection.route)
 
     def close(self) -> None:
         for connection in list(self._connections):
@@ -252,13 +252,13 @@ class Direct:
         self.accepted.clear()
 
 
-def dial_side(endpoint: str) -> socket.socket | None:
+def dial_inline(endpoint: str) -> socket.socket | None:
     """Open a socket for inline calls to the process at a libzmq endpoint, or return None. The socket is bound to a
     name, so that the peer can distinguish it from an ordinary direct connection."""
     return _dial(endpoint, named=True)
 
 
-def _is_side(accepted: socket.socket) -> bool:
+def _is_inline(accepted: socket.socket) -> bool:
     try:
         return bool(accepted.getpeername())
     except OSError:
@@ -270,7 +270,7 @@ def _dial(endpoint: str, *, named: bool) -> socket.socket | None:
         opened = owned_socket(lambda: socket.socket(socket.AF_UNIX))
     except OSError:
         return None
-    return opened if _set_up(opened, name_beside(endpoint), named=named) else None
+    return opened if _set_up(opened, direct_address(endpoint), named=named) else None
 
 
 def _set_up(opened: socket.socket, connect_to: str = "", *, named: bool = False) -> bool:
@@ -278,7 +278,7 @@ def _set_up(opened: socket.socket, connect_to: str = "", *, named: bool = False)
     return False."""
     is_fit = False
     try:
-        if is_plenty(opened.fileno()):
+        if has_spare_descriptors(opened.fileno()):
             opened.setblocking(False)
             if named:
                 opened.bind("")  # the kernel assigns a name
@@ -299,7 +299,7 @@ def user_of(connected: socket.socket) -> int:
     return int(_CREDENTIALS.unpack(found)[1])
 
 
-def name_beside(endpoint: str) -> str:
+def direct_address(endpoint: str) -> str:
     """Return the address of the direct socket for `endpoint`. Access to it is as restricted as access to the endpoint.
 
     For a path, this is an adjacent path. Otherwise it is an abstract name, which is scoped to the network namespace

@@ -22,101 +22,101 @@ from coord.transports.base import STANDS_STILL, UNREACHABLE
 from coord.transports.poller import Poller
 from coord.transports.probe import Greeting
 
-#: Multiples of `patience`: the delay before redialling in case a packet was lost, the timeout for the peer's kernel,
+#: Multiples of `timeout`: the delay before redialling in case a packet was lost, the timeout for the peer's kernel,
 #: and the maximum delay of this thread for which silence still counts.
 REDIAL, UNANSWERED, LATE = 0.5, 3.0, 0.5
 #: The maximum number of times that the check restarts because this thread was delayed.
-ANEW_MAX = 3
+RESTARTS_MAX = 3
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class _Call:
+class _CheckConnection:
     greeting: Greeting
     dialled_at: float
     #: The deadline for the greeting. It is infinite until the connection is accepted.
     overdue_at: float = math.inf
 
 
-class Inquiry:
+class PauseCheck:
     """A single check of whether a peer is paused. It calls `report` at most once, and is finished when `due` is
     infinite."""
 
     def __init__(
         self,
         target: Target,
-        patience: float,
+        timeout: float,
         *,
         poller: Poller,
         clock: Callable[[], float],
         planned: Callable[[], None],
         report: Callable[[str], None],
     ) -> None:
-        """Start the check. `patience` is the time allowed for a greeting, in seconds, in addition to a round trip.
+        """Start the check. `timeout` is the time allowed for a greeting, in seconds, in addition to a round trip.
         `planned` is called when a poller callback changes `due`."""
-        self._target, self._patience = target, patience
+        self._target, self._timeout = target, timeout
         self._poller, self._clock, self._planned, self._report = poller, clock, planned, report
-        self._calls: list[_Call] = []
+        self._connections: list[_CheckConnection] = []
         #: When `run_timers` has something to do.
         self.due = math.inf
-        self._anew = 0
-        self._begin(clock())
+        self._restarts = 0
+        self._start(clock())
 
     def run_timers(self, now: float) -> None:
         if now < self.due:
             return
-        if now > self.due + LATE * self._patience:
+        if now > self.due + LATE * self._timeout:
             # A response may have been missed while this thread or this machine was paused.
             self.close()
-            self._anew += 1
-            if self._anew <= ANEW_MAX:
-                self._begin(now)
-        elif any(call.overdue_at <= now for call in self._calls):
+            self._restarts += 1
+            if self._restarts <= RESTARTS_MAX:
+                self._start(now)
+        elif any(connection.overdue_at <= now for connection in self._connections):
             self._end(STANDS_STILL)
-        elif now >= self._unanswered_at and all(call.overdue_at == math.inf for call in self._calls):
+        elif now >= self._unanswered_at and all(connection.overdue_at == math.inf for connection in self._connections):
             self._end(UNREACHABLE)
         else:
             self._dial(now)
 
     def close(self) -> None:
-        calls, self._calls = self._calls, []
-        for call in calls:
-            self._poller.forget(call.greeting.fileno())
-            call.greeting.close()
+        connections, self._connections = self._connections, []
+        for connection in connections:
+            self._poller.forget(connection.greeting.fileno())
+            connection.greeting.close()
         self.due = math.inf
 
     def _end(self, answer: str) -> None:
         self.close()
         self._report(answer)
 
-    def _begin(self, now: float) -> None:
-        self._unanswered_at = now + UNANSWERED * self._patience
+    def _start(self, now: float) -> None:
+        self._unanswered_at = now + UNANSWERED * self._timeout
         self._dial(now)
 
     def _dial(self, now: float) -> None:
         greeting = Greeting(self._target)
-        if not greeting.may_come:
+        if not greeting.is_connecting:
             # Nothing is listening (which `Probe` detects), or there is no descriptor, route or backlog space.
             greeting.close()
             self.close()
             return
-        call = _Call(greeting, now)
-        self._calls.append(call)
-        self._poller.watch(greeting.fileno(), partial(self._taken, call), select.POLLOUT)
+        connection = _CheckConnection(greeting, now)
+        self._connections.append(connection)
+        self._poller.watch(greeting.fileno(), partial(self._on_connect_result, connection), select.POLLOUT)
         self._plan(now)
 
-    def _taken(self, call: _Call) -> None:
+    def _on_connect_result(self, connection: _CheckConnection) -> None:
         """Handle the response of the peer's kernel to the connection attempt."""
-        if not call.greeting.introduce():
-            self._over()
+        if not connection.greeting.send_hello():
+            self._end_without_report()
             return
         now = self._clock()
         # Allow one more round trip for the greeting, estimated from the connection time.
-        call.overdue_at = now + (now - call.dialled_at) + self._patience
-        self._poller.watch(call.greeting.fileno(), self._over)
+        connection.overdue_at = now + (now - connection.dialled_at) + self._timeout
+        self._poller.watch(connection.greeting.fileno(), self._end_without_report)
         self._plan(now)
         self._planned()
 
-    def _over(self) -> None:
+    def _end_without_report(self) -> None:
         """End the check without reporting a pause.
 
         The peer has either sent a greeting or closed the connection. A proxy without a backend does the latter.
@@ -125,5 +125,5 @@ class Inquiry:
         self._planned()
 
     def _plan(self, now: float) -> None:
-        overdue = min(call.overdue_at for call in self._calls)
-        self.due = min(overdue, self._calls[-1].dialled_at + REDIAL * self._patience)
+        overdue = min(connection.overdue_at for connection in self._connections)
+        self.due = min(overdue, self._connections[-1].dialled_at + REDIAL * self._timeout)

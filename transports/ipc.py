@@ -97,7 +97,7 @@ class PathClaim:
         self._file = SocketFile(address.path)
         self._lock_path = f"{address.path}.lock"
         #: Where the socket is while it is hidden.
-        self._away = f"{address.path}.away"
+        self._hidden_path = f"{address.path}.away"
         self._lock_fd = -1
         #: The directory that a relative path starts from.
         self._base = None if os.path.isabs(address.path) else _identify(".")
@@ -111,7 +111,7 @@ class PathClaim:
             self._release_lock()
             raise ConfigurationError(_explain(address, field, error)) from error
         with contextlib.suppress(OSError):
-            SocketFile(self._away).remove_stale()
+            SocketFile(self._hidden_path).remove_stale()
 
     def listen(self) -> socket.socket:
         """Create the socket file and return its listening socket. Raises ConfigurationError."""
@@ -152,11 +152,11 @@ class PathClaim:
 
     @property
     def hidden(self) -> bool:
-        return self._file.path == self._away
+        return self._file.path == self._hidden_path
 
     def hide(self, hidden: bool) -> None:
         """Rename the socket file so that peers cannot find it, or restore its name. Existing connections stay open."""
-        self._file.move(self._away if hidden else self._address.path)
+        self._file.move(self._hidden_path if hidden else self._address.path)
 
     def release(self) -> None:
         """Remove the socket file and unlock the path. Call this after closing the socket."""

@@ -17,8 +17,8 @@ from coord.system.logs import Log
 from coord.transports import nonblocking
 from coord.transports.address import Address, Target
 from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, STILL, UP, PeerEvent
-from coord.transports.direct import BESIDE, Connection
-from coord.transports.inquiry import Inquiry
+from coord.transports.direct import DIRECT_MARKER, Connection
+from coord.transports.inquiry import PauseCheck
 from coord.transports.poller import Poller
 from coord.transports.probe import PENDING, REFUSED, Greeting, Probe
 
@@ -33,7 +33,7 @@ _EVENT = struct.Struct("=Hi")
 _KEYS_AT_ONE_END = "only one end of the connection has keys"
 _KEY_REJECTED = "it does not know this process's key"
 #: A CURVE server that cannot decrypt the first command closes the connection without a reply.
-_HANGS_UP = (
+_HANDSHAKE_INTERRUPTED = (
     "the connection keeps closing during the handshake; either this process has the wrong key for that member, or the "
     "network drops connections"
 )
@@ -72,7 +72,7 @@ class Services(NamedTuple):
     #: Make a direct connection to the peer, if possible.
     dial_directly: Callable[[str, Target], Connection | None]
     #: Called when there may be something to receive. If None, the transport polls the link periodically.
-    heard: Callable[[Link], None] | None = None
+    on_readable: Callable[[Link], None] | None = None
 
 
 class Link:
@@ -89,7 +89,7 @@ class Link:
         "_dial_pause",
         "_failed_keys",
         "_greeting",
-        "_inquiry",
+        "_pause_check",
         "_logged_why",
         "_monitor",
         "_probe",
@@ -137,7 +137,7 @@ class Link:
         self._resolve_pause = RESOLVE_PAUSE
         self._dial_at, self._dial_pause = math.inf, DIAL_PAUSE
         self._greeting: Greeting | None = None
-        self._inquiry: Inquiry | None = None
+        self._pause_check: PauseCheck | None = None
         #: The key with which the peer is, or was last, dialled; and the keys that failed since the last connection.
         self.key = b""
         self._failed_keys: set[bytes] = set()
@@ -173,22 +173,22 @@ class Link:
             self._services.resolve(self.address)
         if self._dial_at <= now and self._target is not None:
             self._open(self._target)
-        if self._inquiry is not None:
-            self._inquiry.run_timers(now)
+        if self._pause_check is not None:
+            self._pause_check.run_timers(now)
         self._update_due()
 
-    def doubt(self, patience: float) -> None:
-        """Check whether the peer is paused, as in `Transport.doubt`.
+    def check_paused(self, timeout: float) -> None:
+        """Check whether the peer is paused, as in `Transport.check_paused`.
 
         Only a target where the peer was reached before is checked, because silence elsewhere proves nothing. The link
         need not be connected, because libzmq drops a connection after a few seconds of silence.
         """
         if self._target is None or self._target != self.reached:
             return
-        self._end_inquiry()
-        self._inquiry = Inquiry(
+        self._end_pause_check()
+        self._pause_check = PauseCheck(
             self._target,
-            patience,
+            timeout,
             poller=self._services.poller,
             clock=self._services.clock,
             planned=self._update_due,
@@ -196,7 +196,7 @@ class Link:
         )
         self._update_due()
 
-    def look(self) -> None:
+    def check_readable(self) -> None:
         """Check for waiting frames. The descriptor does not signal frames that arrived before the socket's last use."""
         self._read_dealer()
 
@@ -204,27 +204,27 @@ class Link:
         """Return up to `limit` frames, the number of discarded multipart messages, and whether the socket was drained.
         libzmq delivers the parts of a message together, so reading never stops within a message."""
         frames: list[bytes] = []
-        thrown = 0
+        discarded = 0
         dealer = self._dealer
         if dealer is None:
-            return frames, thrown, True
+            return frames, discarded, True
         try:
-            while len(frames) + thrown < limit:
+            while len(frames) + discarded < limit:
                 if not _has_frame(dealer):
-                    return frames, thrown, True
+                    return frames, discarded, True
                 frame = dealer.recv(zmq.NOBLOCK, False)
                 if not frame.more:
                     frames.append(frame.bytes)
                     continue
-                thrown += 1
+                discarded += 1
                 while frame.more:
                     frame = dealer.recv(zmq.NOBLOCK, False)
         except zmq.ZMQError:
-            return frames, thrown, True
-        return frames, thrown, False
+            return frames, discarded, True
+        return frames, discarded, False
 
     def close(self) -> None:
-        self._end_inquiry()
+        self._end_pause_check()
         self._stop_probing()
         self._close_sockets()
         self.due = math.inf
@@ -242,13 +242,13 @@ class Link:
         """Open new sockets to `target`. The monitor is not reused, because it could still hold stale events."""
         # Probes of another target would prove nothing about the process that the old connection led to.
         self._stop_probing()
-        self._end_inquiry()
+        self._end_pause_check()
         self._dial_at = math.inf
         self._close_sockets()
         self._target = target
         known = self._services.keys_of(self.peer)
         if not known:
-            self._give_up(DENIED, "this process has no key for it")
+            self._report_failure(DENIED, "this process has no key for it")
             return
         self.key = next((key for key in known if key not in self._failed_keys), known[0])
         try:
@@ -262,7 +262,7 @@ class Link:
             self._services.poller.watch(descriptor(monitor), self._read_monitor)
             # The queue does not signal before the first attempt to read it, so that must come before the first event.
             _drain(monitor)
-            if self._services.heard is not None:
+            if self._services.on_readable is not None:
                 self._services.poller.watch(descriptor(dealer), self._read_dealer)
                 self._read_dealer()  # for the same reason
             dealer.connect(target.endpoint)
@@ -285,7 +285,7 @@ class Link:
             self._services.poller.forget(descriptor(monitor))
             # Empty it first: libzmq's thread may wait for room in it, and hold the lock that `disable_monitor` needs.
             _drain(monitor)
-        if self._services.heard is not None:
+        if self._services.on_readable is not None:
             self._services.poller.forget(descriptor(dealer))
         dealer.disable_monitor()
         if monitor is not None:
@@ -325,7 +325,7 @@ class Link:
         if kind == zmq.Event.HANDSHAKE_FAILED_AUTH:
             # The peer could decrypt the handshake, so there is no point in trying its other keys.
             self._close_sockets()
-            self._give_up(DENIED, _KEY_REJECTED)
+            self._report_failure(DENIED, _KEY_REJECTED)
             return True
         known = self._services.keys_of(self.peer)
         first = self.key not in self._failed_keys
@@ -335,13 +335,13 @@ class Link:
         self._close_sockets()
         if self._failed_keys.issuperset(known):
             self._failed_keys.clear()
-            self._ask_who_answers()
+            self._diagnose_handshake()
         else:
             self._resolve_at = self._services.clock()  # dial with the next key at once
             self._update_due()
         return True
 
-    def _ask_who_answers(self) -> None:
+    def _diagnose_handshake(self) -> None:
         """Read the peer's ZMTP greeting to diagnose a handshake that failed without an explicit rejection.
 
         The greeting shows whether the peer uses keys. A proxy without a backend sends no greeting at all.
@@ -365,9 +365,9 @@ class Link:
         if mechanism and (has_keys or self.key):
             self._dial_at = math.inf
             if has_keys and self.key:
-                self._give_up(INTERRUPTED, _HANGS_UP)
+                self._report_failure(INTERRUPTED, _HANDSHAKE_INTERRUPTED)
             else:
-                self._give_up(DENIED, _KEYS_AT_ONE_END)
+                self._report_failure(DENIED, _KEYS_AT_ONE_END)
         else:
             self._dial_later()
 
@@ -377,7 +377,7 @@ class Link:
             self._services.poller.forget(greeting.fileno())
             greeting.close()
 
-    def _give_up(self, kind: str, why: str) -> None:
+    def _report_failure(self, kind: str, why: str) -> None:
         """Report why the connection failed, and schedule a retry."""
         if why != self._logged_why:
             self._logged_why = why
@@ -386,8 +386,8 @@ class Link:
         self._schedule_lookup(always=True)
 
     def _read_dealer(self) -> None:
-        if self._dealer is not None and _has_frame(self._dealer) and self._services.heard is not None:
-            self._services.heard(self)
+        if self._dealer is not None and _has_frame(self._dealer) and self._services.on_readable is not None:
+            self._services.on_readable(self)
 
     def _connected(self) -> None:
         assert self._dealer is not None
@@ -402,7 +402,7 @@ class Link:
             self.direct = self._services.dial_directly(self.peer, self._target)
         if self.direct is not None:
             self._read_dealer()  # this makes the new connection usable
-            self.send(BESIDE)
+            self.send(DIRECT_MARKER)
         self._resolve_at = math.inf
         self._resolve_pause, self._dial_pause = RESOLVE_PAUSE, DIAL_PAUSE
         self._services.report(PeerEvent(UP, self.peer))
@@ -477,14 +477,14 @@ class Link:
                 self._services.poller.forget(probe.fileno())
             probe.close()
 
-    def _end_inquiry(self) -> None:
-        inquiry, self._inquiry = self._inquiry, None
-        if inquiry is not None:
-            inquiry.close()
+    def _end_pause_check(self) -> None:
+        pause_check, self._pause_check = self._pause_check, None
+        if pause_check is not None:
+            pause_check.close()
 
     def _update_due(self) -> None:
-        asks_at = math.inf if self._inquiry is None else self._inquiry.due
-        self.due = min(self._probe_at, self._resolve_at, self._dial_at, asks_at)
+        check_at = math.inf if self._pause_check is None else self._pause_check.due
+        self.due = min(self._probe_at, self._resolve_at, self._dial_at, check_at)
         self._services.planned(self.due)
 
 

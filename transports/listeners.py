@@ -18,10 +18,10 @@ from coord.errors import ConfigurationError
 from coord.system.descriptors import owned_socket
 from coord.system.logs import Log
 from coord.transports.address import Address, bind_endpoint, explain_bind
-from coord.transports.direct import Direct, name_beside
+from coord.transports.direct import Direct, direct_address
 from coord.transports.ipc import PathClaim, SocketFile
 from coord.transports.poller import Poller
-from coord.transports.room import is_scarce
+from coord.transports.room import descriptors_are_scarce
 from coord.transports.router import Router
 from coord.transports.zmtp import ZmtpConnection
 
@@ -31,7 +31,7 @@ _log = Log("coord.net")
 _CHECK_SECONDS = 0.5
 
 
-class _Acceptor:
+class _Listener:
     """Accepts connections on the background thread, and passes each connection to the `accepted` callback."""
 
     def __init__(self, poller: Poller, accepted: Callable[[socket.socket], None]) -> None:
@@ -70,12 +70,12 @@ class _Acceptor:
             listener.close()
 
 
-class _DirectAcceptor(_Acceptor):
+class _DirectListener(_Listener):
     """Accepts direct connections for a libzmq endpoint. If this socket is unavailable, frames go through libzmq."""
 
     def __init__(self, poller: Poller, accepted: Callable[[socket.socket], None], endpoint: str) -> None:
         super().__init__(poller, accepted)
-        self._name = name_beside(endpoint)
+        self._name = direct_address(endpoint)
         self._file = None if self._name.startswith("\0") else SocketFile(self._name)
 
     def listen(self) -> None:
@@ -100,12 +100,12 @@ class Listeners:
 
     def __init__(self, poller: Poller, direct: Direct) -> None:
         self._poller, self._direct = poller, direct
-        self._workers = _Acceptor(poller, partial(direct.accept_worker, ZmtpConnection))
+        self._workers = _Listener(poller, partial(direct.accept_worker, ZmtpConnection))
         self._attach_claim: PathClaim | None = None
         self._bind_claim: PathClaim | None = None
         self._router: Router | None = None
         #: By the claim on the endpoint's path; None for an endpoint that has no file.
-        self._beside: dict[PathClaim | None, _DirectAcceptor] = {}
+        self._direct_listeners: dict[PathClaim | None, _DirectListener] = {}
         self._check_at = -math.inf
 
     def attach(self, address: Address) -> str:
@@ -113,7 +113,7 @@ class Listeners:
         claim = self._attach_claim = PathClaim(address, "attach", private=True)
         self._workers.use(claim.listen())
         endpoint = bind_endpoint(address)[0]
-        self._listen_beside(endpoint, claim, workers=True)
+        self._listen_direct(endpoint, claim, workers=True)
         return endpoint
 
     def bind(self, address: Address, router: Router, *, direct: bool) -> str:
@@ -129,7 +129,7 @@ class Listeners:
             claim = self._bind_claim = PathClaim(address, "bind", private=False)
         if direct and (address.path or address.port):
             # First, because a peer dials it only once, right after libzmq has accepted its connection.
-            self._listen_beside(endpoint, claim, workers=False)
+            self._listen_direct(endpoint, claim, workers=False)
         try:
             bound = router.bind(endpoint, ipv6=ipv6, listener=claim.listen() if claim else None)
         except (OSError, zmq.ZMQError) as error:
@@ -137,13 +137,13 @@ class Listeners:
                 explain_bind(address, "bind", error.errno, error.strerror or str(error))
             ) from error
         if direct and not (address.path or address.port):
-            self._listen_beside(bound, None, workers=False)
+            self._listen_direct(bound, None, workers=False)
         return bound
 
-    def _listen_beside(self, endpoint: str, claim: PathClaim | None, *, workers: bool) -> None:
+    def _listen_direct(self, endpoint: str, claim: PathClaim | None, *, workers: bool) -> None:
         if self._direct.wanted:
             accepted = partial(self._direct.accept, worker=workers)
-            acceptor = self._beside[claim] = _DirectAcceptor(self._poller, accepted, endpoint)
+            acceptor = self._direct_listeners[claim] = _DirectListener(self._poller, accepted, endpoint)
             acceptor.listen()
 
     def rebind(self) -> None:
@@ -152,7 +152,7 @@ class Listeners:
         if attach is not None and (listener := attach.renew(closed=self._workers.socket is None)):
             self._workers.use(listener)
         replacement = bind.renew() if bind is not None else None
-        for claim, acceptor in self._beside.items():
+        for claim, acceptor in self._direct_listeners.items():
             if claim is None or claim.held:
                 acceptor.listen()
         if replacement is not None:
@@ -169,7 +169,7 @@ class Listeners:
         if claim is None or now < self._check_at:
             return
         self._check_at = now + _CHECK_SECONDS
-        hide = is_scarce()
+        hide = descriptors_are_scarce()
         if hide != claim.hidden:
             if hide:
                 _log.warning("This process has almost no file descriptors left, so its ipc address is unavailable.")
@@ -177,19 +177,19 @@ class Listeners:
 
     def close(self) -> None:
         """Stop accepting connections. The ROUTER closes its own socket."""
-        for acceptor in (self._workers, *self._beside.values()):
+        for acceptor in (self._workers, *self._direct_listeners.values()):
             acceptor.close()
 
     def release(self) -> None:
         """Remove the socket files and unlock their paths. Call this after closing all sockets."""
-        for acceptor in self._beside.values():
+        for acceptor in self._direct_listeners.values():
             acceptor.remove_file()
         for claim in filter(None, (self._attach_claim, self._bind_claim)):
             claim.release()
 
     def abandon(self) -> None:
         """Close the file descriptors in a forked child, without removing the parent's socket files."""
-        for acceptor in (self._workers, *self._beside.values()):
+        for acceptor in (self._workers, *self._direct_listeners.values()):
             acceptor.abandon()
         for claim in filter(None, (self._attach_claim, self._bind_claim)):
             claim.abandon()

@@ -52,7 +52,7 @@ class LinkFaults:
         assert all(0 <= p <= 1 for p in (self.loss, self.duplicate, self.reorder))
 
 
-class _Link:
+class _MemoryLink:
     """A one-way link between two members.
 
     The seed and the frame counter determine what happens to each frame. Removing a fault therefore has no effect on
@@ -103,16 +103,16 @@ class MemoryNetwork:
         self._faults = faults if faults is not None else LinkFaults()
         self._queue_frames = queue_frames
         self._gone_delay = gone_delay
-        self._links: dict[tuple[str, str], _Link] = {}
+        self._links: dict[tuple[str, str], _MemoryLink] = {}
         #: The number of times each name has joined or been killed. It is odd while the process is alive. Frames in
         #: flight to an earlier incarnation of their target are lost.
-        self._lives: dict[str, int] = {}
+        self._incarnations: dict[str, int] = {}
         #: Paused processes. They are alive and keep their connections, but send no greetings.
         self._stopped: set[str] = set()
         #: Pairs of names, in alphabetical order, that have received UP events for each other.
-        self._standing: set[tuple[str, str]] = set()
-        #: (when, tie-breaker in order of sending, source or "", target, the target's life, what)
-        self._under_way: list[tuple[float, int, str, str, int, Delivery]] = []
+        self._connected_pairs: set[tuple[str, str]] = set()
+        #: (when, tie-breaker in order of sending, source or "", target, the target's incarnation, what)
+        self._in_flight: list[tuple[float, int, str, str, int, Delivery]] = []
         self._pushed = 0
         #: The latest time given by a caller: when a fault that is set without a time begins or ends.
         self._now = 0.0
@@ -126,7 +126,7 @@ class MemoryNetwork:
         with self.lock:
             assert not self.alive(name), f"{name} is already running"
             self._now = max(self._now, now)
-            self._lives[name] = self._lives.get(name, 0) + 1
+            self._incarnations[name] = self._incarnations.get(name, 0) + 1
             self._connect(now)
 
     def kill(self, now: float, name: str) -> None:
@@ -134,14 +134,14 @@ class MemoryNetwork:
         nothing."""
         with self.lock:
             assert self.alive(name), f"{name} is not running"
-            for other in sorted(self._lives):
+            for other in sorted(self._incarnations):
                 pair = min(name, other), max(name, other)
-                if pair in self._standing and self.connected(name, other):
+                if pair in self._connected_pairs and self.connected(name, other):
                     at = now + self._delay(name, other)
                     self._push_event(at, other, PeerEvent(DOWN, name))
                     self._push_event(at + self._gone_delay, other, PeerEvent(GONE, name))
-                self._standing.discard(pair)
-            self._lives[name] += 1
+                self._connected_pairs.discard(pair)
+            self._incarnations[name] += 1
             self._stopped.discard(name)
             self._transports.pop(name, None)
 
@@ -154,15 +154,15 @@ class MemoryNetwork:
         with self.lock:
             self._stopped.discard(name)
 
-    def doubt(self, now: float, name: str, peer: str, patience: float) -> None:
-        """Simulate a call of `Transport.doubt` by the process `name`."""
+    def check_paused(self, now: float, name: str, peer: str, timeout: float) -> None:
+        """Simulate a call of `Transport.check_paused` by the process `name`."""
         with self.lock:
-            why = self._fate(name, peer)
+            why = self._check_result(name, peer)
             if why:
-                wait = patience if why == STANDS_STILL else UNANSWERED * patience
+                wait = timeout if why == STANDS_STILL else UNANSWERED * timeout
                 self._push_event(now + wait, name, PeerEvent(STILL, peer, why))
 
-    def _fate(self, name: str, peer: str) -> str:
+    def _check_result(self, name: str, peer: str) -> str:
         """Return the result that `name` would get from checking `peer` now, or "" if there is nothing to report."""
         if self.alive(peer) and self.connected(name, peer):
             return STANDS_STILL if peer in self._stopped else ""
@@ -170,7 +170,7 @@ class MemoryNetwork:
 
     def alive(self, name: str) -> bool:
         with self.lock:
-            return self._lives.get(name, 0) % 2 == 1
+            return self._incarnations.get(name, 0) % 2 == 1
 
     def connected(self, one: str, other: str) -> bool:
         """Return whether both processes are alive and neither direction between them is cut."""
@@ -223,21 +223,21 @@ class MemoryNetwork:
         arrived: list[tuple[str, str, Delivery]] = []
         with self.lock:
             self._now = max(self._now, now)
-            while self._under_way and self._under_way[0][0] <= now:
-                at, order, source, target, life, what = heapq.heappop(self._under_way)
+            while self._in_flight and self._in_flight[0][0] <= now:
+                at, order, source, target, incarnation, what = heapq.heappop(self._in_flight)
                 if source:
                     link = self._link(source, target)
                     if at < link.clogged_until and not link.cut:
-                        heapq.heappush(self._under_way, (link.clogged_until, order, source, target, life, what))
+                        heapq.heappush(self._in_flight, (link.clogged_until, order, source, target, incarnation, what))
                         continue
                     link.in_flight -= 1
                     if link.cut:
                         self.dropped["cut"] += 1
                         continue
-                if self._lives[target] != life:
+                if self._incarnations[target] != incarnation:
                     self.dropped["not_connected"] += bool(source)
                     continue
-                if isinstance(what, PeerEvent) and not self._holds(what, target):
+                if isinstance(what, PeerEvent) and not self._is_still_valid(what, target):
                     continue
                 arrived.append((source, target, what))
         return arrived
@@ -245,7 +245,7 @@ class MemoryNetwork:
     def next_due(self) -> float | None:
         """Return when the next frame or event arrives, or None if nothing is in flight."""
         with self.lock:
-            return self._under_way[0][0] if self._under_way else None
+            return self._in_flight[0][0] if self._in_flight else None
 
     # -----------------------------------------------------------------------------------------------------------------
     # Faults. Each stays in effect until it is changed.
@@ -272,7 +272,7 @@ class MemoryNetwork:
         """Replace all cuts with a partition into `groups`. A process that has joined but is in no group is isolated."""
         with self.lock:
             side = {name: number for number, group in enumerate(groups) for name in group}
-            names = sorted({*self._lives, *side})
+            names = sorted({*self._incarnations, *side})
             for source in names:
                 for target in names:
                     if source != target:
@@ -282,7 +282,7 @@ class MemoryNetwork:
     def isolate(self, name: str) -> None:
         """Partition `name` from all other processes, in both directions."""
         with self.lock:
-            for other in sorted(self._lives):
+            for other in sorted(self._incarnations):
                 if other != name:
                     self.cut(name, other)
                     self.cut(other, name)
@@ -320,34 +320,34 @@ class MemoryNetwork:
 
     def _connect(self, now: float) -> None:
         """Send UP events to every pair of processes that has become connected."""
-        names = sorted(self._lives)
+        names = sorted(self._incarnations)
         for pair in itertools.combinations(names, 2):
-            if pair not in self._standing and self.connected(*pair):
-                self._standing.add(pair)
+            if pair not in self._connected_pairs and self.connected(*pair):
+                self._connected_pairs.add(pair)
                 for one, other in (pair, pair[::-1]):
                     self._push_event(now + self._delay(other, one), one, PeerEvent(UP, other))
 
-    def _holds(self, event: PeerEvent, target: str) -> bool:
+    def _is_still_valid(self, event: PeerEvent, target: str) -> bool:
         """Return whether `event` is still valid for `target`. Only STILL and GONE events can become invalid."""
         if event.kind == STILL:
-            return event.why == self._fate(target, event.peer)
+            return event.why == self._check_result(target, event.peer)
         return event.kind != GONE or self._refuses(event.peer, target)
 
     def _refuses(self, peer: str, target: str) -> bool:
         """Return whether `target` can detect that `peer` is gone, because the peer's machine refuses connections."""
         return not self.alive(peer) and not self._link(peer, target).cut and not self._link(target, peer).cut
 
-    def _link(self, source: str, target: str) -> _Link:
+    def _link(self, source: str, target: str) -> _MemoryLink:
         link = self._links.get((source, target))
         if link is None:
             keyed = repr((self._seed, source, target)).encode()
-            link = self._links[source, target] = _Link(hashlib.blake2b(keyed, digest_size=_DRAWS.size))
+            link = self._links[source, target] = _MemoryLink(hashlib.blake2b(keyed, digest_size=_DRAWS.size))
         return link
 
     def _delay(self, source: str, target: str) -> float:
         return (self._link(source, target).faults or self._faults).delay
 
-    def _push_frame(self, at: float, source: str, target: str, link: _Link, frame: bytes) -> None:
+    def _push_frame(self, at: float, source: str, target: str, link: _MemoryLink, frame: bytes) -> None:
         link.in_flight += 1
         self._push(max(at, link.clogged_until), source, target, frame)
 
@@ -355,11 +355,11 @@ class MemoryNetwork:
         self._push(at, "", target, event)
 
     def _push(self, at: float, source: str, target: str, what: Delivery) -> None:
-        heapq.heappush(self._under_way, (at, self._pushed, source, target, self._lives[target], what))
+        heapq.heappush(self._in_flight, (at, self._pushed, source, target, self._incarnations[target], what))
         self._pushed += 1
         transport = self._transports.get(target)
         if transport is not None:
-            transport.look_again()
+            transport.notify()
 
 
 class MemoryTransport:
@@ -455,10 +455,10 @@ class MemoryTransport:
             self._events.clear()
             return taken
 
-    def doubt(self, peer: str, patience: float) -> None:
+    def check_paused(self, peer: str, timeout: float) -> None:
         with self._network.lock:
             if peer in self._up:
-                self._network.doubt(self._clock(), self._name, peer, patience)
+                self._network.check_paused(self._clock(), self._name, peer, timeout)
 
     def wake(self) -> None:
         with self._changed:
@@ -505,7 +505,7 @@ class MemoryTransport:
             self._dropped["queue_full"] += 1
         self._changed.notify_all()
 
-    def look_again(self) -> None:
+    def notify(self) -> None:
         """Wake `poll`, because a new delivery may be due earlier. The network calls this while holding its lock."""
         self._changed.notify_all()
 

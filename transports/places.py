@@ -13,7 +13,7 @@ from coord.errors import ConfigurationError
 from coord.transports.address import IPC_PATH_BYTES_MAX
 
 #: The per-user directory. Its path is fixed, so that all of the user's processes find it in any environment.
-_OF_USER = "/tmp/coord-{uid}"
+_USER_DIRECTORY = "/tmp/coord-{uid}"
 #: A socket may have a lock file next to it, whose name is this many bytes longer.
 _SUFFIX_BYTES = len(".lock")
 #: The errors from file systems that do not support sockets, such as a virtual machine's shared directories.
@@ -26,7 +26,7 @@ def place_of(directory: str, name: str) -> str:
     Every process of this user gets the same path. Raise ConfigurationError if there is no usable location.
     """
     wanted = os.path.join(directory, name)
-    if _fits(wanted) and (_is_socket(wanted) or _takes_sockets(directory)):
+    if _fits(wanted) and (_is_socket(wanted) or _supports_sockets(directory)):
         return wanted
     return f"{_directory_of_user(directory, name)}/{_outside_name(directory, name)}"
 
@@ -37,7 +37,7 @@ def find_socket(directory: str, name: str) -> str:
     Unlike `place_of`, this function creates no file in `directory`.
     """
     wanted = os.path.join(directory, name)
-    outside = f"{_OF_USER.format(uid=os.getuid())}/{_outside_name(directory, name)}"
+    outside = f"{_USER_DIRECTORY.format(uid=os.getuid())}/{_outside_name(directory, name)}"
     if _fits(wanted) and (_is_socket(wanted) or not _is_socket(outside)):
         return wanted
     return f"{_directory_of_user(directory, name)}/{_outside_name(directory, name)}"
@@ -61,7 +61,7 @@ def _is_socket(path: str) -> bool:
         return False
 
 
-def _takes_sockets(directory: str) -> bool:
+def _supports_sockets(directory: str) -> bool:
     """Test whether `directory` supports sockets. If it does not exist yet, test its closest existing ancestor."""
     while not os.path.isdir(directory) and directory != os.path.dirname(directory):
         directory = os.path.dirname(directory)
@@ -83,7 +83,7 @@ def restore_directory(path: str) -> None:
 
     No other directory is ever created. May raise OSError.
     """
-    if os.path.dirname(path) == _OF_USER.format(uid=os.getuid()):
+    if os.path.dirname(path) == _USER_DIRECTORY.format(uid=os.getuid()):
         _make_private(os.path.dirname(path))
 
 
@@ -96,7 +96,7 @@ def _make_private(path: str) -> None:
 
 
 def _directory_of_user(directory: str, name: str) -> str:
-    found = _OF_USER.format(uid=os.getuid())
+    found = _USER_DIRECTORY.format(uid=os.getuid())
     try:
         _make_private(found)
     except OSError as error:

@@ -43,7 +43,7 @@ class Poller:
             # Each write to an eventfd is an edge, and it never fills up, so it need not be read.
             self._poll.register(self._ends.read_fd, select.EPOLLIN | select.EPOLLET)
         else:
-            self.watch(self._ends.read_fd, self._swallow)
+            self.watch(self._ends.read_fd, self._drain_wakeups)
 
     def watch(self, fd: int, handler: Callable[[], None], events: int = select.POLLIN) -> None:
         """Call `handler` from `poll` whenever `fd` is ready. Replaces any earlier handler for `fd`."""
@@ -113,7 +113,7 @@ class Poller:
         if ends is not None:
             ends.close()
 
-    def _swallow(self) -> None:
+    def _drain_wakeups(self) -> None:
         if self._ends is not None:
             with contextlib.suppress(BlockingIOError):
                 os.read(self._ends.read_fd, 4096)

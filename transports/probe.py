@@ -28,7 +28,7 @@ _HELLO = b"\xff" + bytes(7) + b"\x01\x7f"
 _VERSION, _MECHANISM = b"\x03", slice(12, 32)
 
 
-class _Attempt:
+class _ConnectAttempt:
     """A single non-blocking connection attempt."""
 
     def __init__(self, target: Target) -> None:
@@ -57,33 +57,33 @@ class _Attempt:
             self._socket = None
 
 
-class Probe(_Attempt):
+class Probe(_ConnectAttempt):
     """Checks whether a process is listening at a target. The probe stays open only if its initial verdict is PENDING.
     The listener sees a connection that sends nothing."""
 
     def __init__(self, target: Target) -> None:
         super().__init__(target)
-        self.verdict = PENDING if self._code == errno.EINPROGRESS else _judge(self._code)
+        self.verdict = PENDING if self._code == errno.EINPROGRESS else _verdict_for(self._code)
         if self.verdict is not PENDING:
             self.close()
 
     def decide(self) -> None:
         """Set `verdict` from the result of the connection attempt. Call this when the descriptor is writable."""
         assert self._socket is not None
-        self.verdict = _judge(self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+        self.verdict = _verdict_for(self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
 
 
-class Greeting(_Attempt):
+class Greeting(_ConnectAttempt):
     """Checks whether libzmq responds at a target. libzmq sends a greeting as soon as it accepts a connection."""
 
-    _heard = b""
+    _received = b""
 
     @property
-    def may_come(self) -> bool:
+    def is_connecting(self) -> bool:
         """Whether the connection is established or in progress."""
         return self.is_open and self._code in (0, errno.EINPROGRESS)
 
-    def introduce(self) -> bool:
+    def send_hello(self) -> bool:
         """Send the first bytes of a ZMTP greeting, and return False if the connection failed.
 
         Some proxies forward a connection only after receiving data. Call this when the descriptor is writable.
@@ -103,14 +103,14 @@ class Greeting(_Attempt):
         assert self._socket is not None
         try:
             piece = self._socket.recv(_MECHANISM.stop)
-            if piece.startswith(b"\xff") and not self._heard:
+            if piece.startswith(b"\xff") and not self._received:
                 self._socket.send(_HELLO + _VERSION, NO_SIGNAL)  # the rest comes only after that
         except OSError:
             return b""
-        self._heard += piece
-        if not piece or not self._heard.startswith(b"\xff"):
+        self._received += piece
+        if not piece or not self._received.startswith(b"\xff"):
             return b""
-        return self._heard[_MECHANISM].rstrip(b"\0") if len(self._heard) >= _MECHANISM.stop else None
+        return self._received[_MECHANISM].rstrip(b"\0") if len(self._received) >= _MECHANISM.stop else None
 
 
 def somebody_listens(target: Target) -> bool:
@@ -121,5 +121,5 @@ def somebody_listens(target: Target) -> bool:
         return dialler.connect_ex(target.sockaddr) in (0, errno.EAGAIN)
 
 
-def _judge(code: int | None) -> str:
+def _verdict_for(code: int | None) -> str:
     return REFUSED if code in _REFUSALS else NO_EVIDENCE

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from coord.transports.address import Address, Target, look_up
 
 
-class Resolver:
+class AddressResolver:
     """Resolves addresses sequentially, on a daemon thread that runs only while lookups are pending.
 
     At most one lookup per peer is queued, so the queues are bounded by the number of peers. A lookup cannot be
@@ -24,18 +24,18 @@ class Resolver:
         #: Called from the thread after each answer. Must be safe at any time.
         self._notify = notify
         self._lock = threading.Lock()
-        self._questions: deque[Address] = deque()
-        #: Completed lookups, for `answers` to return.
+        self._pending: deque[Address] = deque()
+        #: Completed lookups, for `results` to return.
         self.found: deque[tuple[Address, list[Target], str]] = deque()
         self._running = False
         self._closed = False
 
-    def ask(self, address: Address) -> None:
-        """Queue a lookup of `address` without blocking. `answers` will return the result."""
+    def submit(self, address: Address) -> None:
+        """Queue a lookup of `address` without blocking. `results` will return the result."""
         with self._lock:
-            if self._closed or address in self._questions:
+            if self._closed or address in self._pending:
                 return
-            self._questions.append(address)
+            self._pending.append(address)
             if self._running:
                 return
             self._running = True
@@ -44,11 +44,11 @@ class Resolver:
         except RuntimeError as error:  # no thread can start: there are too many, or the interpreter is ending
             with self._lock:
                 self._running = False
-                self.found.extend((question, [], str(error)) for question in self._questions)
-                self._questions.clear()
+                self.found.extend((pending, [], str(error)) for pending in self._pending)
+                self._pending.clear()
             self._notify()
 
-    def answers(self) -> list[tuple[Address, list[Target], str]]:
+    def results(self) -> list[tuple[Address, list[Target], str]]:
         """Return the lookups that have completed since the last call.
 
         Each result is a tuple of the address, its targets, and the reason for the failure if there are no targets.
@@ -62,15 +62,15 @@ class Resolver:
         """Discard all pending lookups, without waiting for a lookup that is in progress."""
         with self._lock:
             self._closed = True
-            self._questions.clear()
+            self._pending.clear()
 
     def _run(self) -> None:
         while True:
             with self._lock:
-                if not self._questions:
+                if not self._pending:
                     self._running = False
                     return
-                address = self._questions.popleft()
+                address = self._pending.popleft()
             targets: list[Target] = []
             reason = "the host name does not resolve to any address"
             try:

@@ -16,7 +16,7 @@ CONTEXT = 12
 #: The file descriptors needed to bind a TCP address, including libzmq's lookup of the network interfaces.
 BIND = 2
 #: The ROUTER's Unix socket is hidden while fewer than this many file descriptors are free.
-_FEW = 32
+_FREE_MIN = 32
 
 
 def check_room(count: int) -> None:
@@ -30,13 +30,13 @@ def _open_one() -> int:
     return os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
 
 
-def is_plenty(newest: int, share: float = 0.25) -> bool:
+def has_spare_descriptors(newest: int, share: float = 0.25) -> bool:
     """Return whether less than `share` of the file descriptor limit is in use, judging by the `newest` descriptor."""
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return limit == resource.RLIM_INFINITY or newest < limit * share
 
 
-def is_scarce() -> bool:
+def descriptors_are_scarce() -> bool:
     """Return whether few file descriptors are left. The lowest free number shows how many are in use."""
     try:
         lowest = _open_one()
@@ -45,4 +45,4 @@ def is_scarce() -> bool:
     with contextlib.suppress(OSError):
         os.close(lowest)
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return limit != resource.RLIM_INFINITY and lowest >= limit - min(_FEW, limit // 8)
+    return limit != resource.RLIM_INFINITY and lowest >= limit - min(_FREE_MIN, limit // 8)

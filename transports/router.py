@@ -14,9 +14,9 @@ from typing import Any
 import zmq
 
 from coord.transports.base import Arrival
-from coord.transports.callers import Callers, source_of
-from coord.transports.curve import Door
-from coord.transports.direct import BESIDE
+from coord.transports.callers import IncomingConnections, source_of
+from coord.transports.curve import Authenticator
+from coord.transports.direct import DIRECT_MARKER
 from coord.transports.link import descriptor
 from coord.transports.poller import Poller
 from coord.transports.room import BIND, check_room
@@ -44,16 +44,16 @@ class Router:
     def __init__(
         self,
         router: zmq.Socket[bytes],
-        callers: Callers,
-        door: Door,
+        incoming: IncomingConnections,
+        auth: Authenticator,
         poller: Poller,
         *,
-        longest: int,
+        max_frame_bytes: int,
         dropped: dict[str, int],
         clock: Callable[[], float],
     ) -> None:
-        """Configure the socket. `longest` is the frame size limit in bytes, and `dropped` counts discarded frames."""
-        self._socket, self._callers, self._door = router, callers, door
+        """Configure the socket. `dropped` counts discarded frames."""
+        self._socket, self._incoming, self._auth = router, incoming, auth
         self._dropped, self._clock = dropped, clock
         # Bypass pyzmq's Python layer, which takes longer than the calls themselves.
         plain: Any = super(zmq.Socket, router)
@@ -72,9 +72,9 @@ class Router:
         router.setsockopt(zmq.SNDHWM, REPLIES_QUEUED)
         # Otherwise a reply to a connection that is gone, or that does not read, would be dropped silently.
         router.setsockopt(zmq.ROUTER_MANDATORY, 1)
-        router.setsockopt(zmq.MAXMSGSIZE, door.longest(longest))
+        router.setsockopt(zmq.MAXMSGSIZE, auth.frame_limit(max_frame_bytes))
         router.setsockopt(zmq.ROUTER_HANDOVER, 0)
-        poller.watch(callers.fd, callers.read)
+        poller.watch(incoming.fd, incoming.read)
         poller.watch(descriptor(router), self._on_ready)
 
     def bind(self, endpoint: str, *, ipv6: bool = False, listener: socket.socket | None = None) -> str:
@@ -91,13 +91,13 @@ class Router:
             router.bind(endpoint)
         finally:
             router.setsockopt(zmq.USE_FD, -1)
-        self._callers.read()
+        self._incoming.read()
         return router.getsockopt_string(zmq.LAST_ENDPOINT)
 
     def rebind(self, listener: socket.socket) -> None:
         """Replace the listening socket. libzmq closes the old socket's connections, and the peers reconnect."""
         endpoint = self._socket.getsockopt_string(zmq.LAST_ENDPOINT)
-        self._callers.forget_all()
+        self._incoming.forget_all()
         self._socket.unbind(endpoint)
         self.bind(endpoint, listener=listener)
         self.readable = True  # these calls may have cleared the descriptor's signal
@@ -107,7 +107,7 @@ class Router:
         frames: list[Arrival] = []
         if self._clock() - self._behind_since > FLOOD_AFTER:
             return self._receive_flood(limit)
-        receive, get, door, heard = self._receive, self._get, self._door, self._callers.heard
+        receive, get, auth, active = self._receive, self._get, self._auth, self._incoming.active
         size = 0
         try:
             for _ in range(limit * PARTS_PER_FRAME):
@@ -116,12 +116,12 @@ class Router:
                 else:
                     route = receive(_NOBLOCK)  # libzmq's id of the connection, which does not say who sent this
                     # A `zmq.Frame` costs more than the copy, and is needed only to identify the connection.
-                    is_known = route in heard and (route in door.identified or not door.locked)
+                    is_known = route in active and (route in auth.identified or not auth.has_keys)
                     data = receive(_NOBLOCK) if is_known else self._identify(route).bytes
                     if get(_RECEIVE_MORE):
                         self._dropped["parts"] += 1
                         self._discarding = True
-                    elif data != BESIDE and door.accepts(route, data):
+                    elif data != DIRECT_MARKER and auth.accepts(route, data):
                         frames.append((route, data))
                         size += len(data)
                         if len(frames) == limit or size >= RECEIVE_BYTES:
@@ -140,9 +140,9 @@ class Router:
     def _identify(self, route: bytes) -> zmq.Frame:
         """Receive the frame that follows `route`, and record its connection's file descriptor and public key."""
         frame: zmq.Frame = self._receive(_NOBLOCK, False)
-        if route not in self._callers.heard:
-            self._callers.heard[route] = source_of(frame)
-        self._door.identify(route, frame)
+        if route not in self._incoming.active:
+            self._incoming.active[route] = source_of(frame)
+        self._auth.identify(route, frame)
         return frame
 
     def _all_read(self) -> None:
@@ -168,7 +168,7 @@ class Router:
                     self._discarding = True
                 elif number > FLOOD_SHARE:
                     self._dropped["flood"] += 1
-                elif (data := frame.bytes) != BESIDE and self._door.accepts(route, data):
+                elif (data := frame.bytes) != DIRECT_MARKER and self._auth.accepts(route, data):
                     frames.append((route, data))
                     size += len(data)
                     if len(frames) == limit or size >= RECEIVE_BYTES:

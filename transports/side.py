@@ -14,23 +14,25 @@ from collections import deque
 from collections.abc import Callable
 
 from coord.transports import nonblocking
-from coord.transports.direct import LENGTH, Connection, dial_side
+from coord.transports.direct import LENGTH, Connection, dial_inline
 
 #: The minimum seconds from the start of the last call until another connection is dialled. This limits inline calls to
 #: one at a time, and leaves a slow member to the background thread for a while.
-REST = 1.0
+REDIAL_SECONDS = 1.0
 
 
-class SideConnection:
+class InlineConnection:
     """A connection for inline calls.
 
     It is used by one thread at a time, and is closed when the last reference to it is dropped.
     """
 
-    def __init__(self, connected: socket.socket, beside: Connection, longest: int, clock: Callable[[], float]) -> None:
-        self._socket, self._longest, self._clock = connected, longest, clock
+    def __init__(
+        self, connected: socket.socket, main_connection: Connection, max_frame_bytes: int, clock: Callable[[], float]
+    ) -> None:
+        self._socket, self._max_frame_bytes, self._clock = connected, max_frame_bytes, clock
         #: The background thread's connection to the same process.
-        self.beside = beside
+        self.main_connection = main_connection
         self._read = nonblocking.receiver()
         self._poll = select.poll()
         self._poll.register(connected, select.POLLIN)
@@ -49,7 +51,7 @@ class SideConnection:
             unread += piece
             if len(unread) >= LENGTH.size:
                 (size,) = LENGTH.unpack_from(unread)
-                if size > self._longest:
+                if size > self._max_frame_bytes:
                     break
                 if len(unread) == LENGTH.size + size:
                     return bytes(unread[LENGTH.size :])
@@ -66,37 +68,43 @@ class SideConnection:
         self._socket.close()
 
 
-class Side:
+class InlineConnectionPool:
     """A pool that holds a client's single connection for inline calls.
 
     It is thread-safe, because each step is a single atomic call.
     """
 
-    def __init__(self, longest: int, clock: Callable[[], float]) -> None:
-        """Create an empty pool. `longest` is the frame size limit in bytes."""
-        self._longest, self._clock = longest, clock
-        self._spare: deque[SideConnection] = deque(maxlen=1)
+    def __init__(self, max_frame_bytes: int, clock: Callable[[], float]) -> None:
+        self._max_frame_bytes, self._clock = max_frame_bytes, clock
+        self._spare: deque[InlineConnection] = deque(maxlen=1)
         self._dial_at = -math.inf
         self._closed = False
 
-    def take(self, beside: Connection, endpoint: str) -> SideConnection | None:
-        """Borrow a connection to the same process as `beside`, at the libzmq `endpoint`. Return None if unavailable."""
+    def take(self, main_connection: Connection, endpoint: str) -> InlineConnection | None:
+        """Borrow a connection to the process that `main_connection` leads to, at the libzmq `endpoint`.
+
+        Return None if no connection is available.
+        """
         now, taken = self._clock(), None
         try:
             taken = self._spare.pop()
         except IndexError:
             if now < self._dial_at:
                 return None
-        self._dial_at = now + REST
-        if taken is not None and taken.beside is beside:
+        self._dial_at = now + REDIAL_SECONDS
+        if taken is not None and taken.main_connection is main_connection:
             return taken
         try:
-            connected = dial_side(endpoint)
-            return None if connected is None else SideConnection(connected, beside, self._longest, self._clock)
+            connected = dial_inline(endpoint)
+            return (
+                None
+                if connected is None
+                else InlineConnection(connected, main_connection, self._max_frame_bytes, self._clock)
+            )
         except OSError:
             return None
 
-    def put_back(self, connection: SideConnection) -> None:
+    def put_back(self, connection: InlineConnection) -> None:
         """Return a borrowed connection after a complete exchange."""
         self._spare.append(connection)
         if self._closed:

@@ -26,14 +26,14 @@ from coord.system import forks
 from coord.system.logs import Log, clean_up
 from coord.transports.address import Address, Target, look_up, parse_bind, parse_peers
 from coord.transports.base import Arrival, PeerEvent
-from coord.transports.callers import Callers
+from coord.transports.callers import IncomingConnections
 from coord.transports.contexts import new_context, terminate
-from coord.transports.curve import Door, Keyring
+from coord.transports.curve import Authenticator, Keyring
 from coord.transports.direct import Connection, Direct
 from coord.transports.link import Link, Services, milliseconds
 from coord.transports.listeners import Listeners
 from coord.transports.poller import Poller
-from coord.transports.resolver import Resolver
+from coord.transports.resolver import AddressResolver
 from coord.transports.router import Router
 
 #: Earlier versions let an unauthenticated peer crash the process (CVE-2020-15166 and older issues).
@@ -43,9 +43,9 @@ CONNECT_TIMEOUT_MS = 2000
 #: A peer sends back only rejections of a few hundred bytes. These constants are their size limit, their queue limit,
 #: the seconds between checks, and the number read from each peer per check.
 DEALER_FRAME_BYTES_MAX = 4096
-ANSWERS_QUEUED = 256
-ANSWERS_PAUSE = 0.1
-ANSWERS_TAKEN = 16
+REJECTIONS_QUEUED = 256
+REJECTIONS_CHECK_SECONDS = 0.1
+REJECTIONS_PER_CHECK = 16
 #: Events that the owner has not taken; the oldest are dropped first. They are hints, so that does no harm.
 EVENTS_MAX = 1024
 
@@ -120,7 +120,7 @@ class ZeroMQTransport:
                 f"attach: {attach!r} is not an ipc address. Use an address such as ipc:///run/app/coord"
             )
         self._dropped = dict.fromkeys(REASONS, 0)
-        self._door = Door(keys, name_of, self._dropped)
+        self._auth = Authenticator(keys, name_of, self._dropped)
         self._max_frame_bytes = max_frame_bytes
         self._queue_frames = queue_frames
         self._heartbeat_interval = heartbeat_interval
@@ -136,15 +136,15 @@ class ZeroMQTransport:
         self._router: Router | None = None
         self._direct: Direct | None = None
         self._poller: Poller | None = None
-        self._resolver: Resolver | None = None
+        self._resolver: AddressResolver | None = None
         self._listeners: Listeners | None = None
-        self._callers: Callers | None = None
+        self._incoming: IncomingConnections | None = None
         self._links: dict[str, Link] = {}
         self._orphans: dict[str, Link] = {}
         #: The earliest time at which a link's timer is due.
         self._links_due = math.inf
         #: When to check next for what peers sent back.
-        self._answers_at = -math.inf
+        self._rejections_at = -math.inf
         self._events: deque[PeerEvent] = deque(maxlen=EVENTS_MAX)
         self._unreachable_logged: set[str] = set()
         self._pid = os.getpid()
@@ -180,7 +180,7 @@ class ZeroMQTransport:
         try:
             self._poller = Poller()
             self._poller.wake()  # so that a `wake` that came before this is not lost
-            self._resolver = Resolver(self._poller.wake)
+            self._resolver = AddressResolver(self._poller.wake)
             self._direct = Direct(self._poller, self._max_frame_bytes, self._dropped, wanted=self._wants_direct)
             self._context = self._take_context()
             _open.add(self)
@@ -217,11 +217,11 @@ class ZeroMQTransport:
             steps.append(self._listeners.close)
         if self._direct is not None:
             steps.append(self._direct.close)
-        if self._callers is not None:
-            steps.append(self._callers.close)
+        if self._incoming is not None:
+            steps.append(self._incoming.close)
         if self._socket is not None:
             steps.append(partial(self._socket.close, linger=0))
-        steps.append(self._door.close)
+        steps.append(self._auth.close)
         if self._context is not None:
             steps.append(partial(self._end_context, self._context))
         if self._listeners is not None:
@@ -255,24 +255,26 @@ class ZeroMQTransport:
             self._direct.abandon()
         if self._poller is not None:
             self._poller.abandon()
-        if self._callers is not None:
-            self._callers.abandon()
+        if self._incoming is not None:
+            self._incoming.abandon()
 
     def _listen(self, address: Address, poller: Poller, listeners: Listeners) -> None:
         assert self._context is not None
         socket = self._socket = self._context.socket(zmq.ROUTER)
         self._set_common_options(socket)
-        longest, dropped, clock = self._max_frame_bytes, self._dropped, self._clock
-        callers = self._callers = Callers(
+        max_frame_bytes, dropped, clock = self._max_frame_bytes, self._dropped, self._clock
+        incoming = self._incoming = IncomingConnections(
             *(self._context, socket, self._monitor_endpoint()),
-            longest=longest,
+            max_frame_bytes=max_frame_bytes,
             handshake=HANDSHAKE_TIMEOUT_MS / 1000,
             dropped=dropped,
             clock=clock,
         )
-        self._router = Router(socket, callers, self._door, poller, longest=longest, dropped=dropped, clock=clock)
-        self._door.lock(self._context, socket, poller)
-        self._address = listeners.bind(address, self._router, direct=not self._door.locked)
+        self._router = Router(
+            socket, incoming, self._auth, poller, max_frame_bytes=max_frame_bytes, dropped=dropped, clock=clock
+        )
+        self._auth.secure_router(self._context, socket, poller)
+        self._address = listeners.bind(address, self._router, direct=not self._auth.has_keys)
 
     def rebind(self) -> None:
         if self._listeners is not None and not self._closed:
@@ -305,7 +307,7 @@ class ZeroMQTransport:
         return Services(
             poller=poller,
             make_dealer=self._make_dealer,
-            keys_of=self._door.keys_of,
+            keys_of=self._auth.keys_of,
             monitor_endpoint=self._monitor_endpoint,
             resolve=self._resolve,
             report=self._events.append,
@@ -330,7 +332,7 @@ class ZeroMQTransport:
         if address.fixed:
             self._take_targets(address, look_up(address), "")
         else:
-            self._resolver.ask(address)
+            self._resolver.submit(address)
 
     def _take_targets(self, address: Address, targets: list[Target], reason: str) -> None:
         for link in list(self._links.values()):
@@ -349,10 +351,10 @@ class ZeroMQTransport:
         assert self._context is not None
         dealer = self._context.socket(zmq.DEALER)
         self._set_common_options(dealer)
-        self._door.unlock(dealer, key)
+        self._auth.secure_dealer(dealer, key)
         dealer.setsockopt(zmq.IMMEDIATE, 1)  # else a dead peer gets a backlog of stale frames when it returns
         dealer.setsockopt(zmq.SNDHWM, self._queue_frames)
-        dealer.setsockopt(zmq.RCVHWM, ANSWERS_QUEUED)
+        dealer.setsockopt(zmq.RCVHWM, REJECTIONS_QUEUED)
         dealer.setsockopt(zmq.MAXMSGSIZE, DEALER_FRAME_BYTES_MAX)
         dealer.setsockopt(zmq.CONNECT_TIMEOUT, CONNECT_TIMEOUT_MS)
         dealer.setsockopt(zmq.IPV6, int(target.needs_ipv6))
@@ -399,9 +401,9 @@ class ZeroMQTransport:
             return
         assert self._poller is not None
         assert self._resolver is not None
-        self._poller.poll(self.patience(timeout))
+        self._poller.poll(self.prepare_to_sleep(timeout))
         if self._resolver.found:
-            for address, targets, reason in self._resolver.answers():
+            for address, targets, reason in self._resolver.results():
                 self._take_targets(address, targets, reason)
         if self._links_due < math.inf and self._links_due <= (now := self._clock()):
             for link in self._links.values():
@@ -409,17 +411,17 @@ class ZeroMQTransport:
                     link.run_timers(now)
             self._links_due = min((link.due for link in self._links.values()), default=math.inf)
 
-    def patience(self, timeout: float) -> float:
+    def prepare_to_sleep(self, timeout: float) -> float:
         """Do the work that is due before sleeping. Return the allowed sleep time, at most `timeout` seconds."""
         assert self._direct is not None and self._listeners is not None
-        now, router, callers = self._clock(), self._router, self._callers
-        if self._door.locked and self._door.mind(now):
+        now, router, incoming = self._clock(), self._router, self._incoming
+        if self._auth.has_keys and self._auth.run_checks(now):
             timeout = 0.0
-        if router is not None and callers is not None:
-            if now >= callers.due:
-                timeout = min(timeout, callers.mind(now, router.messages_wait, self._direct.beside))
+        if router is not None and incoming is not None:
+            if now >= incoming.due:
+                timeout = min(timeout, incoming.run_checks(now, router.messages_wait, self._direct.paired_count))
                 self._listeners.hide_if_scarce(now)
-                self._direct.make_room(callers.newest)
+                self._direct.free_descriptors(incoming.newest)
             if router.readable:
                 return 0.0
         if self._direct.readable:
@@ -428,28 +430,28 @@ class ZeroMQTransport:
 
     def receive(self, limit: int) -> list[Arrival]:
         router, direct = self._router, self._direct
-        arrived = self._receive_answers(limit) if self._clock() >= self._answers_at else []
+        arrived = self._receive_rejections(limit) if self._clock() >= self._rejections_at else []
         if direct is not None and direct.readable:
             room = limit - len(arrived)
             found = direct.receive((room + 1) // 2 if router is not None and router.readable else room)
-            arrived += self._door.of_clients(found) if self._door.locked else found
+            arrived += self._auth.client_frames(found) if self._auth.has_keys else found
         if router is not None and router.readable and len(arrived) < limit:
             arrived += router.receive(limit - len(arrived))
         return arrived
 
-    def _receive_answers(self, limit: int) -> list[Arrival]:
+    def _receive_rejections(self, limit: int) -> list[Arrival]:
         """Return the frames that peers sent back through libzmq."""
-        self._answers_at = self._clock() + ANSWERS_PAUSE
-        answers: list[Arrival] = []
+        self._rejections_at = self._clock() + REJECTIONS_CHECK_SECONDS
+        rejections: list[Arrival] = []
         for link in self._links.values():
             if link.direct is not None and link.direct.socket is not None:
                 continue
-            frames, thrown, _ = link.receive(min(limit - len(answers), ANSWERS_TAKEN))
-            believed = [frame for frame in frames if not link.key or self._door.believes(link.key, frame)]
-            answers += [(b"", frame) for frame in believed]
-            self._dropped["forged"] += len(frames) - len(believed)
-            self._dropped["parts"] += thrown
-        return answers
+            frames, discarded, _ = link.receive(min(limit - len(rejections), REJECTIONS_PER_CHECK))
+            trusted = [frame for frame in frames if not link.key or self._auth.may_send(link.key, frame)]
+            rejections += [(b"", frame) for frame in trusted]
+            self._dropped["forged"] += len(frames) - len(trusted)
+            self._dropped["parts"] += discarded
+        return rejections
 
     def reply(self, route: bytes, frame: bytes) -> bool:
         if len(frame) > self._max_frame_bytes:
@@ -472,9 +474,9 @@ class ZeroMQTransport:
         self._events.clear()
         return taken
 
-    def doubt(self, peer: str, patience: float) -> None:
+    def check_paused(self, peer: str, timeout: float) -> None:
         if (link := self._links.get(peer)) is not None:
-            link.doubt(patience)
+            link.check_paused(timeout)
 
     def wake(self) -> None:
         if self._poller is not None:
@@ -485,9 +487,9 @@ class ZeroMQTransport:
         return self._direct is not None and route in self._direct.workers
 
     def key_of(self, route: bytes) -> bytes | None:
-        if not self._door.locked or (self._direct is not None and route in self._direct.accepted):
+        if not self._auth.has_keys or (self._direct is not None and route in self._direct.accepted):
             return b""
-        return self._door.callers.get(route)
+        return self._auth.peer_keys.get(route)
 
     def watch(self, fd: int, ready: Callable[[], None]) -> None:
         if self._poller is not None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import socket
 
 from coord.transports.base import Arrival
-from coord.transports.direct import BESIDE, Connection, Direct
+from coord.transports.direct import DIRECT_MARKER, Connection, Direct
 
 _MECHANISM = slice(12, 32)
 _GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x01" + b"NULL".ljust(20, b"\0") + bytes(32)
@@ -36,17 +36,17 @@ class ZmtpConnection(Connection):
         return self._write(_encode(frame))
 
     def receive(self, limit: int, arrived: list[Arrival]) -> bool:
-        if self._cut(limit, arrived) or self.socket is None:
+        if self._split_frames(limit, arrived) or self.socket is None:
             return self.socket is not None
         data = self._direct.read(self.socket)
         if data:
             self._unread += data
-            return self._cut(limit, arrived) == limit
+            return self._split_frames(limit, arrived) == limit
         if data is not None:
             self.close()
         return False
 
-    def _cut(self, limit: int, arrived: list[Arrival]) -> int:
+    def _split_frames(self, limit: int, arrived: list[Arrival]) -> int:
         if not self._greeted and not self._read_greeting():
             return 0
         unread, count = self._unread, 0
@@ -56,7 +56,7 @@ class ZmtpConnection(Connection):
             if len(unread) < start:
                 break
             size = int.from_bytes(unread[1:start], "big")
-            if size > self._direct.longest:
+            if size > self._direct.max_frame_bytes:
                 self._direct.dropped["oversize"] += 1
                 self.close()
             if len(unread) < start + size:
@@ -90,7 +90,7 @@ class ZmtpConnection(Connection):
         elif flags & _MORE or self._in_multipart:
             self._direct.dropped["parts"] += not self._in_multipart
             self._in_multipart = bool(flags & _MORE)
-        elif body != BESIDE:
+        elif body != DIRECT_MARKER:
             arrived.append((self.route, body))
 
 

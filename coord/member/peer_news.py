@@ -46,7 +46,7 @@ class PeerNews:
         options = replica.options
         self._silence = max(SILENT_HEARTBEATS * options.heartbeat, SILENCE * options.election_timeout[0])
         self._patience = max(ANSWER_MIN, ANSWER * options.election_timeout[0])
-        #: `Transport.doubt`. The member's driver sets it.
+        #: `Transport.check_paused`. The member's driver sets it.
         self.doubt: Callable[[str, float], None] = _no_telling
         #: When the current silence started, when the last check was made, and when the next check is due.
         self._silent_since = self._asked_at = self._ask_at = -math.inf

@@ -32,7 +32,7 @@ from coord.storage.directory import (
     DamagedIdentity,
     DataDirectory,
     StoredIdentity,
-    compare,
+    check_identity,
     directory_lost,
     is_another,
     is_locked,
@@ -161,7 +161,7 @@ class HostMember(MemberBackend):
     def compare(self, path: str, found: StoredIdentity) -> None:
         """Raise IdentityError if the identity stored at `path` does not belong to this member, as `start` would."""
         known = found.fingerprint if self._unresolved is not None else self._fingerprint
-        compare(path, found, self.group, self.name, known)
+        check_identity(path, found, self.group, self.name, known)
 
     def outlast(self, timeout: float | None = None) -> None:
         """Block until the member stops, then raise an error that gives the reason. Return if `timeout` passes first."""

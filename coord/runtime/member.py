@@ -350,7 +350,7 @@ class MemberBackend:
             storage.close()
             raise
         replica.service.reply = loop.transport.reply
-        replica.peer_news.doubt = loop.transport.doubt
+        replica.peer_news.doubt = loop.transport.check_paused
         if directory is not None:
             replica.own.wait_until(promised(directory.path).undelayed)
             conflict = read_conflict(directory.files, directory.path)

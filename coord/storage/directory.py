@@ -149,8 +149,8 @@ class DataDirectory:
 
         Blocks on disk I/O. If it raises OSError, `identity` is unchanged.
         """
-        founding = self.identity.fingerprint if fingerprint is None else fingerprint
-        self._rewrite(replace(self.identity, group_number=number, fingerprint=founding))
+        new_fingerprint = self.identity.fingerprint if fingerprint is None else fingerprint
+        self._rewrite(replace(self.identity, group_number=number, fingerprint=new_fingerprint))
 
     def set_has_log(self) -> None:
         self._rewrite(replace(self.identity, has_log=True))
@@ -171,12 +171,12 @@ class DataDirectory:
         except FileNotFoundError:
             before = b""
         if before != boot:
-            _write_anew(self.files, self.path, BOOT, boot)
+            _replace_file(self.files, self.path, BOOT, boot)
         return bool(boot) and before == boot
 
     def write(self, name: str, data: bytes) -> None:
         """Replace a small file atomically and durably. Blocks on disk I/O and may raise OSError."""
-        _write_anew(self.files, self.path, name, data)
+        _replace_file(self.files, self.path, name, data)
 
     def lost(self) -> bool:
         """Return True if the lock file is known to have disappeared from its path.
@@ -229,7 +229,7 @@ def open_directory(
                 write_identity(disk, path, found)
             except OSError as error:
                 raise _not_usable(path, error) from error
-        compare(path, found, group, name, fingerprint)
+        check_identity(path, found, group, name, fingerprint)
     except BaseException:
         disk.close(lock)
         raise
@@ -349,7 +349,7 @@ def _read_or_explain(files: Files, path: str) -> StoredIdentity | None:
         ) from error
 
 
-def compare(path: str, found: StoredIdentity, group: str, name: str, fingerprint: int) -> None:
+def check_identity(path: str, found: StoredIdentity, group: str, name: str, fingerprint: int) -> None:
     if found.group != group:
         raise IdentityError(
             f"data_dir {path!r} belongs to group {found.group!r}, not {group!r}. Nothing was changed. "
@@ -370,10 +370,10 @@ def compare(path: str, found: StoredIdentity, group: str, name: str, fingerprint
 
 
 def write_identity(files: Files, path: str, identity: StoredIdentity) -> None:
-    _write_anew(files, path, IDENTITY, identity.encode())
+    _replace_file(files, path, IDENTITY, identity.encode())
 
 
-def _write_anew(files: Files, path: str, name: str, data: bytes) -> None:
+def _replace_file(files: Files, path: str, name: str, data: bytes) -> None:
     """Replace the file atomically, and make the change durable before returning (pitfall 38)."""
     final = f"{path}/{name}"
     temporary = f"{final}.tmp"

@@ -23,7 +23,7 @@ from coord.storage.records import AcceptorWrite
 from coord.storage.recovery import Cut, LogReading, read_log
 from coord.storage.snapshots import SnapshotFile, SnapshotStore
 from coord.storage.stream import StreamEnd
-from coord.storage.wal import NoRoom, Reserve, WriteAheadLog, end_of, is_full
+from coord.storage.wal import NoDiskSpace, Reserve, WriteAheadLog, end_of, is_full
 from coord.system.threads import awaited
 
 SEGMENT_BYTES = 16 << 20
@@ -38,7 +38,7 @@ _IDLE_SECONDS = 0.5
 #: The sync thread's retry interval on a full disk.
 _RETRY_SECONDS = 0.2
 _CLOSE_SECONDS = 3.0
-_CUTS_KEPT = 8
+_TORN_TAILS_KEPT = 8
 _TEMPORARY = ".tmp"
 _BROKEN = ".broken"
 
@@ -62,14 +62,14 @@ class DiskStorage:
         fsync: str = "auto",
         segment_bytes: int = SEGMENT_BYTES,
         reserve_bytes: int | None = None,
-        reads_only: bool = False,
+        read_only: bool = False,
     ) -> None:
         """Create the storage. In read-only mode, only `recover` and `read_snapshot` may be called."""
         assert fsync in ("auto", "inline", "thread")
         assert segment_bytes > 0
         self.failure: OSError | None = None
         self.fsync = fsync
-        self._reads_only = reads_only
+        self._read_only = read_only
         self._directory = directory
         self._files: Files = directory.files
         self._path = directory.path
@@ -89,20 +89,20 @@ class DiskStorage:
         #: Held by the thread that uses the log or the backlog.
         self._writing = threading.Lock()
         #: The number of items submitted to the sync thread and completed by it. They are equal when it is idle.
-        self._given = self._done = 0
+        self._submitted = self._done = 0
         #: Whether the sync thread will wake up on its own to check for remaining work.
-        self._looks = False
+        self._wakes_itself = False
         #: `_durable` at the sync thread's last check. If it has advanced, callers are writing and no mark is needed.
-        self._seen = 0
+        self._durable_at_last_check = 0
         #: Moving average of the seconds that a write and its sync take.
-        self._usual = 0.0
+        self._average_seconds = 0.0
         #: The shortest of the recent times. On a busy host the others include waiting for a CPU or the GIL, and the
         #: sync thread would only add to that.
-        self._fastest = 0.0
+        self._fastest_seconds = 0.0
         self._written_at = 0.0
         self._releasing = threading.Lock()
         # Set if `close` timed out waiting for the sync thread, which must then release the directory itself.
-        self._left_to_thread = False
+        self._thread_must_release = False
         # The sync thread's queue: Persists to write, an index to compact up to, or None to stop. It stays short because
         # the Raft core limits the data in flight.
         self._inbox: SimpleQueue[Group | int | None] = SimpleQueue()
@@ -131,22 +131,22 @@ class DiskStorage:
     def _recover(self) -> Recovered:
         reading = read_log(self._files, self._path)
         snapshot, broken = self._snapshots.load()
-        position, damage = self._fit_together(reading, snapshot)
+        position, damage = self._check_against_snapshot(reading, snapshot)
         replay, first_needed = reading.replay, 1 if snapshot is None else snapshot.index + 1
         if damage:
             # The remaining log may not match the snapshot, because a lost record may have truncated those entries.
             return Recovered(replay.hard_state, snapshot, commit=first_needed - 1, damage=damage)
         notes = [f"snapshot {name} is unreadable and was set aside: {reason}" for name, reason in broken.items()]
-        if not self._reads_only:
+        if not self._read_only:
             # File names that a killed process created are visible, but may not be durable yet. A snapshot must not
             # replace the log before the snapshot's name is on disk.
             self._files.sync_directory(self._path)
             self._remove_unfinished()
-            self._reserve.take()
+            self._reserve.allocate()
             for name in broken:
                 self._snapshots.set_aside(name)
             if reading.cut is not None:
-                notes.append(f"removed a torn tail from the log: {reading.cut}; {self._keep_cut(reading.cut)}")
+                notes.append(f"removed a torn tail from the log: {reading.cut}; {self._save_torn_tail(reading.cut)}")
             self._log.start(reading, position)
             self._directory.set_has_log()
         batches = [] if position else [batch for batch in replay.batches if batch.last >= first_needed]
@@ -158,7 +158,9 @@ class DiskStorage:
         _, self.acceptor_durable, pieces = reading.acceptor
         return Recovered(replay.hard_state, snapshot, batches, commit, notes=notes, acceptor=pieces)
 
-    def _fit_together(self, reading: LogReading, snapshot: SnapshotMeta | None) -> tuple[tuple[int, int] | None, str]:
+    def _check_against_snapshot(
+        self, reading: LogReading, snapshot: SnapshotMeta | None
+    ) -> tuple[tuple[int, int] | None, str]:
         """Check the log against the snapshot. Return the position at which to restart the log (None unless the snapshot
         replaces it), and a description of any damage."""
         if reading.damage:
@@ -187,11 +189,11 @@ class DiskStorage:
                 self._files.unlink(f"{self._path}/{name}")
         self._snapshots.find_parts()
 
-    def _keep_cut(self, cut: Cut) -> str:
+    def _save_torn_tail(self, cut: Cut) -> str:
         """Save a copy of the log's torn tail (an incomplete last write) for inspection. Old copies are deleted."""
         copy = f"{cut.name}-{cut.offset}{_BROKEN}"
         copies = [name for name in self._files.names(self._path) if name.startswith("wal-") and name.endswith(_BROKEN)]
-        surplus = set(copies[: max(0, len(copies) - _CUTS_KEPT + 1)])
+        surplus = set(copies[: max(0, len(copies) - _TORN_TAILS_KEPT + 1)])
         for old in sorted(surplus | ({copy} & set(copies))):
             self._files.unlink(f"{self._path}/{old}")
         handle = self._files.create(f"{self._path}/{copy}", 0)
@@ -221,33 +223,35 @@ class DiskStorage:
         if not self._queue or self.failure is not None:
             return
         group, self._queue = self._queue, []
-        if not self._is_mine() or not self._writing.acquire(blocking=False):
-            self._leave(group)
+        if not self._should_write_inline() or not self._writing.acquire(blocking=False):
+            self._submit(group)
             return
         try:
-            self._timed(group)
-            self._leave_the_rest()
+            self._write_timed(group)
+            self._submit_background_work()
         except OSError as error:
             self._fail(error)
         finally:
             self._writing.release()
 
-    def _is_mine(self) -> bool:
+    def _should_write_inline(self) -> bool:
         """Return whether the caller of `sync` should write inline. Always False while the sync thread has work."""
         if self._thread is None:
             return True
-        if self._given != self._done or self._backlog or self.fsync != "auto":
+        if self._submitted != self._done or self._backlog or self.fsync != "auto":
             return False
-        if self._usual >= _AVERAGE_FACTOR_MAX * INLINE_SYNC_SECONDS:
+        if self._average_seconds >= _AVERAGE_FACTOR_MAX * INLINE_SYNC_SECONDS:
             return False
         # After a pause, there is no other write that the caller could work on meanwhile.
-        return self._fastest < INLINE_SYNC_SECONDS or time.monotonic() - self._written_at > self._usual
+        return (
+            self._fastest_seconds < INLINE_SYNC_SECONDS or time.monotonic() - self._written_at > self._average_seconds
+        )
 
-    def _leave(self, item: Group | int | None) -> None:
-        self._given += 1
+    def _submit(self, item: Group | int | None) -> None:
+        self._submitted += 1
         self._inbox.put(item)
 
-    def _leave_the_rest(self) -> None:
+    def _submit_background_work(self) -> None:
         """Hand background work to the sync thread: retrying writes on a full disk, preallocating the next segment, and
         writing durability marks."""
         if self._thread is None:
@@ -255,17 +259,17 @@ class DiskStorage:
                 self.fsync = "thread"
             if self.fsync != "inline":
                 self._start_thread()
-        elif not self._looks or self._backlog or self._log.wants_room:
-            self._looks = True
-            self._leave([])
+        elif not self._wakes_itself or self._backlog or self._log.needs_next_segment:
+            self._wakes_itself = True
+            self._submit([])
 
-    def _timed(self, group: Group) -> None:
-        began = time.monotonic()
+    def _write_timed(self, group: Group) -> None:
+        started = time.monotonic()
         self._write_group(group)
         self._written_at = time.monotonic()
-        took = self._written_at - began
-        self._usual += (took - self._usual) / 8
-        self._fastest = min(took, self._fastest + (took - self._fastest) / 64)
+        took = self._written_at - started
+        self._average_seconds += (took - self._average_seconds) / 8
+        self._fastest_seconds = min(took, self._fastest_seconds + (took - self._fastest_seconds) / 64)
         self.timed(took)
 
     @property
@@ -286,7 +290,7 @@ class DiskStorage:
         index = min(index, self._snapshots.log_needed_after)
         self._stream.compact(index)
         if self._thread is not None:
-            self._leave(index)
+            self._submit(index)
             return
         try:
             self._log.compact(index, waiting=self.full)
@@ -300,7 +304,7 @@ class DiskStorage:
         for at, persist in enumerate(group):
             try:
                 append(persist)
-            except NoRoom:
+            except NoDiskSpace:
                 # A full disk is not a failure: synced data is intact. The remaining writes wait, unacknowledged.
                 group, waiting = group[:at], group[at:]
                 break
@@ -326,7 +330,7 @@ class DiskStorage:
 
     def _start_thread(self) -> None:
         """Start the sync thread. If that fails, callers keep writing inline, and the next sync tries again."""
-        self._looks = True
+        self._wakes_itself = True
         thread = threading.Thread(target=self._run, name="coord-sync", daemon=True)
         with suppress(RuntimeError):
             thread.start()
@@ -338,13 +342,13 @@ class DiskStorage:
                 while self._work():
                     pass
         finally:
-            if self._left_to_thread:
+            if self._thread_must_release:
                 self._release()
 
     def _work(self) -> bool:
         """Wait for work and process it. Return False when the thread must exit."""
         try:
-            return self._turn()
+            return self._run_iteration()
         except OSError as error:
             self._fail(error)
             self._progress()
@@ -355,10 +359,10 @@ class DiskStorage:
             self._progress()
             raise
 
-    def _turn(self) -> bool:
+    def _run_iteration(self) -> bool:
         """Process all queued items. Return False if the thread was asked to stop or the storage has failed."""
         try:
-            items = [self._inbox.get(timeout=self._patience())]
+            items = [self._inbox.get(timeout=self._idle_timeout())]
         except Empty:
             with self._writing:
                 self._idle()
@@ -366,15 +370,15 @@ class DiskStorage:
         while not self._inbox.empty():
             items.append(self._inbox.get())
         with self._writing:
-            self._work_off(items)
-            self._seen, self._looks = self._durable, self._log.unmarked
+            self._process_items(items)
+            self._durable_at_last_check, self._wakes_itself = self._durable, self._log.unmarked
             self._done += len(items)
         return self.failure is None and None not in items
 
-    def _work_off(self, items: list[Group | int | None]) -> None:
+    def _process_items(self, items: list[Group | int | None]) -> None:
         group = [persist for item in items if isinstance(item, list) for persist in item]
         if group:
-            self._timed(group)
+            self._write_timed(group)
             self._progress()
         if self.failure is not None:
             return
@@ -384,20 +388,20 @@ class DiskStorage:
         if None not in items:
             self._log.prepare()
 
-    def _patience(self) -> float | None:
+    def _idle_timeout(self) -> float | None:
         """Return the seconds to wait for work before calling `_idle`, or None to wait indefinitely."""
         if self.full:
             return _RETRY_SECONDS
-        return _IDLE_SECONDS if self._looks else None
+        return _IDLE_SECONDS if self._wakes_itself else None
 
     def _idle(self) -> None:
         """Use idle time to retry writes that did not fit on the disk, or to write a durability mark."""
         if self.full:
             self._write_group([])
             self._progress()
-        elif self._seen == self._durable:
+        elif self._durable_at_last_check == self._durable:
             self._log.mark()
-        self._seen, self._looks = self._durable, self._log.unmarked
+        self._durable_at_last_check, self._wakes_itself = self._durable, self._log.unmarked
 
     # -- Snapshots ----------------------------------------------------------------------------------------------------
 
@@ -440,12 +444,12 @@ class DiskStorage:
         self._closed = True
         thread = self._thread
         if thread is not None:
-            self._leave(None)
+            self._submit(None)
             thread.join(_CLOSE_SECONDS)
             if thread.is_alive():
                 # A sync is hanging. The thread may still touch the files, so the directory stays locked until it ends.
                 self._fail(OSError(errno.ETIMEDOUT, f"a sync has not returned for {_CLOSE_SECONDS:g} seconds"))
-                self._left_to_thread = True
+                self._thread_must_release = True
                 if thread.is_alive():
                     return
         self._release()

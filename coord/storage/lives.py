@@ -86,8 +86,8 @@ def begin_member(directory: str) -> tuple[LifeLock, bool]:
 
     Also return whether a process that previously ran the member is still alive, and might still be finishing its work.
     """
-    lives_on = [name for name in _names(directory) if name.startswith(_MEMBER) and not is_over(directory, name)]
-    return LifeLock(directory, f"{_MEMBER}{random.SystemRandom().getrandbits(64):016x}"), bool(lives_on)
+    still_alive = [name for name in _names(directory) if name.startswith(_MEMBER) and not is_over(directory, name)]
+    return LifeLock(directory, f"{_MEMBER}{random.SystemRandom().getrandbits(64):016x}"), bool(still_alive)
 
 
 def exists(directory: str, name: str) -> bool:

@@ -48,7 +48,7 @@ class Chooser(Protocol):
     def randrange(self, stop: int, /) -> int: ...
 
 
-class _File:
+class _MemoryFile:
     """A file's visible and durable contents. Sizes are stored separately, and unwritten bytes read as zero."""
 
     __slots__ = ("data", "durable_data", "durable_size", "size")
@@ -59,21 +59,21 @@ class _File:
         self.durable_data = bytearray()
         self.durable_size = 0
 
-    def copy_durable(self) -> _File:
+    def copy_durable(self) -> _MemoryFile:
         """Return a file with the same durable contents and no visible contents yet."""
-        copied = _File()
+        copied = _MemoryFile()
         copied.durable_data += self.durable_data
         copied.durable_size = self.durable_size
         return copied
 
 
-class _Write:
+class _PendingWrite:
     __slots__ = ("data", "file", "offset")
 
-    def __init__(self, file: _File, offset: int, data: bytes) -> None:
+    def __init__(self, file: _MemoryFile, offset: int, data: bytes) -> None:
         self.file, self.offset, self.data = file, offset, data
 
-    def apply(self, file: _File) -> None:
+    def apply(self, file: _MemoryFile) -> None:
         _put(file.durable_data, self.offset, self.data)
         file.durable_size = max(file.durable_size, self.offset + len(self.data))
 
@@ -81,10 +81,10 @@ class _Write:
 class _Resize:
     __slots__ = ("file", "size")
 
-    def __init__(self, file: _File, size: int) -> None:
+    def __init__(self, file: _MemoryFile, size: int) -> None:
         self.file, self.size = file, size
 
-    def apply(self, file: _File) -> None:
+    def apply(self, file: _MemoryFile) -> None:
         file.durable_size = self.size
 
 
@@ -93,10 +93,10 @@ class _Extend:
 
     __slots__ = ("file", "size")
 
-    def __init__(self, file: _File, size: int) -> None:
+    def __init__(self, file: _MemoryFile, size: int) -> None:
         self.file, self.size = file, size
 
-    def apply(self, file: _File) -> None:
+    def apply(self, file: _MemoryFile) -> None:
         file.durable_size = max(file.durable_size, self.size)
 
 
@@ -105,10 +105,10 @@ class NameChange:
 
     __slots__ = ("directory", "entries")
 
-    def __init__(self, directory: str, entries: dict[str, _File | None]) -> None:
+    def __init__(self, directory: str, entries: dict[str, _MemoryFile | None]) -> None:
         self.directory, self.entries = directory, entries
 
-    def apply(self, names: dict[str, _File]) -> None:
+    def apply(self, names: dict[str, _MemoryFile]) -> None:
         for name, file in self.entries.items():
             if file is None:
                 names.pop(name, None)
@@ -116,7 +116,7 @@ class NameChange:
                 names[name] = file
 
 
-_Change = _Write | _Resize | NameChange
+_Change = _PendingWrite | _Resize | NameChange
 #: The part of a change that can survive a crash.
 _Kept = _Change | _Extend
 
@@ -131,10 +131,10 @@ class MemoryDisk:
         self.before: Callable[[str], None] | None = None
         #: How often each kind of operation was called.
         self.calls: dict[str, int] = dict.fromkeys(KINDS, 0)
-        self._names: dict[str, dict[str, _File]] = {}
-        self._durable_names: dict[str, dict[str, _File]] = {}
+        self._names: dict[str, dict[str, _MemoryFile]] = {}
+        self._durable_names: dict[str, dict[str, _MemoryFile]] = {}
         self._pending: list[_Change] = []
-        self._handles: dict[int, _File] = {}
+        self._handles: dict[int, _MemoryFile] = {}
         self._locks: dict[int, str] = {}
         self._next_handle = 3
         self._failures: dict[tuple[str, int], int] = {}
@@ -172,7 +172,7 @@ class MemoryDisk:
         directory, name = _split(path)
         names = self._directory(directory)
         if name not in names:
-            self._change_names(directory, {name: _File()})
+            self._change_names(directory, {name: _MemoryFile()})
         file = names[name]
         file.data[:] = content
         file.size = len(content)
@@ -189,8 +189,8 @@ class MemoryDisk:
         directory, name = _split(path)
         if name in self._directory(directory):
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path)
-        self._take_room(size)
-        file = _File()
+        self._check_space(size)
+        file = _MemoryFile()
         self._change_names(directory, {name: file})
         if size:
             file.size = size
@@ -202,7 +202,7 @@ class MemoryDisk:
         data = b"".join(buffers)
         try:
             self._begin("write")
-            self._take_room(offset + len(data) - file.size)
+            self._check_space(offset + len(data) - file.size)
         except OSError:
             # A failed write may leave anything behind; half of the data is the least convenient.
             self._write(file, offset, data[: len(data) // 2])
@@ -220,7 +220,7 @@ class MemoryDisk:
             raise
         del self._pending[pending:]
         for change in written:
-            assert isinstance(change, _Write)
+            assert isinstance(change, _PendingWrite)
             change.apply(file)
 
     def sync(self, handle: int) -> None:
@@ -304,7 +304,7 @@ class MemoryDisk:
         kept = pending[:count]
         if count < len(pending):
             torn = pending[count]
-            if isinstance(torn, _Write):
+            if isinstance(torn, _PendingWrite):
                 kept.extend(_torn(torn, chooser))
         return self._survivor(kept)
 
@@ -320,13 +320,13 @@ class MemoryDisk:
         for omitted in range(len(pending) - 1):
             yield self._survivor(pending[:omitted] + pending[omitted + 1 :])
         for count, change in enumerate(pending):
-            if not isinstance(change, _Write):
+            if not isinstance(change, _PendingWrite):
                 continue
             for cut in range(_TORN_STEP, min(len(change.data), _TORN_BYTES_MAX), _TORN_STEP):
-                yield self._survivor([*pending[:count], _Write(change.file, change.offset, change.data[:cut])])
+                yield self._survivor([*pending[:count], _PendingWrite(change.file, change.offset, change.data[:cut])])
             edge = SECTOR_BYTES - change.offset % SECTOR_BYTES
             if edge < len(change.data):
-                late = _Write(change.file, change.offset + edge, change.data[edge:])
+                late = _PendingWrite(change.file, change.offset + edge, change.data[edge:])
                 yield self._survivor([*pending[:count], late])
         yield self._survivor([change for change in pending if isinstance(change, NameChange)])
         yield self._survivor([change for change in pending if not isinstance(change, NameChange)])
@@ -343,7 +343,7 @@ class MemoryDisk:
         for kept in _subsets(pending, whole_up_to):
             yield self._survivor(kept)
         for at, change in enumerate(pending):
-            if not isinstance(change, _Write):
+            if not isinstance(change, _PendingWrite):
                 continue
             for torn in _every_tear(change, torn_step):
                 yield self._survivor([*pending[:at], *torn])
@@ -378,47 +378,47 @@ class MemoryDisk:
         if error is not None:
             raise OSError(error, os.strerror(error))
 
-    def _directory(self, path: str) -> dict[str, _File]:
+    def _directory(self, path: str) -> dict[str, _MemoryFile]:
         try:
             return self._names[path]
         except KeyError:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path) from None
 
-    def _file(self, path: str) -> _File:
+    def _file(self, path: str) -> _MemoryFile:
         directory, name = _split(path)
         try:
             return self._directory(directory)[name]
         except KeyError:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path) from None
 
-    def _opened(self, handle: int) -> _File:
+    def _opened(self, handle: int) -> _MemoryFile:
         try:
             return self._handles[handle]
         except KeyError:
             raise OSError(errno.EBADF, os.strerror(errno.EBADF)) from None
 
-    def _new_handle(self, file: _File) -> int:
+    def _new_handle(self, file: _MemoryFile) -> int:
         handle = self._next_handle
         self._next_handle += 1
         self._handles[handle] = file
         return handle
 
-    def _take_room(self, wanted: int) -> None:
+    def _check_space(self, wanted: int) -> None:
         if self.capacity is None or wanted <= 0:
             return
         held = {id(file): file.size for names in self._names.values() for file in names.values()}
         if sum(held.values()) + wanted > self.capacity:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    def _write(self, file: _File, offset: int, data: bytes) -> None:
+    def _write(self, file: _MemoryFile, offset: int, data: bytes) -> None:
         if not data:
             return
         _put(file.data, offset, data)
         file.size = max(file.size, offset + len(data))
-        self._pending.append(_Write(file, offset, data))
+        self._pending.append(_PendingWrite(file, offset, data))
 
-    def _take_pending(self, file: _File) -> list[_Write | _Resize]:
-        mine: list[_Write | _Resize] = []
+    def _take_pending(self, file: _MemoryFile) -> list[_PendingWrite | _Resize]:
+        mine: list[_PendingWrite | _Resize] = []
         rest: list[_Change] = []
         for change in self._pending:
             if not isinstance(change, NameChange) and change.file is file:
@@ -428,7 +428,7 @@ class MemoryDisk:
         self._pending = rest
         return mine
 
-    def _change_names(self, directory: str, entries: dict[str, _File | None]) -> None:
+    def _change_names(self, directory: str, entries: dict[str, _MemoryFile | None]) -> None:
         change = NameChange(directory, entries)
         change.apply(self._directory(directory))
         self._pending.append(change)
@@ -439,7 +439,7 @@ class MemoryDisk:
         for change in kept:
             if isinstance(change, NameChange):
                 change.apply(names.setdefault(change.directory, {}))
-        copies: dict[int, _File] = {}
+        copies: dict[int, _MemoryFile] = {}
         for entries in names.values():
             for name, file in entries.items():
                 entries[name] = copies.setdefault(id(file), file.copy_durable())
@@ -466,16 +466,16 @@ def _put(target: bytearray, offset: int, data: bytes) -> None:
     target[offset : offset + len(data)] = data
 
 
-def _torn(write: _Write, chooser: Chooser) -> list[_Change]:
+def _torn(write: _PendingWrite, chooser: Chooser) -> list[_Change]:
     """Return part of a write: a prefix, or a random subset of its sectors, which may leave gaps."""
     if chooser.randrange(2):
-        return [_Write(write.file, write.offset, write.data[: chooser.randrange(len(write.data) + 1)])]
+        return [_PendingWrite(write.file, write.offset, write.data[: chooser.randrange(len(write.data) + 1)])]
     kept: list[_Change] = []
     start, end = write.offset, write.offset + len(write.data)
     while start < end:
         stop = min(end, start - start % SECTOR_BYTES + SECTOR_BYTES)
         if chooser.randrange(2):
-            kept.append(_Write(write.file, start, write.data[start - write.offset : stop - write.offset]))
+            kept.append(_PendingWrite(write.file, start, write.data[start - write.offset : stop - write.offset]))
         start = stop
     return kept
 
@@ -495,18 +495,20 @@ def _subsets(pending: Sequence[_Change], whole_up_to: int) -> Iterator[list[_Cha
             yield [change for at, change in enumerate(pending) if at not in omitted]
 
 
-def _every_tear(write: _Write, step: int) -> Iterator[list[_Kept]]:
+def _every_tear(write: _PendingWrite, step: int) -> Iterator[list[_Kept]]:
     """Yield the partial results that an interrupted write can leave."""
     file, start, data = write.file, write.offset, write.data
     end = start + len(data)
     edges = list(range(start - start % SECTOR_BYTES + SECTOR_BYTES, end, SECTOR_BYTES))
     for cut in sorted({*range(start + 1, end, step), *edges, end - 1} - {start}):
-        prefix = _Write(file, start, data[: cut - start])
+        prefix = _PendingWrite(file, start, data[: cut - start])
         yield [prefix]
         yield [prefix, _Extend(file, end)]
     yield [_Extend(file, end)]
     bounds = [start, *edges, end]
-    sectors: list[_Kept] = [_Write(file, low, data[low - start : high - start]) for low, high in pairwise(bounds)]
+    sectors: list[_Kept] = [
+        _PendingWrite(file, low, data[low - start : high - start]) for low, high in pairwise(bounds)
+    ]
     missing = range(1, len(sectors)) if len(sectors) <= _SECTORS_MAX else (1,)
     for size in missing:
         for omitted in combinations(range(len(sectors)), size):

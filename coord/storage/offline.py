@@ -63,15 +63,15 @@ def make_directory(
     directories.make(disk, path)
     _refuse_occupied(disk, path)
     lock = directories.take_lock(disk, path)
-    unborn = _Unborn(disk, path, lock, identity)
+    unfinished = _UnfinishedDirectory(disk, path, lock, identity)
     try:
         _refuse_occupied(disk, path)
         _sweep(disk, path)
         after = Persist(1, hard_state, meta, None, list(batches), commit=meta.index)
-        _fill(unborn, meta, content, after, mint, segment_bytes)
-        assert unborn.identity.has_log
+        _fill(unfinished, meta, content, after, mint, segment_bytes)
+        assert unfinished.identity.has_log
         # This is the commit point. No member can start in the directory before the identity is written.
-        unborn.be_born()
+        unfinished.commit_identity()
         disk.unlink(f"{path}/{MARKER}")
         disk.sync_directory(path)
     except OSError as error:
@@ -81,16 +81,16 @@ def make_directory(
             f"Cannot create data_dir {path!r}: {error}. Check the disk and its free space, then try again."
         ) from error
     finally:
-        unborn.let_go()
+        unfinished.unlock()
 
 
-class _Unborn(DataDirectory):
+class _UnfinishedDirectory(DataDirectory):
     """A locked directory whose identity is not on disk yet, so that no member can start on its incomplete data."""
 
-    def be_born(self) -> None:
+    def commit_identity(self) -> None:
         directories.write_identity(self.files, self.path, self.identity)
 
-    def let_go(self) -> None:
+    def unlock(self) -> None:
         super().close()
 
     def close(self) -> None:
@@ -127,14 +127,14 @@ def _sweep(files: Files, path: str) -> None:
 
 
 def _fill(
-    unborn: _Unborn,
+    unfinished: _UnfinishedDirectory,
     meta: SnapshotMeta,
     content: Iterable[bytes],
     persist: Persist,
     mint: Callable[[], int],
     segment_bytes: int,
 ) -> None:
-    storage = DiskStorage(unborn, mint=mint, fsync="inline", segment_bytes=segment_bytes)
+    storage = DiskStorage(unfinished, mint=mint, fsync="inline", segment_bytes=segment_bytes)
     try:
         storage.recover()
         _save(storage, meta, content)
@@ -183,7 +183,7 @@ class Stopped:
     """
 
     def __init__(self, directory: DataDirectory, open_storage: Callable[[bool], DiskStorage]) -> None:
-        """Load the directory. `open_storage(reads_only)` opens its storage. Raises StorageError."""
+        """Load the directory. `open_storage(read_only)` opens its storage. Raises StorageError."""
         self._open = open_storage
         self._storage = open_storage(True)
         recovered = self._storage.recover()
@@ -287,8 +287,8 @@ def open_stopped(
         path, group=identity.group, name=identity.name, fingerprint=identity.fingerprint, mint=mint, files=disk
     )
 
-    def open_storage(reads_only: bool) -> DiskStorage:
-        return DiskStorage(directory, mint=mint, fsync="inline", segment_bytes=segment_bytes, reads_only=reads_only)
+    def open_storage(read_only: bool) -> DiskStorage:
+        return DiskStorage(directory, mint=mint, fsync="inline", segment_bytes=segment_bytes, read_only=read_only)
 
     try:
         return Stopped(directory, open_storage)
@@ -304,7 +304,7 @@ def read_stopped(path: str) -> Stopped:
     """
     files = OsFiles()
     directory = DataDirectory(files, path, None, _identity_of(files, path))
-    return Stopped(directory, lambda _: DiskStorage(directory, mint=int, fsync="inline", reads_only=True))
+    return Stopped(directory, lambda _: DiskStorage(directory, mint=int, fsync="inline", read_only=True))
 
 
 def last_written(path: str) -> float:

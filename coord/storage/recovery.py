@@ -289,7 +289,7 @@ def _read_segment(
             if record.sequence != sequence:
                 raise DamagedRecord(f"a record is numbered {record.sequence} instead of {sequence}")
         except DamagedRecord as error:
-            _judge(reading, segment, data, offset, header.seed, sequence, limit, str(error))
+            _classify_damage(reading, segment, data, offset, header.seed, sequence, limit, str(error))
             break
         try:
             contents = read_contents(record)
@@ -301,7 +301,7 @@ def _read_segment(
         except ValueError as error:
             reading.damage = f"{name}, byte {offset}: {error}"
             break
-        _note_indexes(reading.segments, record, contents)
+        _record_indexes(reading.segments, record, contents)
         if contents.acceptor is not None:
             number, rows = contents.acceptor
             reading.writes.append((number, rows if load else Extent(files, path, record.end - len(rows), len(rows))))
@@ -371,7 +371,7 @@ def _read_single_entries(
     return taken
 
 
-def _judge(
+def _classify_damage(
     reading: LogReading,
     segment: SegmentFile,
     data: bytes,
@@ -396,7 +396,7 @@ def _judge(
         reading.cut = Cut(segment.name, offset, rest, reason)
 
 
-def _note_indexes(segments: list[SegmentFile], record: Record, contents: Contents) -> None:
+def _record_indexes(segments: list[SegmentFile], record: Record, contents: Contents) -> None:
     if contents.position is not None and record.kind != CHECKPOINT:
         for segment in segments:
             segment.last_index = 0

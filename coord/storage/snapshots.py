@@ -232,14 +232,14 @@ class SnapshotFile:
             handle = self._open_handle()
             if self._finished is None:
                 self._write(handle, 0, _HEADER.pack(MAGIC, FORMAT_VERSION))
-                self._take_in_earlier(handle)
+                self._merge_earlier_parts(handle)
                 self._files.sync(handle)
                 in_order = self._hashed == self.size
                 digest = self._digest.digest() if in_order else _hash(self._files, self._path, self.size)
                 self._finished = (self.size, digest)
             return self._finished
 
-    def _take_in_earlier(self, handle: int) -> None:
+    def _merge_earlier_parts(self, handle: int) -> None:
         for path, start, end in self._earlier:
             for offset in range(start, end, _READ_BYTES):
                 data = self._files.read(path, _HEADER.size + offset, min(_READ_BYTES, end - offset))
@@ -266,7 +266,7 @@ class SnapshotFile:
                 except OSError:
                     return  # usually a failing disk; the next start deletes any leftover files
 
-    def leave(self) -> None:
+    def close_unfinished(self) -> None:
         """Close the file. A partial download is kept so that it can be resumed. Any other file is deleted."""
         with self._lock:
             if self._handle is None:
@@ -283,7 +283,7 @@ class SnapshotFile:
         for path, _, _ in earlier:
             self._files.unlink(path)
 
-    def describe(self, meta: SnapshotMeta) -> str:
+    def write_footer(self, meta: SnapshotMeta) -> str:
         """Append the footer, sync and close the file, and return its temporary path."""
         with self._lock:
             handle = self._open_handle()
@@ -322,7 +322,7 @@ class SnapshotFile:
         try:
             self._files.write(handle, offset, [data])
         except OSError as error:
-            if not is_full(error) or self.optional or not self._reserve.give_up():
+            if not is_full(error) or self.optional or not self._reserve.release():
                 raise
             self._files.write(handle, offset, [data])
 
@@ -342,7 +342,7 @@ class SnapshotStore:
         self._unfinished: dict[int, SnapshotFile] = {}
         #: The consecutive parts of one snapshot that an earlier process downloaded, each with its end offset.
         self._parts: list[tuple[_Part, int]] = []
-        self._begun = 0
+        self._files_started = 0
 
     def load(self) -> tuple[SnapshotMeta | None, dict[str, str]]:
         """Return the newest intact snapshot, and the error for each unreadable snapshot. Modifies no files."""
@@ -375,19 +375,19 @@ class SnapshotStore:
     def begin(self, index: int, term: int) -> SnapshotFile:
         with self._lock:
             self._make_room(index)
-            self._begun += 1
-            path = f"{self._directory}/{snapshot_name(index)}.{self._begun}.tmp"
-            begun = SnapshotFile(self._files, path, self._reserve, index, term)
-            self._unfinished[index] = begun
-            return begun
+            self._files_started += 1
+            path = f"{self._directory}/{snapshot_name(index)}.{self._files_started}.tmp"
+            unfinished = SnapshotFile(self._files, path, self._reserve, index, term)
+            self._unfinished[index] = unfinished
+            return unfinished
 
     def resume(self, meta: SnapshotMeta) -> tuple[SnapshotFile, int]:
         """Resume a snapshot download. Return its file and the number of bytes that earlier attempts wrote."""
         pulled = (meta.size, meta.sha256)
         with self._lock:
-            begun = self._unfinished.get(meta.index)
-            if begun is not None and begun.pulled == pulled and begun.usable:
-                return begun, begun.size
+            unfinished = self._unfinished.get(meta.index)
+            if unfinished is not None and unfinished.pulled == pulled and unfinished.usable:
+                return unfinished, unfinished.size
             self._make_room(meta.index)
             wanted = (meta.index, meta.sha256.hex(), meta.size)
             if self._parts and self._parts[0][0][:3] != wanted:
@@ -396,9 +396,9 @@ class SnapshotStore:
             earlier = [(f"{self._directory}/{part.name}", part.start, end) for part, end in parts]
             held = earlier[-1][2] if earlier else 0
             path = f"{self._directory}/{_Part(*wanted, held).name}"
-            begun = SnapshotFile(self._files, path, self._reserve, meta.index, meta.term, pulled, earlier)
-            self._unfinished[meta.index] = begun
-            return begun, held
+            unfinished = SnapshotFile(self._files, path, self._reserve, meta.index, meta.term, pulled, earlier)
+            self._unfinished[meta.index] = unfinished
+            return unfinished, held
 
     def find_parts(self) -> None:
         """Find the snapshot parts that an earlier process downloaded, and delete obsolete parts. Call `load` first."""
@@ -437,7 +437,7 @@ class SnapshotStore:
                     "have replaced it. Nothing was changed."
                 )
             try:
-                temporary = snapshot.describe(meta)
+                temporary = snapshot.write_footer(meta)
             except OSError:
                 snapshot.abandon()
                 raise
@@ -477,7 +477,7 @@ class SnapshotStore:
         with self._lock:
             unfinished, self._unfinished = self._unfinished, {}
             for snapshot in unfinished.values():
-                snapshot.leave()
+                snapshot.close_unfinished()
 
     def release_in_child(self) -> None:
         for snapshot in self._unfinished.values():

@@ -58,7 +58,7 @@ class Reserve:
         #: False if the disk is or was too full to allocate the reserve.
         self.held = False
 
-    def take(self) -> None:
+    def allocate(self) -> None:
         """Allocate the reserve if necessary. On a full disk, `held` stays False and no error is raised."""
         with self._lock:
             if self.held or not self._size:
@@ -76,7 +76,7 @@ class Reserve:
             else:
                 self.held = True
 
-    def give_up(self) -> bool:
+    def release(self) -> bool:
         """Release the reserve, and return whether it was allocated."""
         with self._lock:
             if not self.held:
@@ -87,7 +87,7 @@ class Reserve:
             return True
 
 
-class NoRoom(Exception):
+class NoDiskSpace(Exception):
     """The disk is too full for another segment. Nothing was changed, and the log is still usable."""
 
 
@@ -127,7 +127,7 @@ class WriteAheadLog:
         # Sequence numbers: the last record, the last durable record, and the highest `durable` value in any record.
         self._sequence = 0
         self._durable = 0
-        self._stated = 0
+        self._recorded_durable = 0
         # The state as of `_sequence`, which the next checkpoint will record.
         self._end = StreamEnd()
         self._version = PLAIN_FORMAT
@@ -153,7 +153,7 @@ class WriteAheadLog:
         self._sequence = (last.first_sequence if last else reading.next_sequence) - 1
         if last:
             needed = sum(record.end - record.start for record in reading.tail) + RECORD_HEADER_BYTES * 2
-            self._begin_segment(last.number + 1, self._set_room_aside(last.number + 1, needed), checkpoint=False)
+            self._start_segment(last.number + 1, self._preallocate(last.number + 1, needed), checkpoint=False)
             for record in reading.tail:
                 body: list[Buffer] = [record.body] if record.body else []
                 self._add(record.kind, record.parts, record.batch_count, record.commit, body)
@@ -161,7 +161,7 @@ class WriteAheadLog:
             self._segments[-1].last_index = last.last_index
             self._segments[-1].last_write = last.last_write
         else:
-            self._begin_segment(1, self._set_room_aside(1, 0), checkpoint=True)
+            self._start_segment(1, self._preallocate(1, 0), checkpoint=True)
         if position is not None:
             self._end.reset(position)
             self._forget_indexes()
@@ -232,7 +232,7 @@ class WriteAheadLog:
             self._files.rename(self._temporary(segment.number), f"{self._directory}/{segment.name}")
             self._files.sync_directory(self._directory)
             self._named = True
-            self._stated = self._sequence
+            self._recorded_durable = self._sequence
         self._durable = self._sequence
         self._buffers = []
         self._buffered_from = self._offset
@@ -255,7 +255,7 @@ class WriteAheadLog:
     @property
     def unmarked(self) -> bool:
         """Whether a durability mark should be written: the last records have none, and the segment has space left."""
-        return self._stated < self._durable and self._offset + RECORD_HEADER_BYTES <= self._segments[-1].size
+        return self._recorded_durable < self._durable and self._offset + RECORD_HEADER_BYTES <= self._segments[-1].size
 
     def compact(self, index: int, *, waiting: bool) -> None:
         """Delete the oldest segments that contain no batch above `index`. The current segment is always kept.
@@ -274,16 +274,16 @@ class WriteAheadLog:
             del self._segments[0]
         if not waiting:
             self._end.compact(index)
-        self._reserve.take()
+        self._reserve.allocate()
 
     @property
-    def wants_room(self) -> bool:
+    def needs_next_segment(self) -> bool:
         """Whether the current segment is half full and the next one has not been preallocated."""
         return not self._prepared and self._offset * 2 >= self._segments[-1].size
 
     def prepare(self) -> None:
         """Preallocate the next segment once the current segment is half full, so that the switch is fast."""
-        if not self.wants_room:
+        if not self.needs_next_segment:
             return
         # Try only once per segment. If the disk is full, `_roll` tries again and may release the reserve.
         self._prepared = True
@@ -323,7 +323,7 @@ class WriteAheadLog:
         self._sequence += 1
         numbers = (self._sequence, self._durable, commit)
         header, self._previous = encode_record(self._seed, self._previous, kind, parts, batch_count, numbers, body)
-        self._stated = self._durable
+        self._recorded_durable = self._durable
         self._buffers.append(header)
         self._offset += RECORD_HEADER_BYTES
         for piece in body:
@@ -339,11 +339,11 @@ class WriteAheadLog:
         """Sync the current segment and start a new one with room for `needed` bytes."""
         # Allocate first, so that a full disk leaves the current segment untouched.
         try:
-            size = self._set_room_aside(self._segments[-1].number + 1, needed)
+            size = self._preallocate(self._segments[-1].number + 1, needed)
         except OSError as error:
             if not is_full(error):
                 raise
-            raise NoRoom(str(error)) from error
+            raise NoDiskSpace(str(error)) from error
         self.commit()
         assert self._handle is not None
         if self._mark_unsynced:
@@ -353,9 +353,9 @@ class WriteAheadLog:
             self._mark_unsynced = False
         self._files.close(self._handle)
         self._handle = None
-        self._begin_segment(self._segments[-1].number + 1, size, checkpoint=True)
+        self._start_segment(self._segments[-1].number + 1, size, checkpoint=True)
 
-    def _set_room_aside(self, number: int, needed: int) -> int:
+    def _preallocate(self, number: int, needed: int) -> int:
         """Preallocate the next segment and return its size. Reuse an already preallocated segment if it is large
         enough."""
         _, state = encode_parts(self._end.hard_state, self._end.position, None)
@@ -368,7 +368,7 @@ class WriteAheadLog:
             self._next_segment = self._create(number, size)
         return size
 
-    def _begin_segment(self, number: int, size: int, *, checkpoint: bool) -> None:
+    def _start_segment(self, number: int, size: int, *, checkpoint: bool) -> None:
         parts, state = encode_parts(self._end.hard_state, self._end.position, None)
         assert parts == HARD_STATE | POSITION
         assert self._next_segment is not None
@@ -388,7 +388,7 @@ class WriteAheadLog:
         try:
             return self._files.create(path, size)
         except OSError as error:
-            if not is_full(error) or not self._reserve.give_up():
+            if not is_full(error) or not self._reserve.release():
                 raise
         return self._files.create(path, size)
 

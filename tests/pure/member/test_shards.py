@@ -8,7 +8,7 @@ from coord.engine.counters import Counters
 from coord.machine.records import Record
 from coord.machine.values import encode_value
 from coord.metrics import names
-from coord.metrics.by_name import Ledger, Reading, with_labels
+from coord.metrics.by_name import PerNameTotals, Reading, with_labels
 from coord.metrics.families import Sample
 from coord.wire import shard_layout
 from coord.wire.shard_layout import StoredPlan, lock_name
@@ -53,7 +53,7 @@ def test_a_foreign_value_is_not_a_set(value):
 
 def test_items_are_added_up_and_take_no_names():
     counters = Counters()
-    ledger = Ledger(SimpleNamespace(counters=counters, patterns=()), names.MemoryStore())
+    ledger = PerNameTotals(SimpleNamespace(counters=counters, patterns=()), names.MemoryStore())
     planner, items = "election:shards:mail", [lock_name("mail", item) for item in range(1024)]
     held = [*items[:1000], planner, "shard:3"]
     for lock in held:
@@ -70,7 +70,7 @@ def test_items_are_added_up_and_take_no_names():
 
 
 def test_items_do_not_count_as_other_locks():
-    ledger = Ledger(SimpleNamespace(counters=Counters(), patterns=()), names.MemoryStore())
+    ledger = PerNameTotals(SimpleNamespace(counters=Counters(), patterns=()), names.MemoryStore())
     reading = Reading(Sample({}, {}), [("shard:mail/1", 1.0, True), ("other", 1.0, True)], ["shard:mail/2"], [])
     ledger.update(reading)
     numbers = with_labels(ledger.sample(reading), ledger.table, 2.0)

@@ -5,7 +5,7 @@ import pytest
 import coord
 from coord.engine.counters import Counters
 from coord.metrics import by_name, names
-from coord.metrics.by_name import Ledger, Reading, with_labels
+from coord.metrics.by_name import PerNameTotals, Reading, with_labels
 from coord.metrics.families import JOB, LOCK, Sample
 from coord.wire.job_summary import JobSummary
 
@@ -23,7 +23,7 @@ class Node:
         self.counters, self.patterns, self.now = Counters(), patterns, 1000.0
         self.store = names.MemoryStore()
         monkeypatch.setattr(by_name, "clock", lambda: self.now)
-        self.ledger = Ledger(self, self.store)
+        self.ledger = PerNameTotals(self, self.store)
 
     def scrape(self, holds=(), waiting=(), declared=(), **more):
         reading = Reading(Sample({}, {("coord_raft_has_leader",): 1}), holds, waiting, declared, **more)

@@ -10,14 +10,14 @@ from coord.engine.counters import Counters
 from coord.metrics import files, names, shared
 from coord.metrics.by_name import Reading
 from coord.metrics.families import activity_sample
-from coord.metrics.files import Directory
+from coord.metrics.files import MetricsDirectory
 from coord.storage.directory import IDENTITY
 
 
 @pytest.fixture
 def directory(tmp_path):
     (tmp_path / IDENTITY).touch()
-    return Directory(str(tmp_path))
+    return MetricsDirectory(str(tmp_path))
 
 
 def contents(directory):
@@ -53,12 +53,12 @@ def test_the_counts_of_an_earlier_boot_are_ignored(directory, monkeypatch):
     with closing(directory.claim()) as file:
         file.write({"n": 1})
     monkeypatch.setattr(files, "boot_id", lambda: b"another")
-    assert contents(Directory(directory.path)) == [({}, False)]
+    assert contents(MetricsDirectory(directory.path)) == [({}, False)]
 
 
 def test_no_file_is_created_in_a_wiped_directory(tmp_path):
     with pytest.raises(FileNotFoundError):
-        Directory(str(tmp_path)).claim()
+        MetricsDirectory(str(tmp_path)).claim()
     assert not list(tmp_path.iterdir())
 
 

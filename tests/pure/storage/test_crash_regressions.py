@@ -70,7 +70,7 @@ def test_a_snapshot_taken_while_the_log_waits_for_room_loses_nothing_it_waits_wi
     storage.recover()
     put(storage, *(appended(index, index, index, size=60) for index in (1, 2, 3)))
     put(storage, appended(4, 4, 4, size=60), appended(5, 5, 4, size=60))
-    storage._reserve.give_up()
+    storage._reserve.release()
     disk.capacity = used(disk)
     # Room is looked for only when told: no thread.
     storage._start_thread = lambda: None

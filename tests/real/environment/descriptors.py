@@ -11,7 +11,7 @@ import tempfile
 import threading
 
 import coord
-from coord.transports.curve import Door
+from coord.transports.curve import Authenticator
 from support.ports import free_addresses
 
 OTHER = """
@@ -55,7 +55,7 @@ def main() -> None:
         if sys.argv[1] == "bind":
             taken = []
             # As if another thread took them just before the bind. The socket for direct connections gets the last one.
-            Door.lock = lambda *_: taken.extend(use_up(but=1))
+            Authenticator.secure_router = lambda *_: taken.extend(use_up(but=1))
             try:
                 coord.Node("a", bind=next(free_addresses()), registry=None).start()
             except coord.ConfigurationError:

@@ -45,7 +45,7 @@ def test_a_forked_child_under_gevent_does_not_continue_to_write(counted_holds):
         monkey.patch_all()
         import os, time, coord, prometheus_client
         from coord.metrics import multiprocess
-        multiprocess._PAUSE = 0.02
+        multiprocess._INTERVAL_SECONDS = 0.02
         labels = {"group": "coord", "node": "a", "name": "x"}
         with coord.open("a", data_dir="data") as here:
             if not (child := os.fork()):
@@ -64,7 +64,7 @@ def test_a_write_that_fails_halfway_is_not_repeated(counted_holds):
     program = """
         import threading, coord
         from coord.metrics import multiprocess
-        multiprocess._PAUSE = 0.02
+        multiprocess._INTERVAL_SECONDS = 0.02
         value_of, failures = multiprocess._value, threading.Semaphore(0)
 
         def fail_late(kind, family, *rest):

@@ -160,7 +160,7 @@ def test_an_address_nobody_can_listen_on_is_refused(wrong: Any) -> None:
 
 
 def test_who_says_nothing_keeps_nobody_out_for_long(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http, "_PATIENCE", 0.5)
+    monkeypatch.setattr(http, "_REQUEST_TIMEOUT", 0.5)
     with coord.Node("a", metrics=port, registry=None):
         silent = [socket.create_connection(("127.0.0.1", port)) for _ in range(http._REQUESTS_MAX)]
         try:

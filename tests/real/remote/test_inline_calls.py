@@ -30,7 +30,7 @@ def client(three, monkeypatch):
     """Its home is a follower. It dials at once, and a slow machine does not make it go the general way."""
     monkeypatch.setattr(side_caller, "PATIENCE", MAX_WAIT)
     monkeypatch.setattr(remote, "_SIDE_CALL_SECONDS", 3 * MAX_WAIT)
-    monkeypatch.setattr(side, "REST", 0.0)
+    monkeypatch.setattr(side, "REDIAL_SECONDS", 0.0)
     home = three.followers()[0]
     until(lambda: engine(home).core.membership.protocol == NEWEST, "the version is in force")
     made = three.client(addresses=three.peers[home.name])
@@ -154,22 +154,22 @@ def test_a_signal_handler_that_writes_at_any_line(client):
 
 def test_a_signal_handler_that_outlasts_the_window_of_the_session(client, monkeypatch):
     def exchange_slowly(*given):
-        monkeypatch.setattr(side.SideConnection, "exchange", exchange)
+        monkeypatch.setattr(side.InlineConnection, "exchange", exchange)
         answer = exchange(*given)
         monkeypatch.setattr(remote, "_SIDE_CALL_SECONDS", 0.0)
         for future in [client.config.put_async("k", number, timeout=MAX_WAIT) for number in range(2 * WINDOW)]:
             future.result(MAX_WAIT)
         return answer
 
-    exchange = side.SideConnection.exchange
-    monkeypatch.setattr(side.SideConnection, "exchange", exchange_slowly)
+    exchange = side.InlineConnection.exchange
+    monkeypatch.setattr(side.InlineConnection, "exchange", exchange_slowly)
     client.config.put("once", 1, **LONG)
     assert (client.config.entry("once").version, client.config["k"]) == (1, 2 * WINDOW - 1)
 
 
 def test_a_stop_in_the_middle_does_not_deny_the_write(three, client, monkeypatch):
-    exchange = side.SideConnection.exchange
-    monkeypatch.setattr(side.SideConnection, "exchange", lambda *given: exchange(*given) and client.stop())
+    exchange = side.InlineConnection.exchange
+    monkeypatch.setattr(side.InlineConnection, "exchange", lambda *given: exchange(*given) and client.stop())
     with pytest.raises(coord.OutcomeUnknown):
         client.config.put("k", "done", **LONG)
     assert three.leader().config.get("k", linearizable=True) == "done"
@@ -178,9 +178,9 @@ def test_a_stop_in_the_middle_does_not_deny_the_write(three, client, monkeypatch
 def test_the_home_tells_it_from_a_direct_connection_and_it_ends_with_the_client(three, client):
     client.config.put("k", 1, **LONG)
     direct = three.nodes[client.home].network._direct
-    assert len(direct.accepted) == direct.beside + 1
+    assert len(direct.accepted) == direct.paired_count + 1
     client.stop()
-    until(lambda: len(direct.accepted) == direct.beside, "it is closed")
+    until(lambda: len(direct.accepted) == direct.paired_count, "it is closed")
 
 
 def test_a_forked_child_leaves_it_to_the_parent(client):

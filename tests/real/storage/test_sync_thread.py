@@ -144,7 +144,7 @@ def test_only_the_first_sync_that_hangs_holds_the_caller(
     for index in range(3, 3000):
         put(storage, appended(index, index, 1))
         progress.until(lambda index=index: storage.durable() == index)
-        if storage._usual < 0.5 / 16:
+        if storage._average_seconds < 0.5 / 16:
             break
     else:
         pytest.fail("it counts for ever that one sync was slow")
@@ -155,9 +155,9 @@ def test_only_the_first_sync_that_hangs_holds_the_caller(
 def test_a_slower_disk_is_synced_by_who_asks_after_a_pause(tmp_path, monkeypatch, usual, pause, here):
     monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", MAX_WAIT)
     storage = open_auto(OsFiles(), tmp_path)
-    storage._usual, storage._written_at = usual * MAX_WAIT, disk_module.time.monotonic() - pause * MAX_WAIT
-    storage._fastest = storage._usual
-    assert storage._is_mine() is here
+    storage._average_seconds, storage._written_at = usual * MAX_WAIT, disk_module.time.monotonic() - pause * MAX_WAIT
+    storage._fastest_seconds = storage._average_seconds
+    assert storage._should_write_inline() is here
     storage.close()
 
 
@@ -172,8 +172,8 @@ def test_waiting_for_a_cpu_does_not_count_as_a_slow_disk(tmp_path, monkeypatch, 
     monkeypatch.setattr(disk_module, "time", fake)
     for took in milliseconds:
         monkeypatch.setattr(storage, "_write_group", lambda _, end=fake.now + took / 1000: setattr(fake, "now", end))
-        storage._timed([])
-    assert storage._is_mine() is inline
+        storage._write_timed([])
+    assert storage._should_write_inline() is inline
     storage.close()
 
 

@@ -12,7 +12,7 @@ import pytest
 from coord.errors import ConfigurationError
 from coord.transports import link
 from coord.transports.address import is_local, look_up, parse_bind, parse_peer
-from coord.transports.resolver import Resolver
+from coord.transports.resolver import AddressResolver
 from coord.transports.zeromq import ZeroMQTransport
 from support.transport_harness import GREETING, READY_ROUTER, Lab, Member, turns_for, until
 from support.waiting import MAX_WAIT
@@ -280,12 +280,12 @@ def test_a_resolver_that_cannot_start_a_thread(monkeypatch: pytest.MonkeyPatch) 
         raise RuntimeError("can't start new thread")
 
     told = threading.Event()
-    resolver = Resolver(told.set)
+    resolver = AddressResolver(told.set)
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", refuse)
-        resolver.ask(parse_peer("tcp://b.example:7400"))
+        resolver.submit(parse_peer("tcp://b.example:7400"))
     assert told.is_set()
-    assert [(address.host, targets, reason) for address, targets, reason in resolver.answers()] == [
+    assert [(address.host, targets, reason) for address, targets, reason in resolver.results()] == [
         ("b.example", [], "can't start new thread")
     ]
 
@@ -293,12 +293,12 @@ def test_a_resolver_that_cannot_start_a_thread(monkeypatch: pytest.MonkeyPatch) 
 def test_a_resolver_asks_once_for_what_is_waiting(names: Names) -> None:
     names.answering.clear()
     told = threading.Semaphore(0)
-    resolver = Resolver(told.release)
+    resolver = AddressResolver(told.release)
     for host in ("b", "c", "c", "c"):
-        resolver.ask(parse_peer(f"tcp://{host}.example:7400"))
+        resolver.submit(parse_peer(f"tcp://{host}.example:7400"))
     names.answering.set()
     assert told.acquire(timeout=MAX_WAIT) and told.acquire(timeout=MAX_WAIT)
-    assert [address.host for address, _, _ in resolver.answers()] == ["b.example", "c.example"]
+    assert [address.host for address, _, _ in resolver.results()] == ["b.example", "c.example"]
     resolver.close()
-    resolver.ask(parse_peer("tcp://d.example:7400"))
+    resolver.submit(parse_peer("tcp://d.example:7400"))
     assert names.asked == 2

@@ -31,7 +31,7 @@ def dial():
 
     def connect(address):
         raw = stack.enter_context(socket.socket(socket.AF_UNIX))
-        raw.connect(direct.name_beside(address))
+        raw.connect(direct.direct_address(address))
         return raw
 
     with ExitStack() as stack:
@@ -77,7 +77,7 @@ def test_also_after_a_restart(lab, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.parametrize(("name", "answer"), [("user_of", os.geteuid() + 1), ("is_plenty", False)])
+@pytest.mark.parametrize(("name", "answer"), [("user_of", os.geteuid() + 1), ("has_spare_descriptors", False)])
 def test_none_with_another_user_or_with_few_descriptors(lab, dial, monkeypatch, name, answer):
     monkeypatch.setattr(direct, name, lambda *_: answer)
     a, b = lab.pair()

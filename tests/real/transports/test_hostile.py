@@ -17,7 +17,7 @@ import zmq
 
 from coord.transports import callers
 from coord.transports.poller import wait_readable
-from coord.transports.zeromq import ANSWERS_PAUSE, ANSWERS_TAKEN, ZeroMQTransport
+from coord.transports.zeromq import REJECTIONS_CHECK_SECONDS, REJECTIONS_PER_CHECK, ZeroMQTransport
 from support.transport_harness import GREETING, READY_DEALER, READY_ROUTER, Lab, Member, shake_hands, turns_for, until
 from support.waiting import MAX_WAIT
 
@@ -27,9 +27,9 @@ MORE, LONG = 1, 2
 def dial(member: Member) -> socket.socket:
     address = member.transport.address
     if address.startswith("ipc://"):
-        near = socket.socket(socket.AF_UNIX)
-        near.connect(address.removeprefix("ipc://"))
-        return near
+        connection = socket.socket(socket.AF_UNIX)
+        connection.connect(address.removeprefix("ipc://"))
+        return connection
     host, port = address.removeprefix("tcp://").split(":")
     return socket.create_connection((host, int(port)))
 
@@ -215,8 +215,8 @@ def test_who_sends_much_is_not_taken_for_who_never_ends(
 ) -> None:
     """However often it is looked at, and however late what it sent is taken."""
     member, peer = victim
-    monkeypatch.setattr(callers, "_HURRY", 0.0)
-    monkeypatch.setattr(callers, "_PAUSE", 0.0)
+    monkeypatch.setattr(callers, "_FAST_CHECK_SECONDS", 0.0)
+    monkeypatch.setattr(callers, "_CHECK_SECONDS", 0.0)
     monkeypatch.setattr(callers, "_SHARE", 1.0)
     dealer.setsockopt(zmq.SNDHWM, 0)
     dealer.connect(member.transport.address)
@@ -249,7 +249,7 @@ def test_heartbeats_are_no_message() -> None:
     """They come for days over a connection that has nothing to say; and so may a message without end."""
     days = 86_400.0
     for bytes_per_second, ends in ((100, False), (1000, True)):
-        caller = callers._Caller(0.0, near=False)
+        caller = callers._IncomingConnection(0.0, is_unix=False)
         looks = [caller.in_endless_message(int(at * bytes_per_second), at, 4 << 20) for at in (1.0, days, 10 * days)]
         assert looks == [False, ends, ends]
 
@@ -257,7 +257,7 @@ def test_heartbeats_are_no_message() -> None:
 def test_a_socket_that_libzmq_has_no_time_for_is_left_alone() -> None:
     """Each look finds more on its way, on a busy machine also of one that sends little."""
     for grows, ends in ((0, False), (2 << 20, True)):
-        caller = callers._Caller(0.0, near=True)
+        caller = callers._IncomingConnection(0.0, is_unix=True)
         looks = [caller.in_endless_message(1, 0.02 * look, 4 << 20, 1 + look * grows) for look in range(6)]
         assert looks[-1] is ends
         assert not any(looks[:3])
@@ -343,8 +343,8 @@ def test_a_peer_that_talks_back_gains_nothing(tcp_lab: Lab) -> None:
                 break
             a.turn(timeout=0.0)
         turns_for(0.1, a)
-        looked = 1 + (time.monotonic() - began) / ANSWERS_PAUSE
-        assert 0 < len(a.frames) <= looked * ANSWERS_TAKEN
+        looked = 1 + (time.monotonic() - began) / REJECTIONS_CHECK_SECONDS
+        assert 0 < len(a.frames) <= looked * REJECTIONS_PER_CHECK
         assert refused or a.kinds("b")[-1] in ("up", "down")
 
 

@@ -15,7 +15,7 @@ import coord
 from coord.transports import inquiry
 from coord.transports.address import Target, look_up, parse_peer
 from coord.transports.base import STANDS_STILL, STILL, UNREACHABLE, PeerEvent
-from coord.transports.inquiry import ANEW_MAX, LATE, REDIAL, UNANSWERED, Inquiry
+from coord.transports.inquiry import LATE, REDIAL, RESTARTS_MAX, UNANSWERED, PauseCheck
 from coord.transports.memory import MemoryNetwork
 from coord.transports.poller import Poller
 from coord.transports.probe import Greeting
@@ -33,7 +33,7 @@ class Asker:
         self.told: list[str] = []
         self.planned = 0
         self.poller = Poller()
-        self.inquiry = Inquiry(
+        self.inquiry = PauseCheck(
             target, 1.0, poller=self.poller, clock=lambda: self.now, planned=self._plan, report=self.told.append
         )
 
@@ -133,7 +133,7 @@ def test_who_was_late_itself_asks_anew(listener: socket.socket) -> None:
 
 def test_who_is_always_late_finds_out_nothing(listener: socket.socket) -> None:
     asker = Asker(target_of(listener))
-    for _ in range(ANEW_MAX + 1):
+    for _ in range(RESTARTS_MAX + 1):
         assert not asker.over
         asker.hear()
         asker.later(REDIAL + LATE + 0.01)
@@ -218,7 +218,7 @@ def test_a_stopped_process_is_told_from_a_busy_one(
     until(lambda: watcher.kinds("b") == ["up"], watcher)
 
     def ask(patience: float) -> None:
-        watcher.transport.doubt("b", patience)
+        watcher.transport.check_paused("b", patience)
         link = watcher.transport._links["b"]
         until(lambda: link.due == float("inf"), watcher)
 
@@ -237,7 +237,7 @@ def test_nobody_is_asked_after_who_is_not_there(lab: Lab) -> None:
     a = lab.start("a")
     a.transport.set_peers({"b": lab.unused_address()})
     for peer in ("b", "stranger"):
-        a.transport.doubt(peer, 0.01)
+        a.transport.check_paused(peer, 0.01)
     for _ in range(20):
         a.turn()
     assert a.events == []
@@ -245,8 +245,8 @@ def test_nobody_is_asked_after_who_is_not_there(lab: Lab) -> None:
 
 def test_a_transport_closes_in_the_middle_of_a_question(socket_lab: Lab) -> None:
     a, _ = socket_lab.pair()
-    a.transport.doubt("b", 1.0)
-    a.transport.doubt("b", 1.0)
+    a.transport.check_paused("b", 1.0)
+    a.transport.check_paused("b", 1.0)
     a.transport.set_peers({})
     a.turn()
     assert a.kinds("b") == ["up"]
@@ -259,7 +259,7 @@ def test_in_memory() -> None:
     network.due(0.0)
 
     def told(now: float) -> list[PeerEvent]:
-        network.doubt(now, "a", "b", 1.0)
+        network.check_paused(now, "a", "b", 1.0)
         assert not network.due(now + 0.9)
         return [what for _, what in network.due(now + 3.0) if isinstance(what, PeerEvent)]
 
@@ -270,7 +270,7 @@ def test_in_memory() -> None:
     assert told(20.0) == []
     network.cut("b", "a")
     assert told(30.0) == [PeerEvent(STILL, "b", UNREACHABLE)]
-    network.doubt(40.0, "a", "b", 1.0)
+    network.check_paused(40.0, "a", "b", 1.0)
     network.heal()
     assert network.due(50.0) == []
 
@@ -279,9 +279,9 @@ def test_a_paused_member_in_memory_keeps_its_connections(tmp_path: Path) -> None
     lab = Lab("memory", tmp_path)
     a, b = lab.pair()
     lab._network.stop("b")
-    a.transport.doubt("b", 0.01)
+    a.transport.check_paused("b", 0.01)
     until(lambda: a.kinds("b") == ["up", "still"], a)
-    a.transport.doubt("b", 0.01)
+    a.transport.check_paused("b", 0.01)
     until(lambda: a.kinds("b") == ["up", "still", "still"], a)
     assert isinstance(b, Member)
     lab.close()

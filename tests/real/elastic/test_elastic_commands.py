@@ -12,7 +12,7 @@ import pytest
 import coord
 from cli.harness import run, run_process
 from coord.api.caller import Caller, caller_of
-from coord.cli.remote import Attached, attach
+from coord.cli.remote import InProcessConnection, attach
 from coord.machine import commands
 from coord.member import leader_tasks
 from coord.system import logs
@@ -38,14 +38,14 @@ def test_attaching_does_not_wait_for_a_session(tmp_path, monkeypatch, voters, tt
 
 
 def test_a_command_does_not_warn_about_the_ttl_that_it_replaces(tmp_path, monkeypatch, caplog):
-    close = Attached.close
+    close = InProcessConnection.close
 
-    def close_after_refusal(attached: Attached) -> None:
+    def close_after_refusal(attached: InProcessConnection) -> None:
         session = caller_of(attached.client).running_loop().engine.own
         until(lambda: session.refusal or session.is_open, "the reply to the request for a session")
         close(attached)
 
-    monkeypatch.setattr(Attached, "close", close_after_refusal)
+    monkeypatch.setattr(InProcessConnection, "close", close_after_refusal)
     address = next(free_addresses())
     with start(tmp_path, address, voters=3) as worker:
         worker.config["key"] = 1

@@ -18,17 +18,17 @@ import coord
 from benchmarks.processes import Ports, temporary_directory
 from benchmarks.systems import Terms
 from benchmarks.systems.embedded_coord import Coord
-from coord.api import side_caller
+from coord.calls import inline_caller
 
 CALLS, PAUSE_SECONDS = 300, 0.003
 
 
 def _compare(what: str, call: Callable[[], object]) -> None:
     # No call has time for endless patience, so each goes the general way.
-    took: dict[float, list[float]] = {side_caller.PATIENCE: [], math.inf: []}
+    took: dict[float, list[float]] = {inline_caller.PATIENCE: [], math.inf: []}
     for _ in range(CALLS):
         for patience, times in took.items():
-            with mock.patch.object(side_caller, "PATIENCE", patience):
+            with mock.patch.object(inline_caller, "PATIENCE", patience):
                 began = time.perf_counter()
                 call()
                 times.append(time.perf_counter() - began)

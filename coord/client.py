@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal
 
-from coord.api.caller import Caller
 from coord.api.coordinator import Coordinator, backend_of
+from coord.calls.caller import Caller
 from coord.metrics.default_registry import Registry
 from coord.options import Options
 from coord.runtime.client import ClientBackend, check_addresses

@@ -11,14 +11,14 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from coord.api.caller import Caller
+from coord.calls.caller import Caller
 from coord.errors import CoordError, Unavailable
 from coord.member.replica import Replica, member_of
 from coord.member.report import report_of
 from coord.raft.roles import LEADER
 
 if TYPE_CHECKING:
-    from coord.api.remote_view import RemoteView
+    from coord.calls.remote_view import RemoteView
     from coord.engine.loop import Loop
 
 #: How long a probe waits for the loop or for a client's attached member, in seconds.

@@ -6,8 +6,8 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Literal
 
-from coord.api.caller import Caller
 from coord.api.coordinator import Coordinator
+from coord.calls.caller import Caller
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
 from coord.options import Options
 from coord.peer_list import DnsName

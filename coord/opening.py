@@ -6,8 +6,8 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
 
-from coord.api.caller import Caller
 from coord.api.coordinator import Coordinator
+from coord.calls.caller import Caller
 from coord.client import Client
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset

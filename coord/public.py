@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from coord.api.config_map import ABSENT, ConfigMap, Transaction
-from coord.api.config_writes import Entry
 from coord.api.coordinator import Coordinator
 from coord.api.election import Election
-from coord.api.fence import FenceGuard
 from coord.api.hold import Hold
 from coord.api.leadership import Leader, Leadership, Observation
 from coord.api.lock import Holder, Lock, LockInfo, WaiterInfo
@@ -18,7 +16,8 @@ from coord.api.recipes.shards.handle import Shards
 from coord.api.recipes.shards.ownership import Shard
 from coord.api.register import Register, RegisterEntry
 from coord.api.session import Session
-from coord.api.status import LeaderChange, Member, Status
+from coord.calls.config_writes import Entry
+from coord.calls.status import LeaderChange, Member, Status
 from coord.client import Client, connect
 from coord.cluster import Cluster
 from coord.engine.watches import Event, Watch
@@ -53,6 +52,7 @@ from coord.errors import (
     UnstorableValue,
     Unsupported,
 )
+from coord.fencing.guard import FenceGuard
 from coord.node import Node
 from coord.opening import open
 from coord.options import Options

@@ -25,14 +25,14 @@ from coord.aio.shards import Shards
 from coord.aio.subscription import Subscription
 from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions
 from coord.aio.watch import Watch
-from coord.api.config_writes import Entry as Entry
 from coord.api.hold import Hold as Hold
 from coord.api.leadership import Leader as Leader
 from coord.api.leadership import Leadership as Leadership
 from coord.api.lock import LockInfo as LockInfo
 from coord.api.recipes.shards.ownership import Shard as Shard
-from coord.api.status import Member as Member
-from coord.api.status import Status as Status
+from coord.calls.config_writes import Entry as Entry
+from coord.calls.status import Member as Member
+from coord.calls.status import Status as Status
 from coord.errors import CoordError, LeadershipLost, LockTimeout, QueueFull
 
 # Earlier releases exported these names. They also exported `T` and the four exceptions.

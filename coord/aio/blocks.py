@@ -13,8 +13,8 @@ from inspect import CO_ASYNC_GENERATOR
 from types import FrameType
 
 from coord.api.blocks import in_tasks
-from coord.api.caller import Caller
 from coord.api.hold import Hold, end_of
+from coord.calls.caller import Caller
 from coord.system.event_loops import Interruption, running_event_loop
 
 #: The methods through which another context manager enters and leaves ours.

@@ -13,9 +13,9 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from coord.aio.callbacks import Callbacks, block_on, hook_thread
-from coord.api.caller import caller_of
 from coord.api.coordinator import Coordinator
-from coord.api.steps import Steps
+from coord.calls.caller import caller_of
+from coord.calls.steps import Steps
 from coord.engine.conditions import RESPONSE_SECONDS
 from coord.engine.loop import Loop
 from coord.errors import Unavailable
@@ -166,7 +166,7 @@ class Bridge:
             raise
 
     async def run(self, steps: Steps) -> None:
-        """Run a step generator (see `coord.api.steps`) in the current task. Its waiters must be `TaskWaiter`
+        """Run a step generator (see `coord.calls.steps`) in the current task. Its waiters must be `TaskWaiter`
         objects."""
         try:
             step = next(steps)

@@ -7,7 +7,7 @@ from functools import partial
 import coord.health
 from coord.aio.bridge import Bridge, spawn
 from coord.api import cluster
-from coord.api.status import LeaderChange, Member
+from coord.calls.status import LeaderChange, Member
 from coord.system.event_loops import outcome_of
 
 

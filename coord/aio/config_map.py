@@ -11,11 +11,11 @@ from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.aio.changes import Changes
 from coord.aio.watch import Watch
 from coord.api import config_map as maps
-from coord.api import config_writes as writes
-from coord.api import steps
-from coord.api.config_writes import Entry
-from coord.api.local_view import LocalView
 from coord.api.watching import open_watch
+from coord.calls import config_writes as writes
+from coord.calls import steps
+from coord.calls.config_writes import Entry
+from coord.calls.local_view import LocalView
 from coord.engine.proposals import Maker
 from coord.engine.watches import Event
 from coord.errors import CoordError

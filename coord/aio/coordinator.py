@@ -25,8 +25,8 @@ from coord.aio.shards import Shards
 from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions, wait_for_recovery
 from coord.api import coordinator as coordinators
 from coord.api.callables import Name
-from coord.api.local_view import LocalView
-from coord.api.status import Member, Status
+from coord.calls.local_view import LocalView
+from coord.calls.status import Member, Status
 from coord.machine.values import Value
 from coord.options import Options
 from coord.system.callbacks import is_async, name_of

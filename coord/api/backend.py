@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from coord.api.status import Status
+from coord.calls.status import Status
 from coord.health import Health
 
 #: The default timeout of `stop`, in seconds, unless the member has to leave an elastic group.

@@ -18,11 +18,11 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 
-from coord.api.caller import Caller
 from coord.api.election_term import Term
 from coord.api.hold import lapse, request_of, retire
 from coord.api.leadership import SUSPENDED, Leadership
 from coord.api.lock import ELECTION, lock_delay
+from coord.calls.caller import Caller
 from coord.engine.lease import JEOPARDY
 from coord.engine.lease import SUSPENDED as LEASE_SUSPENDED
 from coord.engine.lock_requests import GRANTED, WAITING

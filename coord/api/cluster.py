@@ -8,16 +8,16 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.config_map import ConfigMap
-from coord.api.status import LeaderChange
+from coord.calls.caller import Caller, HandleMaker, caller_of
+from coord.calls.status import LeaderChange
 from coord.errors import ConfigurationError
 from coord.machine.sessions import ending_key
 from coord.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, is_name
 from coord.transports.address import parse_peer
 
 if TYPE_CHECKING:
-    from coord.api.status import Member
+    from coord.calls.status import Member
     from coord.engine.view import View
 
 

@@ -1,7 +1,7 @@
 """`coordinator.config`: the user's handle on the replicated map.
 
 Reads access the coordinator's view of the state (`coord.engine.view`) on the caller's thread. Writes are encoded on
-that thread too, then sent as commands (`coord.api.caller`) and applied by `coord.machine`.
+that thread too, then sent as commands (`coord.calls.caller`) and applied by `coord.machine`.
 """
 
 from __future__ import annotations
@@ -11,8 +11,11 @@ from concurrent.futures import Future
 from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any
 
-from coord.api.caller import Caller, HandleMaker, caller_of
-from coord.api.config_writes import (
+from coord.api.hold import give_up, requirement
+from coord.api.lock import Lock
+from coord.api.watching import watch_keys
+from coord.calls.caller import Caller, HandleMaker, caller_of
+from coord.calls.config_writes import (
     Entry,
     check_prefix,
     check_revision,
@@ -23,9 +26,6 @@ from coord.api.config_writes import (
     put_arguments,
     renew_arguments,
 )
-from coord.api.hold import give_up, requirement
-from coord.api.lock import Lock
-from coord.api.watching import watch_keys
 from coord.engine.watches import Event, Watch
 from coord.errors import (
     Conflict,

@@ -15,7 +15,6 @@ from coord.api import once as jobs
 from coord.api import register as registers
 from coord.api import schedule as schedules
 from coord.api.backend import Backend
-from coord.api.caller import Caller
 from coord.api.checks import patience
 from coord.api.cluster import Cluster
 from coord.api.config_map import ConfigMap
@@ -28,7 +27,8 @@ from coord.api.recipes.party import Party
 from coord.api.recipes.shards.handle import Shards
 from coord.api.register import Decisions, Register
 from coord.api.session import Session
-from coord.api.status import Status
+from coord.calls.caller import Caller
+from coord.calls.status import Status
 from coord.errors import ClosedError, ConfigurationError
 from coord.health import Health
 from coord.options import Options

@@ -12,7 +12,6 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from coord.api.callables import Decorated
-from coord.api.caller import caller_of
 from coord.api.candidate import (
     CLOSED,
     FOR_EVER,
@@ -27,6 +26,7 @@ from coord.api.election_term import Term
 from coord.api.hold import why_not_held
 from coord.api.leadership import Leader, Leadership, Observation, encode, read
 from coord.api.lock import ELECTION, check_delay, gate_notice
+from coord.calls.caller import caller_of
 from coord.errors import (
     AlreadyHeld,
     ClosedError,
@@ -44,7 +44,7 @@ from coord.system.scopes import Scope
 from coord.system.threads import fresh
 
 if TYPE_CHECKING:
-    from coord.api.caller import Caller, HandleMaker
+    from coord.calls.caller import Caller, HandleMaker
     from coord.engine.loop import Loop
 
 _log = Log("coord.locks")

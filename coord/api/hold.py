@@ -17,8 +17,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from coord.api import blocks
-from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import FOR_EVER, check_ttl
+from coord.calls.caller import Caller, HandleMaker, caller_of
 from coord.engine.lease import TTL, HoldLease
 from coord.engine.lock_requests import OVER, Request, refusal
 from coord.errors import (

@@ -13,14 +13,14 @@ from weakref import WeakKeyDictionary
 
 from coord.api import job_rules
 from coord.api.config_map import ConfigMap
-from coord.api.config_writes import Entry, entry_of
 from coord.api.job_records import LOCK, NEWEST, RECORDS, RESTS, job_of, record_path
 from coord.api.job_rules import Period
+from coord.calls.config_writes import Entry, entry_of
 from coord.errors import Conflict, CoordError, QuotaExceeded
 from coord.system.logs import Log
 
 if TYPE_CHECKING:
-    from coord.api.caller import Caller, Jobs
+    from coord.calls.caller import Caller, Jobs
 
 _log = Log("coord.jobs")
 

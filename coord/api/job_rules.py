@@ -25,7 +25,7 @@ from coord.api.job_records import (
 from coord.wire.job_summary import number_in, summarize
 
 if TYPE_CHECKING:
-    from coord.api.config_writes import Entry
+    from coord.calls.config_writes import Entry
 
 #: `read(path, linearizable)` returns the value and the revision of a config key, or `(None, 0)` if it is absent.
 Read = Callable[[str, bool], tuple[Any, int]]

@@ -35,7 +35,7 @@ from coord.system.clock import clock
 from coord.system.logs import Log
 
 if TYPE_CHECKING:
-    from coord.api.caller import Caller, Jobs
+    from coord.calls.caller import Caller, Jobs
 
 _log = Log("coord.jobs")
 

@@ -34,7 +34,7 @@ from coord.system.logs import Log
 from coord.system.threads import Bell, fresh
 
 if TYPE_CHECKING:
-    from coord.api.caller import Caller, HandleMaker
+    from coord.calls.caller import Caller, HandleMaker
     from coord.engine.lock_requests import Request
     from coord.engine.loop import Loop
     from coord.engine.view import Sighting, View

@@ -19,11 +19,11 @@ from weakref import ref
 
 from coord.api import blocks
 from coord.api.callables import Decorated, Name
-from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import FOR_EVER, check_name, check_number, check_ttl, patience
 from coord.api.hold import GIVEN_UP, check_granted, end_of, give_up, is_released, lease_of, leave, request_of
 from coord.api.hold import Hold as Hold
-from coord.api.steps import Step, W, run
+from coord.calls.caller import Caller, HandleMaker, caller_of
+from coord.calls.steps import Step, W, run
 from coord.engine.lock_requests import GRANTED, REFUSED
 from coord.engine.view import HoldName, LockFacts
 from coord.errors import (

@@ -24,9 +24,9 @@ from coord.errors import ConfigurationError
 from coord.system.callbacks import check_result, check_sync
 
 if TYPE_CHECKING:
-    from coord.api.caller import Caller
     from coord.api.config_map import ConfigMap
     from coord.api.hold import Hold
+    from coord.calls.caller import Caller
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)

@@ -8,8 +8,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from coord.api.caller import Caller
 from coord.api.checks import check_name, check_ttl
+from coord.calls.caller import Caller
 from coord.engine.view import Answered, Later
 from coord.errors import (
     ConfigurationError,

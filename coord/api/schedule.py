@@ -18,7 +18,7 @@ from coord.errors import ConfigurationError
 from coord.system.logs import Log
 
 if TYPE_CHECKING:
-    from coord.api.caller import Caller
+    from coord.calls.caller import Caller
     from coord.engine.loop import Loop
 
 _log = Log("coord.jobs")

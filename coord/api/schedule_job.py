@@ -17,9 +17,9 @@ from coord.system.logs import Log
 from coord.wire.timetable import Timetable, period_key
 
 if TYPE_CHECKING:
-    from coord.api.caller import Caller
     from coord.api.hold import Hold
     from coord.api.job_run import Run
+    from coord.calls.caller import Caller
 
 _log = Log("coord.jobs")
 

@@ -22,10 +22,10 @@ from coord.system.logs import Log
 from coord.wire.timetable import period_key
 
 if TYPE_CHECKING:
-    from coord.api.caller import Caller
     from coord.api.hold import Hold
     from coord.api.job_run import Run
     from coord.api.schedule_job import Schedule
+    from coord.calls.caller import Caller
     from coord.engine.loop import Loop
     from coord.system.threads import Dispatcher
 

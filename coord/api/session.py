@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from coord.api.caller import Caller, HandleMaker, caller_of
+from coord.calls.caller import Caller, HandleMaker, caller_of
 from coord.engine import lease as leases
 from coord.engine.lease import Lease
 from coord.system.callbacks import check_ignored, check_sync

@@ -10,8 +10,8 @@ from contextlib import suppress
 from functools import partial
 from numbers import Real
 
-from coord.api.caller import Caller
-from coord.api.remote_view import Position, RemoteView
+from coord.calls.caller import Caller
+from coord.calls.remote_view import Position, RemoteView
 from coord.engine.loop import Loop
 from coord.engine.view import View
 from coord.engine.watches import Event, Watch

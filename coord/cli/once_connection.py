@@ -11,9 +11,9 @@ import os
 from collections.abc import Callable
 from functools import partial
 
-from coord.api.caller import caller_of
 from coord.api.job_records import LOCK
 from coord.api.job_rules import Period
+from coord.calls.caller import caller_of
 from coord.cli.child import Signals
 from coord.cli.control import client_of, data_dir_of
 from coord.cli.remote import start_within_limit

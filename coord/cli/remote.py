@@ -8,8 +8,8 @@ import tempfile
 from collections.abc import Callable
 from contextlib import ExitStack
 
-from coord.api.caller import caller_of
 from coord.api.coordinator import set_backend
+from coord.calls.caller import caller_of
 from coord.client import Client
 from coord.control.client import ControlClient
 from coord.control.listener import Listener, address_in

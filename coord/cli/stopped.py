@@ -13,9 +13,9 @@ import time
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
-from coord.api.caller import caller_of
 from coord.api.job_records import timestamp
 from coord.backup.survey import replay
+from coord.calls.caller import caller_of
 from coord.cli.control import client_of, data_dir_of
 from coord.cli.output import complain
 from coord.control.client import ControlClient, Unreachable, control_address

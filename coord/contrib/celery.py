@@ -22,10 +22,10 @@ from celery.utils.imports import import_from_cwd, symbol_by_name
 from celery.utils.log import get_logger
 
 import coord.aio
-from coord.api.caller import caller_of
 from coord.api.coordinator import Coordinator
 from coord.api.election import Election
 from coord.api.leadership import Leadership
+from coord.calls.caller import caller_of
 from coord.errors import CoordError, LeadershipLost, QuotaExceeded
 from coord.machine.commands import KEY_BYTES_MAX
 

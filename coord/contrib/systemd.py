@@ -11,8 +11,8 @@ import os
 import socket
 from typing import TYPE_CHECKING
 
-from coord.api.caller import caller_of
 from coord.api.coordinator import Coordinator
+from coord.calls.caller import caller_of
 from coord.errors import ConfigurationError
 from coord.system.logs import Log
 

@@ -14,11 +14,11 @@ import threading
 from functools import partial
 from typing import Any
 
-from coord.api.caller import Caller
 from coord.api.checks import check_name
 from coord.api.hold import Hold, end_of, give_up, reason_of, request_of
 from coord.api.leadership import encode
 from coord.api.lock import ELECTION, Lock, check_delay, gate_notice, lock_delay
+from coord.calls.caller import Caller
 from coord.control.errors import FAILED, NO_QUORUM, TIMEOUT, CommandError
 from coord.control.lock_listing import describe, has_quorum
 from coord.control.protocol import (

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from coord.api.caller import Caller
-from coord.api.local_view import LocalView
+from coord.calls.caller import Caller
+from coord.calls.local_view import LocalView
 from coord.control.stored_state import StoredView
 from coord.engine.view import LockFacts
 from coord.machine.cluster_clock import NANOSECONDS

@@ -16,10 +16,10 @@ from typing import Any, TypeVar, cast
 from coord._version import __version__
 from coord.api import job_records
 from coord.api.checks import NAME_BYTES_MAX, check_name
-from coord.api.config_writes import outcome
 from coord.api.job_cleanup import commit_start
 from coord.api.job_rules import Period
 from coord.api.job_run import count
+from coord.calls.config_writes import outcome
 from coord.control.errors import FAILED, NO_QUORUM, NOT_LEADER, USAGE, CommandError
 from coord.control.lock_listing import list_locks, list_sessions
 from coord.control.protocol import ConnectionClosed

@@ -9,9 +9,9 @@ from functools import cached_property
 from types import UnionType
 from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
 
-from coord.api.caller import Caller
 from coord.api.coordinator import Coordinator
-from coord.api.local_view import LocalView
+from coord.calls.caller import Caller
+from coord.calls.local_view import LocalView
 from coord.control.errors import TIMEOUT, USAGE, CommandError, exit_code
 from coord.control.held_locks import CommandHolds
 from coord.control.lock_listing import has_quorum

@@ -14,8 +14,8 @@ import threading
 from functools import partial
 from typing import Any
 
-from coord.api.caller import caller_of
 from coord.api.coordinator import Coordinator
+from coord.calls.caller import caller_of
 from coord.control.errors import FAILED, USAGE, CommandError
 from coord.control.held_locks import CommandHolds
 from coord.control.listener import Listener

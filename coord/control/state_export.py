@@ -8,7 +8,7 @@ from typing import Any
 
 import msgpack
 
-from coord.api.caller import Caller
+from coord.calls.caller import Caller
 from coord.machine.state_snapshot import Cut
 from coord.member.replica import member_of
 from coord.raft.membership import Membership

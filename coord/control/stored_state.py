@@ -9,9 +9,9 @@ import math
 from collections.abc import Sequence
 from typing import cast
 
-from coord.api.caller import Caller
 from coord.api.coordinator import Coordinator
-from coord.api.status import Member, Status
+from coord.calls.caller import Caller
+from coord.calls.status import Member, Status
 from coord.engine.view import LockFacts, Reader, View
 from coord.machine.state_machine import Machine
 from coord.member import queries

@@ -1,8 +1,8 @@
 """The interface through which handles read the replicated state, on both members and clients.
 
-A member has the state in memory, and answers immediately on the caller's thread (`coord.api.local_view`). A client must
-query a member (`coord.api.remote_view`), so any call may block and raise Unavailable. The timeout is `default_timeout`
-unless stated otherwise. Methods that are documented as running on the loop thread never block.
+A member has the state in memory, and answers immediately on the caller's thread (`coord.calls.local_view`). A client
+must query a member (`coord.calls.remote_view`), so any call may block and raise Unavailable. The timeout is
+`default_timeout` unless stated otherwise. Methods that are documented as running on the loop thread never block.
 """
 
 from __future__ import annotations

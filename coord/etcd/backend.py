@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from typing import Literal, NoReturn, cast
 
 from coord.api.config_map import ConfigMap
-from coord.api.config_writes import Entry, check_prefix
 from coord.api.coordinator import Coordinator
-from coord.api.status import Status
+from coord.calls.config_writes import Entry, check_prefix
+from coord.calls.status import Status
 from coord.engine.loop import Loop
 from coord.engine.view import View
 from coord.errors import Unsupported

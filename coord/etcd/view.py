@@ -13,9 +13,9 @@ from typing import Any, NoReturn
 from urllib.parse import unquote
 from weakref import WeakKeyDictionary
 
-from coord.api.caller import Caller, Feature
-from coord.api.config_writes import Entry, entry_of
-from coord.api.remote_view import is_possible
+from coord.calls.caller import Caller, Feature
+from coord.calls.config_writes import Entry, entry_of
+from coord.calls.remote_view import is_possible
 from coord.engine.loop import Loop
 from coord.engine.view import Following, HoldName, LockFacts, Reader, Sighting, late
 from coord.engine.watches import Watch

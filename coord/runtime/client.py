@@ -11,12 +11,12 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
 
 from coord.api.backend import STOP_SECONDS
-from coord.api.caller import caller_of
 from coord.api.coordinator import Coordinator
-from coord.api.lifecycle import Lifecycle
 from coord.api.once import end_work
-from coord.api.remote_view import RemoteView
-from coord.api.status import Member, Status
+from coord.calls.caller import caller_of
+from coord.calls.lifecycle import Lifecycle
+from coord.calls.remote_view import RemoteView
+from coord.calls.status import Member, Status
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError
 from coord.health import ClientHealth, Health

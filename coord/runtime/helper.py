@@ -22,7 +22,7 @@ from typing import Any
 import msgpack
 
 import coord.errors as errors
-from coord.api.status import Member, Status
+from coord.calls.status import Member, Status
 from coord.errors import ClosedError, CoordError, Unavailable
 from coord.metrics.register import expose
 from coord.metrics.shared import SharedSource

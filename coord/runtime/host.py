@@ -14,8 +14,8 @@ import random
 import threading
 from collections.abc import Callable
 
-from coord.api.caller import Caller
 from coord.api.coordinator import Coordinator, set_backend
+from coord.calls.caller import Caller
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
 from coord.member.replica import Replica

@@ -13,13 +13,13 @@ from typing import Any
 
 import coord.peer_list as peer_list
 from coord.api.backend import STOP_SECONDS
-from coord.api.caller import caller_of
 from coord.api.coordinator import Coordinator, backend_of
 from coord.api.healthcheck import watch_health
-from coord.api.local_view import LocalView
 from coord.api.once import end_work
-from coord.api.status import Member, Status
 from coord.backup.automatic import finish_recovery
+from coord.calls.caller import caller_of
+from coord.calls.local_view import LocalView
+from coord.calls.status import Member, Status
 from coord.control.on_demand import Control
 from coord.engine.loop import Loop
 from coord.errors import ClosedError, ConfigurationError, CoordError, IdentityError, Unavailable

@@ -10,10 +10,10 @@ import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from coord.api.caller import Caller
 from coord.api.config_map import ConfigMap
 from coord.api.job_records import NEWEST
-from coord.api.status import Status
+from coord.calls.caller import Caller
+from coord.calls.status import Status
 from coord.engine.counters import Counters
 from coord.engine.loop import Loop
 from coord.errors import CoordError, QueueFull, Unavailable

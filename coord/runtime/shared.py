@@ -10,7 +10,7 @@ from typing import Literal
 
 from coord.api.coordinator import Coordinator
 from coord.api.healthcheck import watch_health
-from coord.api.status import Status
+from coord.calls.status import Status
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError
 from coord.health import ElasticHostHealth, Health

@@ -11,7 +11,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Protocol
 
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.errors import CoordError
 from coord.machine import commands
 from coord.member.replica import Replica, member_of

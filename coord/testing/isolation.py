@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from coord.aio import coordinator as aio
-from coord.api.caller import caller_of
 from coord.api.coordinator import Coordinator, backend_of, set_backend
+from coord.calls.caller import caller_of
 from coord.node import Node
 from coord.options import for_member
 from coord.runtime.client import ClientBackend

@@ -7,8 +7,8 @@ import random
 import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
 
-from coord.api.caller import caller_of
 from coord.api.coordinator import set_backend
+from coord.calls.caller import caller_of
 from coord.errors import ClosedError, CoordError
 from coord.node import Node
 from coord.options import Options

@@ -11,8 +11,8 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NoReturn
 
-from coord.api.caller import caller_of
 from coord.api.coordinator import set_backend
+from coord.calls.caller import caller_of
 from coord.engine.loop import Loop
 from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read

@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 
-from coord.api.caller import Caller
-from coord.api.config_writes import outcome
+from coord.calls.caller import Caller
+from coord.calls.config_writes import outcome
 from coord.errors import (
     Conflict,
     CoordError,

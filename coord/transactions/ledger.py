@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from coord.api.caller import Caller
+from coord.calls.caller import Caller
 from coord.engine.loop import Loop
 from coord.engine.proposals import Maker
 from coord.errors import CoordError, Unavailable

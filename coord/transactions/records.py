@@ -7,8 +7,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from coord.api.caller import Caller
-from coord.api.config_writes import outcome
+from coord.calls.caller import Caller
+from coord.calls.config_writes import outcome
 from coord.engine.proposals import Maker
 from coord.errors import CoordError
 from coord.machine import commands

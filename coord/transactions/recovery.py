@@ -12,9 +12,9 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import cast
 
-from coord.api.caller import Caller
 from coord.api.hold import Hold, give_up
 from coord.api.lock import Lock
+from coord.calls.caller import Caller
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError
 from coord.machine import commands

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from typing import Any, Literal
 
-from coord.api.caller import Caller
+from coord.calls.caller import Caller
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, Conflict, QueueFull, Unavailable
 from coord.machine.commands import fits

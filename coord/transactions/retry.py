@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from coord.api.caller import Caller
 from coord.api.checks import check_number
+from coord.calls.caller import Caller
 from coord.errors import TransactionAborted
 from coord.system.callbacks import check_result, check_sync
 from coord.system.logs import Log

@@ -8,8 +8,8 @@ from functools import partial
 from types import TracebackType
 from typing import Any, NoReturn, TypeVar
 
-from coord.api.caller import Caller
 from coord.api.register import check_frames
+from coord.calls.caller import Caller
 from coord.errors import (
     ConfigurationError,
     HeuristicMixed,

@@ -8,8 +8,8 @@ import weakref
 from types import TracebackType
 from typing import Any, TypeVar
 
-from coord.api.caller import Caller
 from coord.api.config_map import ConfigMap, Transaction, changes_of
+from coord.calls.caller import Caller
 from coord.errors import ConfigurationError, Conflict, CoordError, ForkedError, HeuristicMixed, QueueFull, Unavailable
 from coord.machine.commands import BRANCHES_MAX
 from coord.system.logs import Log

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from greenlet import getcurrent, greenlet
 
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 
 
 @dataclass(eq=False)

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote
 from weakref import WeakSet
 
-from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.api.config_map import ConfigMap
-from coord.api.recipes.keeper import Command, Keeper, deadline_of, seconds_left
+from coord.api.recipes.reconciler import Command, Keeper, deadline_of, seconds_left
+from coord.calls.caller import Caller, HandleMaker, caller_of
 from coord.errors import AlreadyHeld, ConfigurationError, Conflict, NotHeld, OutcomeUnknown, Unavailable
 from coord.machine import commands
 from coord.machine.values import decode_value, encode_value

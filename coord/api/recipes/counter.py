@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.api.config_map import ConfigMap
+from coord.calls.caller import Caller, HandleMaker, caller_of
 from coord.errors import ConfigurationError
 
 INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 
-from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.api.config_map import ConfigMap
-from coord.api.recipes.keeper import Command, Keeper
+from coord.api.recipes.reconciler import Command, Keeper
+from coord.calls.caller import Caller, HandleMaker, caller_of
 from coord.engine.watches import PUT, Event, Watch
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
 from coord.machine import commands

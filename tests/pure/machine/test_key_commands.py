@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from coord.api.config_writes import outcome
+from coord.calls.config_writes import outcome
 from coord.errors import CoordError, QuotaExceeded
 from coord.machine import command_checks, commands, replies
 from coord.machine.history import Difference, Present

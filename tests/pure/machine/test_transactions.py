@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from coord import QuotaExceeded
-from coord.api.config_writes import outcome
+from coord.calls.config_writes import outcome
 from coord.machine import command_checks, commands, replies
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import MAGIC, DamagedState, read_state

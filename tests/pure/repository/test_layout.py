@@ -76,6 +76,11 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "coord.metrics.files": ("coord.metrics", "coord.system", "coord.storage.directory"),
     "coord.metrics.register": ("coord.metrics", "coord.errors", "coord.system", "coord.transports.address"),
     "coord.transactions.participants": ("coord.transactions.participants", "coord.errors", "coord.system"),
+    "coord.fencing": ("coord.fencing", "coord.errors", "coord.system"),
+    "coord.calls": (
+        *("coord.calls", "coord.errors", "coord.options", "coord.system", "coord.machine", "coord.paxos", "coord.wire"),
+        *("coord.transports", "coord.security", "coord.engine", "coord.member", "coord.remote"),
+    ),
     "coord.control.listener": ("coord.errors", "coord.transports"),
     "coord.cli": ("coord",),
     "coord.__main__": ("coord.cli",),

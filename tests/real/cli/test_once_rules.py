@@ -12,8 +12,8 @@ import pytest
 
 import coord
 from cli.harness import parsed, run
-from coord.api.caller import caller_of
 from coord.api.config_map import Transaction
+from coord.calls.caller import caller_of
 from coord.cli import once as once_commands
 from coord.control import operations
 from coord.machine import commands

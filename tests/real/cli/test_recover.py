@@ -18,13 +18,13 @@ import pytest
 
 from cli.harness import NAMES, QUICK, Process, StartNode, Trio, at_once, complaint, environment, output, parsed, run
 from cli.holding import Asker
-from coord.api.fence import FenceGuard
 from coord.backup.new_group import INDEX_GAP
 from coord.cli.snapshot import HISTORY_SUFFIX
 from coord.control.client import control_address
 from coord.control.errors import FAILED, NO_QUORUM, USAGE
 from coord.control.protocol import send_frame
 from coord.errors import CoordError, StaleToken, StorageError
+from coord.fencing.guard import FenceGuard
 from coord.machine.lock_table import EPOCH_SHIFT
 from coord.node import Node
 from coord.raft.membership import membership_of

@@ -13,7 +13,7 @@ from pathlib import Path
 import coord
 from conformance.blocking import Blocking
 from conformance.entry_points import EntryPoint
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.cli.session import sessions
 from coord.control.client import ControlClient, control_address
 from coord.etcd import kv

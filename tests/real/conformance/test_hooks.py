@@ -12,8 +12,8 @@ import pytest
 
 import coord
 from conformance.holds import election_lock, in_thread, sync
-from coord.api.caller import caller_of
 from coord.api.hold import request_of
+from coord.calls.caller import caller_of
 from coord.engine.lease import JEOPARDY
 from coord.system import logs
 from support.node_group import await_renewal

@@ -12,7 +12,7 @@ import pytest
 
 import coord
 from conformance.deployment import OPTIONS, is_newest, loop_of
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.machine.commands import WINDOW
 from support.waiting import MAX_WAIT, until
 

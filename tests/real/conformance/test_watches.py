@@ -14,7 +14,7 @@ import pytest
 
 import coord
 from conformance.deployment import OPTIONS, is_newest, loop_of
-from coord.api import local_view
+from coord.calls import local_view
 from coord.engine.watches import BACKLOG
 from support.waiting import MAX_WAIT, until
 

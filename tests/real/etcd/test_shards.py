@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 
 from conformance.holds import in_thread
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.engine.lock_requests import ASKED, NEW, Requests
 from support.shard_workers import Worker, short_delays  # noqa: F401
 from support.waiting import MAX_WAIT, until

@@ -27,8 +27,8 @@ from typing import Any
 import pytest
 
 import coord
-from coord.api.fence import TOKEN_MAX, FenceGuard
 from coord.errors import StaleToken
+from coord.fencing.guard import TOKEN_MAX, FenceGuard
 from support.pages import blocks, read
 from support.safety import never
 from support.waiting import MAX_WAIT
@@ -308,9 +308,7 @@ def test_what_an_error_carries_survives_a_process_boundary() -> None:
 
 
 def test_importing_loads_no_database() -> None:
-    code = (
-        "import sys, coord.api.fence; coord.api.fence.FenceGuard().check('r', 1); assert 'sqlite3' not in sys.modules"
-    )
+    code = "import sys, coord; coord.FenceGuard().check('r', 1); assert 'sqlite3' not in sys.modules"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env=ENVIRONMENT, check=False)
     assert done.returncode == 0, done.stderr
 
@@ -779,7 +777,7 @@ def test_other_errors_of_sqlite_come_through(tmp_path: Path) -> None:
 #: what became of each token. It begins when told, and ends with a token that must be refused.
 WRITER = """
 import random, sqlite3, sys
-from coord.api.fence import FenceGuard, StaleToken
+from coord import FenceGuard, StaleToken
 
 path, form, seed = sys.argv[1], sys.argv[2], int(sys.argv[3])
 chance = random.Random(seed)
@@ -807,7 +805,7 @@ for token in [max(2, 4 * step + chance.randint(-20, 20)) for step in range(20)] 
 #: Writes twice for each of its rising tokens, until it is killed.
 VICTIM = """
 import itertools, sys
-from coord.api.fence import FenceGuard
+from coord.fencing.guard import FenceGuard
 
 guard = FenceGuard.sqlite(sys.argv[1], timeout=60)
 print("ready", flush=True)

@@ -7,7 +7,7 @@ import textwrap
 import prometheus_client
 
 import coord
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.runtime.metric_readers import WorkerReader
 from support.waiting import MAX_WAIT, until
 

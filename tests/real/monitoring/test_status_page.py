@@ -25,7 +25,7 @@ from selenium.webdriver.common.keys import Keys
 import coord
 from commits.databases import Database
 from coord import health
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.testing.participants import Watched
 from coord.wire.timetable import Timetable
 from processes.harness import Group

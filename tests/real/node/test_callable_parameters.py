@@ -20,7 +20,7 @@ import coord
 import coord.aio
 import coord.testing
 from commits.databases import Database
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.engine.lease import JEOPARDY
 from coord.machine import commands
 from coord.raft.batch import encode_entry

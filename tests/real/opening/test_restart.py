@@ -12,8 +12,8 @@ from queue import Queue
 import pytest
 
 import coord
-from coord.api import lifecycle
 from coord.api.lock import ELECTION
+from coord.calls import lifecycle
 from coord.runtime.client import ClientBackend
 from coord.runtime.shared import SharedBackend
 from opening.conftest import SMALL, Opener

@@ -18,7 +18,7 @@ from sqlalchemy import orm
 import coord
 import coord.aio
 from commits.databases import Database
-from coord.api.remote_view import RemoteView
+from coord.calls.remote_view import RemoteView
 from coord.system import logs
 from support.waiting import MAX_WAIT
 from transactions.databases import connect, make_sqlite, run, write

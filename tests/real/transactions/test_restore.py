@@ -14,7 +14,7 @@ from cli.harness import complaint, output, parsed
 from cli.harness import run as command
 from cli.test_snapshot import saved_file
 from commits.databases import Database
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.machine import commands
 from coord.testing.participants import Watched
 from coord.transactions.participants.adapt import adapt

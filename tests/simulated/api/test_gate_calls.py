@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 import coord
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.machine import commands
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.raft.batch import encode_entry

@@ -11,9 +11,9 @@ import pytest
 
 import coord
 from coord.api import job_cleanup
-from coord.api.caller import caller_of
 from coord.api.job_records import NEWEST, RESTS, record_path
 from coord.api.once import JobSettings, records
+from coord.calls.caller import caller_of
 from coord.system import logs
 from coord.testing import Group
 

@@ -17,8 +17,8 @@ import coord
 from coord.api.checks import NAME_BYTES_MAX
 from coord.api.recipes.barrier import COUNT_MAX, Barrier, DoubleBarrier
 from coord.api.recipes.counter import Counter
-from coord.api.recipes.keeper import Keeper
 from coord.api.recipes.party import Party
+from coord.api.recipes.reconciler import Keeper
 from coord.system import logs
 from coord.testing import Group
 

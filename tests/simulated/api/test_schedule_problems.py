@@ -3,7 +3,7 @@
 import pytest
 
 import coord
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.system import logs
 from coord.testing import Group
 

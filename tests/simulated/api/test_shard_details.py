@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import coord
-from coord.api.caller import caller_of
 from coord.api.recipes.shards.worker import Worker
+from coord.calls.caller import caller_of
 from coord.system import logs
 from coord.testing import Group
 from coord.wire import shard_layout

@@ -14,8 +14,8 @@ from unittest.mock import patch
 
 import coord
 from commits.databases import Database
-from coord.api.caller import caller_of
 from coord.api.hold import give_up
+from coord.calls.caller import caller_of
 from coord.machine import transaction_commands
 from coord.machine.state_snapshot import read_state
 from coord.testing import Group

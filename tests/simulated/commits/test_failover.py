@@ -7,7 +7,7 @@ import pytest
 import coord
 from commits.databases import Database
 from commits.simulation import protocol_2
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.machine import outcomes
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.member.report import report_of

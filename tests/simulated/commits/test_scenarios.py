@@ -11,7 +11,7 @@ import pytest
 
 import coord
 from commits.databases import Database
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.system import logs
 from coord.testing import Group
 from coord.testing.participants import Watched

@@ -13,9 +13,9 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import coord
-from coord.api.caller import Caller
-from coord.api.config_writes import put_arguments
-from coord.api.remote_view import RemoteView
+from coord.calls.caller import Caller
+from coord.calls.config_writes import put_arguments
+from coord.calls.remote_view import RemoteView
 from coord.engine.loop import Loop
 from coord.machine import commands
 from coord.raft.batch import Batch

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from coord.api.config_writes import put_arguments
+from coord.calls.config_writes import put_arguments
 from coord.engine.watches import Watch
 from coord.machine import commands
 from coord.remote import side_calls

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.api.remote_view import RemoteReader, RemoteView
+from coord.calls.remote_view import RemoteReader, RemoteView
 from coord.machine import commands
 from coord.member.clients.renewals import Renewals
 from coord.member.freshness import Freshness

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 import coord
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.member import report
 from coord.member.replica import member_of
 from coord.testing import Group

@@ -9,8 +9,10 @@ from functools import partial
 import pytest
 
 import coord
-from coord.api.caller import caller_of
-from coord.control.lock_listing import describe, list_locks, list_sessions
+from coord.calls.caller import caller_of
+from coord.control.lock_listing import describe
+from coord.control.lock_listing import list_locks
+from coord.control.lock_listing import list_sessions
 from coord.engine.lock_requests import Request
 from coord.member.clients import queries as client_queries
 from coord.member.replica import Replica, member_of

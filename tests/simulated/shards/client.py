@@ -28,10 +28,10 @@ from coord.wire.frame import Identity
 
 
 def identify_greenlets_as_threads(stack):
-    """Give each greenlet its own `get_ident()` in `coord.api`, which never waits for the calling thread."""
+    """Give each greenlet its own `get_ident()` in the handles, which never wait for the calling thread."""
     replacement = SimpleNamespace(**{**vars(threading), "get_ident": lambda: id(getcurrent())})
     for name, module in list(sys.modules.items()):
-        if name.startswith("coord.api.") and vars(module).get("threading") is threading:
+        if name.startswith(("coord.api.", "coord.calls.")) and vars(module).get("threading") is threading:
             stack.enter_context(mock.patch.object(module, "threading", replacement))
 
 

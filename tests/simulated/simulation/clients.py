@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from coord.api.local_view import begin_watch
+from coord.calls.local_view import begin_watch
 from coord.engine.proposals import EXPIRED, WITHDRAWN, Proposal
 from coord.engine.watches import Watch
 from coord.errors import Compacted, CoordError, OutcomeUnknown, QuotaExceeded

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from coord.api import local_view
+from coord.calls import local_view
 from coord.engine.lock_requests import Requests
 from coord.engine.proposals import Numbering, Outbox, Proposal
 from coord.engine.session import OwnSession

@@ -9,7 +9,7 @@ import random
 from collections.abc import Callable
 from typing import Any
 
-from coord.api.local_view import begin_watch
+from coord.calls.local_view import begin_watch
 from coord.engine.watches import Watch
 from coord.errors import Compacted, OutcomeUnknown
 from coord.machine import commands

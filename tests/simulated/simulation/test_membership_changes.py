@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from coord.api.caller import caller_of
+from coord.calls.caller import caller_of
 from coord.errors import IdentityError, MembershipError, StorageError
 from coord.machine import commands
 from coord.member.membership_requests import Wish

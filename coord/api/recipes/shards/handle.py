@@ -7,13 +7,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
-from coord.api.caller import Caller, HandleMaker, caller_of
 from coord.api.checks import check_name, check_number
 from coord.api.election import check_stopping
 from coord.api.lock import check_delay
-from coord.api.recipes.keeper import seconds_left
+from coord.api.recipes.reconciler import seconds_left
 from coord.api.recipes.shards.ownership import Settings, Shard
 from coord.api.recipes.shards.worker import Worker
+from coord.calls.caller import Caller, HandleMaker, caller_of
 from coord.errors import ClosedError, ConfigurationError
 from coord.machine.commands import KEY_BYTES_MAX
 from coord.system import forks

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 
-from coord.api.caller import Caller
 from coord.api.candidate import RESIGNED, Candidate
 from coord.api.election_term import Term
 from coord.api.hold import request_of
 from coord.api.leadership import Leadership
+from coord.calls.caller import Caller
 from coord.engine.lock_requests import ASKED, NEW
 from coord.errors import LeadershipLost
 from coord.system.callbacks import check_ignored

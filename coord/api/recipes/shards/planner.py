@@ -8,12 +8,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from coord.api.caller import Caller
 from coord.api.election_term import Term
 from coord.api.hold import requirement
-from coord.api.recipes.keeper import Command
+from coord.api.recipes.reconciler import Command
 from coord.api.recipes.shards.ownership import Settings, WorkerCandidate
 from coord.api.recipes.shards.plan import plan
+from coord.calls.caller import Caller
 from coord.errors import CoordError, LeadershipLost
 from coord.machine import commands
 from coord.system.logs import Log

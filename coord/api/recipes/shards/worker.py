@@ -8,11 +8,11 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from coord.api.caller import Caller
 from coord.api.candidate import CLOSED
-from coord.api.recipes.keeper import Command, Keeper
+from coord.api.recipes.reconciler import Command, Keeper
 from coord.api.recipes.shards.ownership import ItemCandidate, Settings, Shard
 from coord.api.recipes.shards.planner import RETRY_SECONDS, Planner
+from coord.calls.caller import Caller
 from coord.errors import CoordError
 from coord.machine import commands
 from coord.system.logs import Log

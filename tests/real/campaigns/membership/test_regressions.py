@@ -8,7 +8,7 @@ import threading
 import pytest
 
 import coord
-from coord.api.local_view import _unanswered
+from coord.calls.local_view import _unanswered
 from coord.member.membership_requests import Wish
 from coord.raft.progress import REPLICATE
 from coord.raft.roles import LEADER

@@ -48,7 +48,7 @@ InlineCall = Callable[[Loop, Proposal, float], Any]
 
 
 class Sender(Protocol):
-    """The part of `coord.api.caller.Caller` that these steps use."""
+    """The part of `coord.calls.caller.Caller` that these steps use."""
 
     view: View
     default_timeout: float

@@ -19,8 +19,8 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
-from coord.api.caller import Caller
-from coord.api.side_caller import side_call, side_write
+from coord.calls.caller import Caller
+from coord.calls.inline_caller import side_call, side_write
 from coord.engine.view import (
     Answered,
     Following,

@@ -1,6 +1,6 @@
 """A member's view of the replicated state, which serves reads from the local copy on the caller's thread.
 
-See `coord.api.remote_view` for a client's view.
+See `coord.calls.remote_view` for a client's view.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, TypeVar
 
-from coord.api.caller import Caller
+from coord.calls.caller import Caller
 from coord.engine.view import (
     Answered,
     Following,

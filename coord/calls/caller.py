@@ -12,9 +12,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Literal, NoReturn, Protocol
 
-from coord.api import steps
-from coord.api.config_writes import check_max_age, check_revision
-from coord.api.status import Status
+from coord.calls import steps
+from coord.calls.config_writes import check_max_age, check_revision
+from coord.calls.status import Status
 from coord.engine.conditions import RESPONSE_SECONDS
 from coord.engine.loop import Loop
 from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker
@@ -43,7 +43,7 @@ class Registration(Protocol):
 
 
 class Starter(Protocol):
-    """Starts a coordinator that can run more than once: see `coord.api.lifecycle`."""
+    """Starts a coordinator that can run more than once: see `coord.calls.lifecycle`."""
 
     def start_if_waiting(self) -> None:
         """Start the coordinator if it is waiting for its first use. Raises ClosedError if it was stopped."""
@@ -87,7 +87,7 @@ class Caller:
 
     #: The view through which handles read the group's state. Set once there is a loop.
     view: View
-    #: On a client, the function that sends a write inline. See `coord.api.side_caller`.
+    #: On a client, the function that sends a write inline. See `coord.calls.inline_caller`.
     side_write: steps.InlineCall | None = None
 
     def __init__(

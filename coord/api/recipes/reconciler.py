@@ -12,9 +12,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord.api.caller import Caller
 from coord.api.config_map import ConfigMap
-from coord.api.config_writes import outcome
+from coord.calls.caller import Caller
+from coord.calls.config_writes import outcome
 from coord.engine.proposals import Maker
 from coord.errors import CoordError, OutcomeUnknown
 from coord.machine import replies

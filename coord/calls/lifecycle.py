@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
-from coord.api.caller import Caller
+from coord.calls.caller import Caller
 from coord.errors import ClosedError, Unavailable
 from coord.system import forks
 from coord.system.clock import clock
@@ -44,7 +44,7 @@ class Runs(Protocol):
 
 
 class Lifecycle:
-    """Decides when a coordinator runs. Implements `coord.api.caller.Starter`."""
+    """Decides when a coordinator runs. Implements `coord.calls.caller.Starter`."""
 
     def __init__(self, caller: Caller, runs: Runs, *, lazy: bool, attach: bool) -> None:
         """Set up the lifecycle.

@@ -1,0 +1,32 @@
+"""The interface between a `FenceGuard` and the storage for its tokens."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from typing import Any, NoReturn, Protocol
+
+from coord.errors import StaleToken
+
+
+class TokenStore(Protocol):
+    """The token storage of a guard. Arguments have already been validated."""
+
+    def advance(self, resource: str, token: int) -> int:
+        """Store `token` and return it. If a newer token is already stored, return a token greater than `token`."""
+        ...
+
+    def newest(self, resource: str) -> int: ...
+
+    def writing(self, resource: str, token: int) -> AbstractContextManager[Any]: ...
+
+    def describe(self) -> str: ...
+
+
+def reject_stale(resource: str, token: int, newest: int) -> NoReturn:
+    raise StaleToken(
+        f"Cannot write to {resource!r}: token {token} is stale, and the newest token is {newest}. Nothing was written. "
+        "Another holder has the lock now. Stop the protected work.",
+        resource=resource,
+        token=token,
+        newest=newest,
+    )

@@ -60,7 +60,7 @@ _ZERO_GAUGES = {
 _History = tuple[float, int]
 
 
-class Reading(NamedTuple):
+class MetricsReading(NamedTuple):
     """A snapshot of one coordinator's state for the metrics. Jobs and elections are identified by their lock names."""
 
     #: The families without the label `name`.
@@ -83,14 +83,14 @@ class Reading(NamedTuple):
     sessions: Sequence[int] | None = None
 
 
-class Reader(Protocol):
+class MetricsReader(Protocol):
     """Reads a coordinator's state from any thread, without waiting for its background thread."""
 
     @property
     def counters(self) -> Counters: ...
     @property
     def patterns(self) -> Sequence[str]: ...
-    def read(self) -> Reading: ...
+    def read(self) -> MetricsReading: ...
 
 
 class PerNameTotals:
@@ -99,7 +99,7 @@ class PerNameTotals:
     Only one thread at a time may call `update`. Any thread may call `sample`.
     """
 
-    def __init__(self, reader: Reader, store: names.Store) -> None:
+    def __init__(self, reader: MetricsReader, store: names.Store) -> None:
         """Start recording the events of the coordinator."""
         self._store, self._label = store, names.labeler(reader.patterns)
         self.events: deque[Event] = deque(maxlen=_EVENTS_MAX)
@@ -116,7 +116,7 @@ class PerNameTotals:
         #: The same for `_schedules_by_label`.
         self._schedules: tuple[Sequence[ScheduleSummary], dict[Subject, list[ScheduleSummary]]] = (), {}
 
-    def update(self, reading: Reading | None = None) -> None:
+    def update(self, reading: MetricsReading | None = None) -> None:
         """Aggregate the queued events. Add any new names from the events or from `reading` to the name table.
 
         Raises OSError if the table cannot be updated. The next call resumes the work.
@@ -126,7 +126,7 @@ class PerNameTotals:
         self._pending = self._drain()
         self._add_pending(reading)
 
-    def _add_pending(self, reading: Reading | None) -> None:
+    def _add_pending(self, reading: MetricsReading | None) -> None:
         used = [subject for subject, *_ in self._pending]
         known: list[Subject] = []
         if reading is not None:
@@ -142,7 +142,7 @@ class PerNameTotals:
             totals[key] = before[0] + count, before[1] + seconds
         self._pending = []
 
-    def sample(self, reading: Reading) -> Sample:
+    def sample(self, reading: MetricsReading) -> Sample:
         """Return all metric values of the coordinator. Events are included once `update` has aggregated them."""
         sample, table = Sample(dict(reading.sample.counters), dict(reading.sample.gauges)), self.table
         for (kind, event, id), (count, seconds) in self._totals.copy().items():
@@ -194,7 +194,7 @@ class PerNameTotals:
         # `config.update` takes a lock for each contended key. These must not crowd out the application's locks.
         return LOCK, f"{UPDATE_PREFIX}*" if lock.startswith(UPDATE_PREFIX) else self._label(lock)
 
-    def _gauges(self, reading: Reading) -> Iterator[tuple[str, Subject, float]]:
+    def _gauges(self, reading: MetricsReading) -> Iterator[tuple[str, Subject, float]]:
         for name, granted_at, valid in reading.holds:
             if not _has_series(name):
                 continue
@@ -212,7 +212,7 @@ class PerNameTotals:
         for subject in map(self._subject, filter(_has_series, reading.led)):
             yield "coord_election_has_leader", subject, 1
 
-    def _schedule_gauges(self, reading: Reading, table: Table) -> Iterator[tuple[str, Subject, float]]:
+    def _schedule_gauges(self, reading: MetricsReading, table: Table) -> Iterator[tuple[str, Subject, float]]:
         others = self._schedules_by_label(reading.schedules).copy()
         shown = [(subject, others.pop(subject)) for subject in table if subject in others]
         if others:

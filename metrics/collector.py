@@ -29,7 +29,7 @@ Registry = CollectorRegistry
 logger = logging.getLogger("coord.metrics")
 
 
-class Source(Protocol):
+class MetricsSource(Protocol):
     """A node whose metrics are exported."""
 
     @property
@@ -52,17 +52,17 @@ class NodeCollector(Collector):
 
     def __init__(self, registry: CollectorRegistry | None = None) -> None:
         self._registry = None if registry is None else weakref.ref(registry)
-        self._sources: tuple[Source, ...] = ()
+        self._sources: tuple[MetricsSource, ...] = ()
         self._errors = 0
 
     @property
-    def sources(self) -> tuple[Source, ...]:
+    def sources(self) -> tuple[MetricsSource, ...]:
         return self._sources
 
-    def add(self, source: Source) -> None:
+    def add(self, source: MetricsSource) -> None:
         self._sources = (*(kept for kept in self._sources if kept is not source), source)
 
-    def remove(self, source: Source) -> None:
+    def remove(self, source: MetricsSource) -> None:
         self._sources = tuple(kept for kept in self._sources if kept is not source)
 
     def describe(self) -> Iterable[Metric]:
@@ -138,7 +138,7 @@ _collectors: weakref.WeakKeyDictionary[CollectorRegistry, NodeCollector] = weakr
 _BUSY_SECONDS = 1.0
 
 
-def register(source: Source, registry: CollectorRegistry) -> None:
+def register(source: MetricsSource, registry: CollectorRegistry) -> None:
     """Export the metrics of `source` through `registry`. Idempotent.
 
     Raises ValueError if another collector has registered the same metric names, or if called from a signal handler that
@@ -158,7 +158,7 @@ def register(source: Source, registry: CollectorRegistry) -> None:
         collector.add(source)
 
 
-def unregister(source: Source, registry: CollectorRegistry) -> None:
+def unregister(source: MetricsSource, registry: CollectorRegistry) -> None:
     """Stop exporting `source`, if it is registered. The collector is unregistered along with its last source."""
     with _lock:
         collector = _collectors.get(registry)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 
-from coord.metrics.by_name import PerNameTotals, Reader, with_labels
+from coord.metrics.by_name import MetricsReader, PerNameTotals, with_labels
 from coord.metrics.families import Key
 from coord.metrics.names import MemoryStore
 from coord.system.clock import clock
@@ -17,7 +17,7 @@ _BUSY_SECONDS = 0.1
 class LocalSource:
     """Implements `coord.metrics.collector.Source`. It needs no thread."""
 
-    def __init__(self, group: str, name: str, reader: Reader) -> None:
+    def __init__(self, group: str, name: str, reader: MetricsReader) -> None:
         self.group, self.name = group, name
         self._reader, self._totals = reader, PerNameTotals(reader, MemoryStore())
         self._updating = threading.Lock()

@@ -21,7 +21,7 @@ from prometheus_client import values
 from prometheus_client.metrics_core import Metric
 from prometheus_client.multiprocess import MultiProcessCollector
 
-from coord.metrics.collector import NodeCollector, Source
+from coord.metrics.collector import MetricsSource, NodeCollector
 from coord.metrics.shared import SharedSource
 from coord.system.forks import Guard
 
@@ -37,7 +37,7 @@ _Key = tuple[str, frozenset[tuple[str, object]]]
 class MultiprocessWriter:
     """Copies one node's metrics to prometheus_client's multiprocess files until `close` is called."""
 
-    def __init__(self, source: Source, guard: Guard) -> None:
+    def __init__(self, source: MetricsSource, guard: Guard) -> None:
         self._collector = NodeCollector()
         self._collector.add(source)
         self._source, self._guard = source, guard

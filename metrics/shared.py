@@ -15,7 +15,7 @@ import time
 from functools import cache
 from typing import Any
 
-from coord.metrics.by_name import PerNameTotals, Reader, Reading, with_labels
+from coord.metrics.by_name import MetricsReader, MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import Key, Sample
 from coord.metrics.files import MetricsDirectory, MetricsFile
 from coord.metrics.names import REFRESH_SECONDS
@@ -45,7 +45,7 @@ class Publisher:
     """Writes one coordinator's metrics to a file. It uses a dedicated thread, so that a stalled disk delays neither the
     application nor session renewal. In a worker, the thread sleeps until a metric changes."""
 
-    def __init__(self, path: str, reader: Reader, *, member: bool) -> None:
+    def __init__(self, path: str, reader: MetricsReader, *, member: bool) -> None:
         """Start publishing to the data directory `path`. Raises Unavailable if the thread cannot be started."""
         self.directory, self._reader, self._member = MetricsDirectory(path), reader, member
         self._totals = PerNameTotals(reader, self.directory)
@@ -166,7 +166,7 @@ class Publisher:
             self._written = content
         self._behind_since = math.inf
 
-    def _content(self, reading: Reading) -> dict[str, Any]:
+    def _content(self, reading: MetricsReading) -> dict[str, Any]:
         sample = self._totals.sample(reading)
         inherited = self._inherited
         if table := self._totals.table:

@@ -106,7 +106,7 @@ def is_local(text: str) -> bool:
     return address.host.lower() in ("localhost", "localhost.")
 
 
-def leads_to(dialled: str, bind: str) -> bool:
+def has_same_port_or_path(dialled: str, bind: str) -> bool:
     """Return whether `dialled` has the same port or path as `bind`, so that no forwarding is needed. Raise
     ConfigurationError if either address is malformed."""
     target, listener = parse_bind(dialled), parse_bind(bind)
@@ -152,7 +152,7 @@ def bind_endpoint(bind: Address) -> tuple[str, bool]:
     return target.endpoint, target.needs_ipv6
 
 
-def is_lent(port: int) -> bool:
+def is_ephemeral_port(port: int) -> bool:
     """Return whether `port` is in the ephemeral range and is not reserved.
 
     While nothing is listening on such a port, the kernel may assign it to an outgoing connection, even to a connection

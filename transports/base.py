@@ -14,7 +14,7 @@ from typing import NamedTuple, Protocol
 Arrival = tuple[bytes, bytes]
 
 #: The name prefix of a peer that is known only by its address. Any member may answer at that address.
-NAMELESS = "~"
+UNNAMED_PREFIX = "~"
 
 #: There is a connection to the peer.
 UP = "up"
@@ -25,8 +25,8 @@ DOWN = "down"
 GONE = "gone"
 #: The peer's process appears to be paused, and `why` shows whether its machine responds. This is only a hint, and is
 #: reported only after `check_paused`.
-STILL = "still"
-STANDS_STILL, UNREACHABLE = "stands still", "cannot be reached"
+PAUSED = "still"
+PROCESS_PAUSED, UNREACHABLE = "stands still", "cannot be reached"
 #: An explicit refusal: the peer rejected this process's key, only one end has keys, or no key is known for the peer.
 #: `why` is a sentence about the peer.
 DENIED = "denied"
@@ -97,7 +97,7 @@ class Transport(Protocol):
     def check_paused(self, peer: str, timeout: float) -> None:
         """Start checking whether the peer's process is paused.
 
-        If it is, `events` reports STILL after about `timeout` seconds, or after three times as long if its machine
+        If it is, `events` reports PAUSED after about `timeout` seconds, or after three times as long if its machine
         does not respond either. A CPU-bound process does not count as paused. If the check is inconclusive, nothing is
         reported.
         """

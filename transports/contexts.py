@@ -9,7 +9,7 @@ import threading
 
 import zmq
 
-from coord.transports.room import CONTEXT, check_room
+from coord.transports.descriptor_limit import CONTEXT, check_free_descriptors
 from coord.transports.zmq_descriptors import TrackedContext
 
 #: Seconds that libzmq's threads may take to end, out of the second in which a transport's `close` must return.
@@ -52,7 +52,7 @@ _orphans: list[_SharedContext] = []
 
 def new_context() -> zmq.Context[zmq.Socket[bytes]]:
     """Return a new context. Raises OSError if the process has too few file descriptors left."""
-    check_room(CONTEXT)
+    check_free_descriptors(CONTEXT)
     return TrackedContext()
 
 

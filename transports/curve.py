@@ -15,7 +15,7 @@ import zmq
 from zmq.utils import z85
 
 from coord.errors import ConfigurationError
-from coord.transports.base import NAMELESS, Arrival
+from coord.transports.base import UNNAMED_PREFIX, Arrival
 from coord.transports.poller import Poller
 
 KEY_BYTES = 32
@@ -111,7 +111,7 @@ class Authenticator:
 
     def keys_of(self, peer: str | None) -> list[bytes]:
         """Return the valid keys of `peer`, or of all members if it is None. An empty key means no encryption."""
-        if peer is not None and peer.startswith(NAMELESS):
+        if peer is not None and peer.startswith(UNNAMED_PREFIX):
             peer = None
         return [b""] if self._keys is None else self._keys.of_member(peer)
 

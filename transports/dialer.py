@@ -15,10 +15,10 @@ from coord.system.green_threads import instead_of_threads
 from coord.transports import contexts
 from coord.transports.address import Target
 from coord.transports.base import Arrival
+from coord.transports.inline_connection import InlineConnection, InlineConnectionPool
 from coord.transports.link import Link, Services
 from coord.transports.poller import Poller
 from coord.transports.router import RECEIVE_BYTES
-from coord.transports.side import InlineConnection, InlineConnectionPool
 from coord.transports.zeromq import ZeroMQTransport
 
 
@@ -32,14 +32,14 @@ class Dialer(ZeroMQTransport):
     over the previous connection are lost.
     """
 
-    def __init__(self, *, unlocked: str = "", **settings: Any) -> None:
-        """Create the transport. `unlocked` names the peer that needs no CURVE key, because it is on this machine."""
+    def __init__(self, *, keyless_peer: str = "", **settings: Any) -> None:
+        """Create the transport. `keyless_peer` names a peer on this machine, which needs no CURVE key."""
         super().__init__(None, **settings)
-        self._unlocked = unlocked
+        self._keyless_peer = keyless_peer
         #: Links that may have data to read, and links that have sent a frame since they were last checked for data.
         self._readable: dict[Link, None] = {}
         self._used: dict[Link, None] = {}
-        self.side = InlineConnectionPool(self._max_frame_bytes, self._clock)
+        self.inline_pool = InlineConnectionPool(self._max_frame_bytes, self._clock)
 
     def _take_context(self) -> zmq.Context[zmq.Socket[bytes]]:
         return contexts.acquire()
@@ -52,7 +52,7 @@ class Dialer(ZeroMQTransport):
 
     def _keys_of(self, peer: str) -> list[bytes]:
         # The member at an address is unknown until it sends its name, so accept any member's key.
-        return [b""] if peer == self._unlocked else self._auth.keys_of(None)
+        return [b""] if peer == self._keyless_peer else self._auth.keys_of(None)
 
     def _make_dealer(self, peer: str, target: Target, key: bytes) -> zmq.Socket[bytes]:
         dealer = super()._make_dealer(peer, target, key)
@@ -77,7 +77,7 @@ class Dialer(ZeroMQTransport):
     def reply(self, route: bytes, frame: bytes) -> bool:
         return self.send(route.decode(errors="replace"), frame)
 
-    def take_side(self, peer: str) -> InlineConnection | None:
+    def borrow_inline_connection(self, peer: str) -> InlineConnection | None:
         """Borrow the connection for inline calls to a directly connected peer. May be called from any thread.
 
         The caller must return the connection to its pool after use.
@@ -89,7 +89,7 @@ class Dialer(ZeroMQTransport):
         direct, target = link.direct, link.reached
         if direct is None or direct.socket is None or target is None:
             return None
-        return self.side.take(direct, target.endpoint)
+        return self.inline_pool.take(direct, target.endpoint)
 
     def prepare_to_sleep(self, timeout: float) -> float:
         # Sending to a socket may clear its descriptor's signal that something has arrived, so check here.
@@ -137,12 +137,12 @@ class Dialer(ZeroMQTransport):
         return arrived
 
     def close(self) -> None:
-        self.side.close()
+        self.inline_pool.close()
         super().close()
         self._readable, self._used = {}, {}
 
     def abandon(self) -> None:
-        self.side.close()
+        self.inline_pool.close()
         super().abandon()
         contexts.abandon()
         self._readable, self._used = {}, {}

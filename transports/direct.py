@@ -20,8 +20,8 @@ from contextlib import suppress
 from coord.system.descriptors import owned_socket
 from coord.transports import nonblocking
 from coord.transports.base import Arrival
+from coord.transports.descriptor_limit import has_spare_descriptors
 from coord.transports.poller import Poller
-from coord.transports.room import has_spare_descriptors
 
 #: The only frame sent on a libzmq connection that has a direct connection. Otherwise, it would look like a silent peer.
 DIRECT_MARKER = b"\0direct"

@@ -14,8 +14,8 @@ from coord.system.descriptors import owned_socket
 from coord.system.logs import Log
 from coord.system.ownership import LOCK, keep_owner
 from coord.transports.address import Address, Target, explain_bind
-from coord.transports.places import restore_directory
-from coord.transports.probe import somebody_listens
+from coord.transports.probe import has_listener
+from coord.transports.socket_paths import restore_directory
 
 _log = Log("coord.net")
 
@@ -61,7 +61,7 @@ class SocketFile:
             return
         if not stat.S_ISSOCK(mode):
             raise OSError(errno.ENOTSOCK, os.strerror(errno.ENOTSOCK))
-        if somebody_listens(Target("", socket.AF_UNIX, self.path)):
+        if has_listener(Target("", socket.AF_UNIX, self.path)):
             raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
         with contextlib.suppress(FileNotFoundError):
             os.unlink(self.path)

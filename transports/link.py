@@ -16,9 +16,9 @@ from coord.system.descriptors import close_socket_if
 from coord.system.logs import Log
 from coord.transports import nonblocking
 from coord.transports.address import Address, Target
-from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, STILL, UP, PeerEvent
+from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, PAUSED, UP, PeerEvent
 from coord.transports.direct import DIRECT_MARKER, Connection
-from coord.transports.inquiry import PauseCheck
+from coord.transports.pause_check import PauseCheck
 from coord.transports.poller import Poller
 from coord.transports.probe import PENDING, REFUSED, Greeting, Probe
 
@@ -192,7 +192,7 @@ class Link:
             poller=self._services.poller,
             clock=self._services.clock,
             planned=self._update_due,
-            report=lambda why: self._services.report(PeerEvent(STILL, self.peer, why)),
+            report=lambda why: self._services.report(PeerEvent(PAUSED, self.peer, why)),
         )
         self._update_due()
 

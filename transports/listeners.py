@@ -18,10 +18,10 @@ from coord.errors import ConfigurationError
 from coord.system.descriptors import owned_socket
 from coord.system.logs import Log
 from coord.transports.address import Address, bind_endpoint, explain_bind
+from coord.transports.descriptor_limit import descriptors_are_scarce
 from coord.transports.direct import Direct, direct_address
 from coord.transports.ipc import PathClaim, SocketFile
 from coord.transports.poller import Poller
-from coord.transports.room import descriptors_are_scarce
 from coord.transports.router import Router
 from coord.transports.zmtp import ZmtpConnection
 

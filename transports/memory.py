@@ -19,8 +19,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from coord.errors import ConfigurationError
-from coord.transports.base import DOWN, GONE, STANDS_STILL, STILL, UNREACHABLE, UP, Arrival, PeerEvent
-from coord.transports.inquiry import UNANSWERED
+from coord.transports.base import DOWN, GONE, PAUSED, PROCESS_PAUSED, UNREACHABLE, UP, Arrival, PeerEvent
+from coord.transports.pause_check import UNANSWERED
 
 #: A frame or event that is delivered to a member.
 Delivery = bytes | PeerEvent
@@ -146,11 +146,11 @@ class MemoryNetwork:
             self._transports.pop(name, None)
 
     def stop(self, name: str) -> None:
-        """Mark the process `name` as paused, as by SIGSTOP, until `go_on`. The caller must stop running its loop."""
+        """Mark the process `name` as paused, as by SIGSTOP, until `resume`. The caller must stop running its loop."""
         with self.lock:
             self._stopped.add(name)
 
-    def go_on(self, name: str) -> None:
+    def resume(self, name: str) -> None:
         with self.lock:
             self._stopped.discard(name)
 
@@ -159,13 +159,13 @@ class MemoryNetwork:
         with self.lock:
             why = self._check_result(name, peer)
             if why:
-                wait = timeout if why == STANDS_STILL else UNANSWERED * timeout
-                self._push_event(now + wait, name, PeerEvent(STILL, peer, why))
+                wait = timeout if why == PROCESS_PAUSED else UNANSWERED * timeout
+                self._push_event(now + wait, name, PeerEvent(PAUSED, peer, why))
 
     def _check_result(self, name: str, peer: str) -> str:
         """Return the result that `name` would get from checking `peer` now, or "" if there is nothing to report."""
         if self.alive(peer) and self.connected(name, peer):
-            return STANDS_STILL if peer in self._stopped else ""
+            return PROCESS_PAUSED if peer in self._stopped else ""
         return UNREACHABLE if self.alive(peer) else ""
 
     def alive(self, name: str) -> bool:
@@ -328,8 +328,8 @@ class MemoryNetwork:
                     self._push_event(now + self._delay(other, one), one, PeerEvent(UP, other))
 
     def _is_still_valid(self, event: PeerEvent, target: str) -> bool:
-        """Return whether `event` is still valid for `target`. Only STILL and GONE events can become invalid."""
-        if event.kind == STILL:
+        """Return whether `event` is still valid for `target`. Only PAUSED and GONE events can become invalid."""
+        if event.kind == PAUSED:
             return event.why == self._check_result(target, event.peer)
         return event.kind != GONE or self._refuses(event.peer, target)
 
@@ -515,6 +515,6 @@ class MemoryTransport:
             return
         if event.kind == UP:
             self._up.add(event.peer)
-        elif event.kind != STILL:
+        elif event.kind != PAUSED:
             self._up.discard(event.peer)
         self._events.append(event)

@@ -113,7 +113,7 @@ class Greeting(_ConnectAttempt):
         return self._received[_MECHANISM].rstrip(b"\0") if len(self._received) >= _MECHANISM.stop else None
 
 
-def somebody_listens(target: Target) -> bool:
+def has_listener(target: Target) -> bool:
     """Return whether a process is listening on a Unix socket. Does not block."""
     assert target.family == socket.AF_UNIX
     with owned_socket(lambda: socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)) as dialler:

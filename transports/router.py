@@ -14,12 +14,12 @@ from typing import Any
 import zmq
 
 from coord.transports.base import Arrival
-from coord.transports.callers import IncomingConnections, source_of
 from coord.transports.curve import Authenticator
+from coord.transports.descriptor_limit import BIND, check_free_descriptors
 from coord.transports.direct import DIRECT_MARKER
+from coord.transports.incoming import IncomingConnections, source_of
 from coord.transports.link import descriptor
 from coord.transports.poller import Poller
-from coord.transports.room import BIND, check_room
 
 #: The number of parts of malformed messages that one `receive` may discard, per requested frame.
 PARTS_PER_FRAME = 4
@@ -85,7 +85,7 @@ class Router:
         router = self._socket
         router.setsockopt(zmq.IPV6, int(ipv6))
         if listener is None:
-            check_room(BIND)
+            check_free_descriptors(BIND)
         router.setsockopt(zmq.USE_FD, -1 if listener is None else listener.detach())
         try:
             router.bind(endpoint)

@@ -26,10 +26,10 @@ from coord.system import forks
 from coord.system.logs import Log, clean_up
 from coord.transports.address import Address, Target, look_up, parse_bind, parse_peers
 from coord.transports.base import Arrival, PeerEvent
-from coord.transports.callers import IncomingConnections
 from coord.transports.contexts import new_context, terminate
 from coord.transports.curve import Authenticator, Keyring
 from coord.transports.direct import Connection, Direct
+from coord.transports.incoming import IncomingConnections
 from coord.transports.link import Link, Services, milliseconds
 from coord.transports.listeners import Listeners
 from coord.transports.poller import Poller

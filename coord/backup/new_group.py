@@ -21,7 +21,7 @@ from coord.machine.state_snapshot import Cut, read_state
 from coord.member.epoch import founding_epoch
 from coord.raft.membership import FIRST_PROTOCOL, Membership, membership_of
 from coord.raft.messages import SnapshotMeta
-from coord.storage.offline import Stopped
+from coord.storage.offline import StoppedDirectory
 
 #: A new group's log starts this many entries after the old group's last known entry. The gap must exceed what the old
 #: group can have written since, because clients may have seen those revisions and they must not be reused.
@@ -46,7 +46,7 @@ class NewGroup:
     before: int
 
 
-def force_new_group(stopped: Stopped, found: Survey, group_number: int, set_epoch: bytes) -> NewGroup:
+def force_new_group(stopped: StoppedDirectory, found: Survey, group_number: int, set_epoch: bytes) -> NewGroup:
     """Convert the stopped member into a new single-member group. See `derive_initial_state` for `set_epoch`."""
     replayed = found.replayed
     known = replayed.membership
@@ -66,7 +66,7 @@ def force_new_group(stopped: Stopped, found: Survey, group_number: int, set_epoc
         replayed.machine.roster = Roster(roster.epoch + _ROSTER_GAP, (seat,), (seat.number,), (), seat.number)
     cut = derive_initial_state(replayed.machine, stopped.hard_state.term, INDEX_GAP, set_epoch)
     meta = describe(cut, stopped.hard_state.term, membership)
-    stopped.take_over(meta, cut.chunks())
+    stopped.replace_data(meta, cut.chunks())
     return NewGroup(meta, found.name, replayed.machine.epoch, before)
 
 

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from coord.errors import ConfigurationError, StorageError
 from coord.machine.state_machine import Machine
 from coord.member.replay import Replayed
-from coord.storage.offline import Stopped
+from coord.storage.offline import StoppedDirectory
 
 
-def replay(stopped: Stopped, through: int) -> Replayed:
+def replay(stopped: StoppedDirectory, through: int) -> Replayed:
     """Load a stopped member's snapshot, and apply its log up to and including the index `through`.
 
     Raises StorageError if the snapshot is unreadable, and IdentityError if a newer, incompatible release wrote the
@@ -45,7 +45,7 @@ class Survey:
     has_registers: bool = False
 
 
-def survey(stopped: Stopped) -> Survey:
+def survey(stopped: StoppedDirectory) -> Survey:
     """Read a stopped member's state without changing it. Raises ConfigurationError if it never joined a group."""
     identity, last = stopped.identity, stopped.last_index
     if not identity.group_number or not last:

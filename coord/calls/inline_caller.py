@@ -45,7 +45,7 @@ def side_call(loop: Loop, call: Proposal | Query, deadline: float) -> Any:
     if not isinstance(dialer, Dialer) or deadline - now <= PATIENCE:
         return None
     home = side_calls.home_for(remote, call)
-    if home is None or (connection := dialer.take_side(home)) is None:
+    if home is None or (connection := dialer.borrow_inline_connection(home)) is None:
         return None
     thread = threading.get_ident()
     try:
@@ -55,5 +55,5 @@ def side_call(loop: Loop, call: Proposal | Query, deadline: float) -> Any:
         relax(thread)
     if frame is None:
         return None
-    dialer.side.put_back(connection)
+    dialer.inline_pool.put_back(connection)
     return side_calls.answer_in(remote, call, frame)

@@ -40,8 +40,15 @@ from coord.runtime.member_config import ALONE, DESCRIPTORS, generate_name
 from coord.security.keys import Keys, check_keys
 from coord.storage.directory import DamagedIdentity, read_identity
 from coord.storage.files import OsFiles
-from coord.transports.address import explain_bind, is_lent, is_local, leads_to, look_up, parse_bind
-from coord.transports.probe import somebody_listens
+from coord.transports.address import (
+    explain_bind,
+    has_same_port_or_path,
+    is_ephemeral_port,
+    is_local,
+    look_up,
+    parse_bind,
+)
+from coord.transports.probe import has_listener
 from coord.wire import version
 
 PASSED, WARNING, ERROR = "ok", "warning", "wrong"
@@ -310,7 +317,7 @@ def check_port(setup: MemberSetup) -> Finding:
             return Finding("port", PASSED, f"{setup.bind} is in use by this member, process {setup.pid}", why)
         target = look_up(parse_bind(setup.bind.replace("//*", "//0.0.0.0")))[0]
         if address.path:
-            taken = somebody_listens(target)
+            taken = has_listener(target)
             parent = os.path.dirname(address.path)
             if not taken and not address.path.startswith("@") and not os.access(parent, os.W_OK | os.X_OK):
                 found = f"{setup.bind} cannot be created: {parent} is not a directory writable by user {os.geteuid()}"
@@ -335,7 +342,7 @@ def check_port(setup: MemberSetup) -> Finding:
             why,
             "Stop that process, or choose another path.",
         )
-    if is_lent(address.port):
+    if is_ephemeral_port(address.port):
         found = f"{setup.bind} is free now, but the port is in the ephemeral range used for outgoing connections"
         fix = f"Choose a lower port, or reserve this one: sysctl net.ipv4.ip_local_reserved_ports={address.port}"
         return Finding("port", WARNING, found, why, fix)
@@ -369,7 +376,7 @@ def check_advertised_address(setup: MemberSetup) -> Finding | None:
     """Return a warning if the address that peers connect to differs from the member's listen address, or None."""
     dialled = setup.peers.get(setup.name or "")
     try:
-        if setup.bind is None or not dialled or leads_to(dialled, setup.bind):
+        if setup.bind is None or not dialled or has_same_port_or_path(dialled, setup.bind):
             return None
     except ConfigurationError:
         return None  # the settings check or the port check reports it

@@ -24,12 +24,12 @@ from coord.control.client import ControlClient, Unreachable
 from coord.control.errors import FAILED, USAGE, CommandError
 from coord.runtime.host import ATTACH
 from coord.runtime.member_config import ALONE
-from coord.storage import lives
+from coord.storage import liveness
 from coord.storage.directory import IDENTITY, is_locked
 from coord.system.clock import clock
 from coord.transports.address import look_up, parse_peer
-from coord.transports.places import find_socket, place_of
-from coord.transports.probe import somebody_listens
+from coord.transports.probe import has_listener
+from coord.transports.socket_paths import find_socket, socket_path
 
 #: Seconds to wait for a member that is starting or stopping.
 _START_SECONDS = 30.0
@@ -74,7 +74,7 @@ def connect(args: argparse.Namespace, period: Period, signals: Signals, is_done:
 
 def _has_workers(path: str) -> bool:
     """Return whether the running member was started by `coord.open` rather than as a `Node`."""
-    return somebody_listens(look_up(parse_peer(f"ipc://{find_socket(path, ATTACH)}", "data_dir"))[0])
+    return has_listener(look_up(parse_peer(f"ipc://{find_socket(path, ATTACH)}", "data_dir"))[0])
 
 
 def _connect_stopped(
@@ -101,7 +101,7 @@ def _connect_stopped(
 def _require_shared_socket(path: str) -> None:
     """Refuse to run another user's member if that user's workers could not attach to it."""
     owner = os.stat(os.path.join(path, IDENTITY)).st_uid
-    if owner != os.geteuid() and os.path.dirname(place_of(path, ATTACH)) != path:
+    if owner != os.geteuid() and os.path.dirname(socket_path(path, ATTACH)) != path:
         raise CommandError(
             f"Cannot run the member in {path!r} for user {owner}. The directory cannot hold a socket, so that user's "
             "workers would be unable to start while the job is running. Run this command as that user."
@@ -141,4 +141,4 @@ def _is_dead(path: str, owner: str) -> bool:
     A standby member serves only clients that hold a liveness lock, so a client without that lock is dead.
     """
     _, is_client, instance = owner.rpartition("~")
-    return bool(is_client) and (not lives.exists(path, instance) or lives.is_over(path, instance))
+    return bool(is_client) and (not liveness.exists(path, instance) or liveness.is_dead(path, instance))

@@ -13,7 +13,7 @@ from coord.cli.control import data_dir_variable
 from coord.cli.output import print_json, printable
 from coord.control.errors import OK, USAGE, CommandError
 from coord.machine.commands import set_epoch
-from coord.storage.offline import Stopped, open_stopped
+from coord.storage.offline import StoppedDirectory, open_stopped
 
 _DESCRIPTION = """\
 Use this only if a majority of the members and their disks are permanently lost. It converts the data directory of a
@@ -91,7 +91,7 @@ def _confirm(group: str, given: str | None) -> None:
         raise CommandError(f"The group is named {group!r}, not {given!r}, so nothing was changed.", USAGE)
 
 
-def _keep_copy(stopped: Stopped, path: str | None) -> str:
+def _keep_copy(stopped: StoppedDirectory, path: str | None) -> str:
     if path is None:
         path, number = f"{stopped.path}.before-recovery", 1
         while os.path.lexists(path):

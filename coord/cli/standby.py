@@ -26,7 +26,7 @@ from coord.runtime.helper import Helper
 from coord.runtime.host import Host, HostMember, attach_address
 from coord.runtime.member_config import MemberConfig
 from coord.runtime.shared import SharedBackend
-from coord.storage import lives
+from coord.storage import liveness
 from coord.storage.directory import DataDirectory
 from coord.system.clock import clock
 from coord.wire.version import NEWEST
@@ -49,7 +49,7 @@ def standby_worker(path: str, name: str, group: str, options: Options) -> Client
 
 def is_standby(path: str) -> bool:
     """Return whether a `coord` command, rather than the application, is running the member in `path`."""
-    return any(name.startswith(lives.PREFIX + _PREFIX) for name in os.listdir(path))
+    return any(name.startswith(liveness.PREFIX + _PREFIX) for name in os.listdir(path))
 
 
 def require_single(stored: StoppedMember) -> None:
@@ -71,8 +71,8 @@ class _StandbyMember(HostMember):
         assert directory is not None
         # The application may have an older release, which could not open the directory after a protocol upgrade. This
         # liveness lock counts as a worker of that release.
-        liveness = lives.LifeLock(directory.path, f"{_PREFIX}{rng.getrandbits(64):016x}", self._protocol)
-        loop.at_end.append(liveness.release)
+        lock = liveness.LivenessLock(directory.path, f"{_PREFIX}{rng.getrandbits(64):016x}", self._protocol)
+        loop.at_end.append(lock.release)
         return super()._build(loop, rng, directory)
 
     def serves_application(self) -> bool:

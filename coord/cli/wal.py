@@ -17,7 +17,7 @@ from coord.storage.records import (
     KIND_NAMES,
     SEGMENT_HEADER_BYTES,
     DamagedRecord,
-    Record,
+    WalRecord,
     read_contents,
     read_record,
     read_segment_header,
@@ -115,8 +115,10 @@ def _examine(files: Files, directory: str) -> Row:
     reading = read_log(files, directory)
     if reading.damage:
         damage.append(reading.damage)
-    elif reading.cut is not None:
-        notes.append(f"torn tail (either a write is in progress, or the next start will truncate it): {reading.cut}")
+    elif reading.torn_tail is not None:
+        notes.append(
+            f"torn tail (either a write is in progress, or the next start will truncate it): {reading.torn_tail}"
+        )
     usable = _examine_snapshots(files, directory, damage)
     begin = reading.replay.base[0]
     if reading.segments and begin > max(usable, default=0):
@@ -189,7 +191,7 @@ def _record_rows(name: str, data: bytes, seed: int) -> Iterator[Row]:
         offset, previous = record.end, record.crc
 
 
-def _record_row(name: str, record: Record) -> Row:
+def _record_row(name: str, record: WalRecord) -> Row:
     contents = read_contents(record)
     row: Row = {
         "segment": name,

@@ -8,7 +8,7 @@ import socket
 from coord.errors import ConfigurationError
 from coord.transports.address import Address, Target, look_up, parse_bind
 from coord.transports.ipc import PathClaim
-from coord.transports.places import find_socket, place_of
+from coord.transports.socket_paths import find_socket, socket_path
 
 #: The socket's name in the data directory.
 SOCKET = "control.sock"
@@ -20,7 +20,7 @@ def address_in(data_dir: str, *, listen: bool = True) -> Address:
     With `listen=False`, only look for an existing socket and leave the directory unchanged. Raises ConfigurationError
     if there is no usable path for the socket.
     """
-    place = place_of if listen else find_socket
+    place = socket_path if listen else find_socket
     # The same path as for `coord.open`, which may have been given another name for the directory.
     directory = os.path.realpath(data_dir)
     try:

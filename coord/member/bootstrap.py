@@ -20,7 +20,7 @@ from coord.raft import election, founding, sender_check
 from coord.raft.founding import FOUNDERS_MAX, Pledge
 from coord.raft.membership import MemberRecord, Membership
 from coord.system.logs import Log
-from coord.transports.base import NAMELESS
+from coord.transports.base import UNNAMED_PREFIX
 from coord.wire.frame import Identity, fingerprint
 from coord.wire.version import features
 
@@ -151,7 +151,7 @@ class Bootstrap:
             election.found(core)
 
     def _objection(self, address: str) -> str:
-        return self._objections.get(address) or self._replica.refusals.denied.get(NAMELESS + address, "no answer")
+        return self._objections.get(address) or self._replica.refusals.denied.get(UNNAMED_PREFIX + address, "no answer")
 
     def _check_chosen(self, sender: Identity, pledge: Pledge) -> None:
         if pledge.founders is not None and pledge.founders.group_number == sender.group_number:

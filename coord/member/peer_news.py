@@ -11,7 +11,7 @@ deposed early only if a majority of the voters finds it both silent and paused. 
 is not enough.
 
 With `lease_reads` the check is skipped, because the leader's lease must be honored until it expires. The check itself
-is implemented in `coord.transports.inquiry`.
+is implemented in `coord.transports.pause_check`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Protocol
 
 from coord.member.context import MemberContext
 from coord.raft.roles import FOLLOWER
-from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, STILL, UP, PeerEvent
+from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, PAUSED, UP, PeerEvent
 
 #: The silence that triggers a check, and the check's timeout. Both are fractions of the minimum election timeout, which
 #: reflects the pauses that members are expected to have. A single late heartbeat does not trigger a check.
@@ -73,7 +73,7 @@ class PeerNews:
                 core.peer_gone(self._replica.now, event.peer)
             elif event.kind in (DENIED, INTERRUPTED):
                 self._replica.refusals.denied[event.peer] = event.why
-            elif event.kind == STILL and event.peer == core.leader and core.leader_contact <= self._asked_at:
+            elif event.kind == PAUSED and event.peer == core.leader and core.leader_contact <= self._asked_at:
                 core.peer_gone(self._replica.now, event.peer, event.why)
 
     def look(self) -> float:

@@ -24,7 +24,7 @@ from coord.member.admission import Admitting
 from coord.member.listing import Listing
 from coord.raft.membership import ANY, Membership
 from coord.raft.quorum import majority
-from coord.transports.base import NAMELESS
+from coord.transports.base import UNNAMED_PREFIX
 from coord.wire.frame import Identity, group_hash, same_cluster
 from coord.wire.peer_codec import encode
 from coord.wire.peer_messages import Seek, SeekResponse, Standing
@@ -167,7 +167,7 @@ class Rivals:
             self._postpone(address)
             return
         if not foreign and sender.group_number and self._has_joined(sender.name):
-            del self._outsiders[NAMELESS + address]  # another spelling of a member's address
+            del self._outsiders[UNNAMED_PREFIX + address]  # another spelling of a member's address
             return
         text = response.text if foreign else ""
         before = self._answers.get(address)
@@ -201,7 +201,7 @@ class Rivals:
             self._harmless.intersection_update(self._listed)
         if replica.core.membership is not self._membership or replica.identity.group_number != self._group_number:
             self._membership, self._group_number = replica.core.membership, replica.identity.group_number
-            self._outsiders = {NAMELESS + address: address for address in self._find_outsiders()}
+            self._outsiders = {UNNAMED_PREFIX + address: address for address in self._find_outsiders()}
         return self._outsiders
 
     def _find_outsiders(self) -> list[str]:

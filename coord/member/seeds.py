@@ -8,9 +8,9 @@ from functools import partial
 from typing import NamedTuple
 
 from coord.raft.founding import Pledge
+from coord.storage.bootstrap_record import load_bootstrap_record, save_bootstrap_record
 from coord.storage.directory import DataDirectory
-from coord.storage.pledge import keep_pledge, load_pledge
-from coord.storage.promise import Promise, keep_promise, load_promise
+from coord.storage.promise import Promise, load_promise, save_promise
 from coord.storage.seen_group import has_seen_group, record_seen_group
 
 
@@ -53,10 +53,10 @@ class Seeds(NamedTuple):
         """Return a copy of these settings that loads and saves its state in `directory`. Raises StorageError if the
         stored state is corrupt."""
         return self._replace(
-            pledge=load_pledge(directory),
-            keep=partial(keep_pledge, directory),
+            pledge=load_bootstrap_record(directory),
+            keep=partial(save_bootstrap_record, directory),
             seen_group=self.voters > 0 and has_seen_group(directory.files, directory.path),
             record_seen_group=partial(record_seen_group, directory.files, directory.path),
             promise=load_promise(directory.files, directory.path, directory.identity),
-            keep_promise=partial(keep_promise, directory),
+            keep_promise=partial(save_promise, directory),
         )

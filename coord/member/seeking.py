@@ -20,7 +20,7 @@ from coord.raft.founding import NO_BALLOT
 from coord.raft.membership import ANY
 from coord.raft.membership_changes import note_address
 from coord.system.logs import Log
-from coord.transports.base import NAMELESS
+from coord.transports.base import UNNAMED_PREFIX
 from coord.wire.frame import BadFrame, Identity, group_hash, read_header, same_cluster
 from coord.wire.peer_codec import decode, encode
 from coord.wire.peer_messages import AnyMessage, Founding, Introduction, Seek, SeekResponse, Standing
@@ -93,13 +93,13 @@ class Seeking:
         core = replica.core
         self._targets = self._choose_targets() if self._is_lost() else {}
         self._ask_at = replica.now + self._interval()
-        dialled = {NAMELESS + address: address for address in self._targets.values() if address != self._address}
+        dialled = {UNNAMED_PREFIX + address: address for address in self._targets.values() if address != self._address}
         if dialled != self._asked:
             self._asked = dialled
             replica.connect()
         for number, address in self._targets.items():
             if address != self._address:
-                self._ask(NAMELESS + address, number)
+                self._ask(UNNAMED_PREFIX + address, number)
             elif address in self.listing.addresses:
                 self._bootstrap.note_empty(address, replica.identity, address)
         if core.leader == core.name:

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from coord.member.clients.dead_owners import CLIENTS
 from coord.member.replica import Replica
 from coord.raft.core import CORE_MESSAGES
-from coord.storage import lives
+from coord.storage import liveness
 from coord.system.logs import Log
 from coord.system.processes import Process, attached, may_be_alive
 from coord.wire.frame import BadFrame, version_of
@@ -44,7 +44,7 @@ class WorkerVersions:
         self._version_1: dict[str, tuple[Process | None, float]] = {
             owner: (process, replica.now + _GRACE_SECONDS)
             for owner, process in attached(os.path.join(directory, CLIENTS)).items()
-            if process.pid != os.getpid() and not lives.exists(directory, owner.rpartition("~")[2])
+            if process.pid != os.getpid() and not liveness.exists(directory, owner.rpartition("~")[2])
         }
 
     def update(self) -> None:
@@ -86,7 +86,7 @@ class WorkerVersions:
     def _supported(self) -> set[int]:
         """Return the newest protocol version that each worker supports. Workers that support `NEWEST` may be
         omitted."""
-        now, versions = self._replica.now, lives.versions_below(self._directory, NEWEST)
+        now, versions = self._replica.now, liveness.versions_below(self._directory, NEWEST)
         for client in self._replica.service.clients.values():
             is_worker = self._is_worker(client.route)
             if is_worker:

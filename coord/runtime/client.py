@@ -21,8 +21,8 @@ from coord.engine.loop import Loop
 from coord.errors import ConfigurationError
 from coord.health import ClientHealth, Health
 from coord.metrics.default_registry import Registry
+from coord.metrics.export import expose, load, parse_metrics_address
 from coord.metrics.local import LocalSource
-from coord.metrics.register import expose, load, parse_site
 from coord.options import KEY_BYTES_MAX
 from coord.raft.membership import is_name
 from coord.remote.engine import Remote
@@ -51,7 +51,7 @@ class ClientBackend:
 
     stop_seconds = STOP_SECONDS
     #: The address that this client dials without a CURVE key, if any: the socket of a member on the same machine.
-    _unlocked = ""
+    _keyless_peer = ""
     #: Name of the member that the processes of this host share, if they do: see `coord.open`.
     _member_name = ""
     #: Whether all work of elected leaders had ended when this client was stopped.
@@ -81,7 +81,7 @@ class ClientBackend:
         if home not in ("any", "leader"):
             raise ConfigurationError(f'home={home!r}: expected "any" or "leader"')
         self._addresses, self._cache, self._preferred_home = tuple(addresses), _check_cache(cache), home
-        self._registry, self._site = registry, parse_site(metrics)
+        self._registry, self._site = registry, parse_metrics_address(metrics)
 
     def _take_name(self, name: str | None) -> None:
         """Name the client, with a new instance number that distinguishes it from other clients of the same name."""
@@ -210,7 +210,7 @@ class ClientBackend:
 
     def _transport(self) -> Transport:
         return Dialer(
-            unlocked=self._unlocked,
+            keyless_peer=self._keyless_peer,
             keys=self._keys,
             name_of=sender_name,
             max_frame_bytes=self._caller.options.max_frame_bytes,

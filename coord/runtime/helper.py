@@ -24,7 +24,7 @@ import msgpack
 import coord.errors as errors
 from coord.calls.status import Member, Status
 from coord.errors import ClosedError, CoordError, Unavailable
-from coord.metrics.register import expose
+from coord.metrics.export import expose
 from coord.metrics.shared import SharedSource
 from coord.options import Options
 from coord.peer_list import DnsName

@@ -20,7 +20,7 @@ from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
 from coord.member.replica import Replica
 from coord.member.worker_versions import WorkerVersions
-from coord.metrics.register import expose, has_application_metrics, load
+from coord.metrics.export import expose, has_application_metrics, load
 from coord.metrics.shared import Publisher, SharedSource
 from coord.remote.member_selector import REST_MAX, REST_MIN, MemberSelector
 from coord.runtime import elastic_member
@@ -34,8 +34,8 @@ from coord.storage.directory import (
     StoredIdentity,
     check_identity,
     directory_lost,
-    is_another,
     is_locked,
+    no_longer_belongs_to,
     read_identity,
 )
 from coord.storage.files import OsFiles
@@ -47,8 +47,8 @@ from coord.system.spawn import Noticeable, SpawnError
 from coord.system.threads import Event, is_awaited, start_thread
 from coord.transports.address import look_up, parse_peer
 from coord.transports.base import Transport
-from coord.transports.places import place_of
-from coord.transports.probe import somebody_listens
+from coord.transports.probe import has_listener
+from coord.transports.socket_paths import socket_path
 from coord.transports.zeromq import ZeroMQTransport
 from coord.wire.version import OLDEST, features
 
@@ -232,7 +232,7 @@ class Host:
         the member after `timeout` seconds.
         """
         deadline = clock() + timeout
-        while not self._attempt(max(0.0, deadline - clock())) and not somebody_listens(self._target):
+        while not self._attempt(max(0.0, deadline - clock())) and not has_listener(self._target):
             if clock() >= deadline:
                 raise Unavailable(
                     f"data_dir {self._path!r} is locked by process {_holder(self._path)}, which did not accept "
@@ -464,7 +464,9 @@ class Host:
 
     def _tell_if_lost(self) -> bool:
         """Return whether the data directory has definitely been deleted or replaced, and report the loss if so."""
-        lost = self._incarnation != 0 and is_another(self._path, None if self._disposable else self._incarnation)
+        lost = self._incarnation != 0 and no_longer_belongs_to(
+            self._path, None if self._disposable else self._incarnation
+        )
         if lost:
             self._lost(directory_lost(self._path))
         return lost
@@ -545,7 +547,7 @@ def attach_address(path: str) -> str:
 
     `path` must be absolute. Raises ConfigurationError if there is no usable location for the socket.
     """
-    return f"ipc://{place_of(path, ATTACH)}"
+    return f"ipc://{socket_path(path, ATTACH)}"
 
 
 def _jitter() -> float:

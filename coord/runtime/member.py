@@ -29,8 +29,8 @@ from coord.member.conflict_file import read_conflict, record_conflict
 from coord.member.epoch import founding_epoch
 from coord.member.promised_leases import promised
 from coord.member.replica import Replica, member_of
+from coord.metrics.export import expose, load, parse_metrics_address
 from coord.metrics.local import LocalSource
-from coord.metrics.register import expose, load, parse_site
 from coord.options import check_member
 from coord.runtime.discovery import locate
 from coord.runtime.member_config import (
@@ -50,7 +50,7 @@ from coord.storage.base import Storage
 from coord.storage.directory import DataDirectory, boot_id, directory_lost, open_directory
 from coord.storage.disk import DiskStorage
 from coord.storage.files import OsFiles
-from coord.storage.lives import LifeLock, begin_member
+from coord.storage.liveness import LivenessLock, acquire_member_lock
 from coord.storage.retirement import PREVIOUS, set_aside_if_retired
 from coord.storage.volatile import VolatileStorage
 from coord.system import forgotten, forks, shutdown
@@ -83,7 +83,7 @@ class MemberBackend:
         self.name, self.group, self.options = config.name or ALONE, config.group, check_member(config.options)
         self._caller = caller_of(coordinator)
         self._data_dir = expand_path(config.data_dir) if config.data_dir is not None else None
-        self._site = parse_site(config.metrics)
+        self._site = parse_metrics_address(config.metrics)
         peers = peer_list.read(config.peers) if isinstance(config.peers, str) else config.peers
         self._unresolved, named = sort_peers(peers)
         self._check = partial(check_members, config.name, config.bind, config.advertise, self.group)
@@ -95,7 +95,7 @@ class MemberBackend:
         self._unexpose: Callable[[], None] | None = None
         self._release_storage: Callable[[], None] | None = None
         #: The liveness lock. It is held while this process may still run work that its member started.
-        self._life: LifeLock | None = None
+        self._life: LivenessLock | None = None
 
     def start(self, timeout: float) -> None:
         if self._caller.loop is not None:
@@ -383,7 +383,7 @@ class MemberBackend:
         if directory is None:
             return False
         try:
-            same_machine = directory.note_boot(boot_id())
+            same_machine = directory.record_boot(boot_id())
         except OSError as error:
             raise ConfigurationError(
                 f"data_dir {directory.path!r} cannot be written ({error}). Nothing was started. Check its mount "
@@ -391,7 +391,7 @@ class MemberBackend:
             ) from error
         lives_on = self._place() in _left_at_work
         if isinstance(directory.files, OsFiles):
-            self._life, another = begin_member(directory.path)
+            self._life, another = acquire_member_lock(directory.path)
             lives_on = lives_on or another
         return same_machine and not lives_on and not promised(directory.path).until
 
@@ -433,7 +433,9 @@ def _give_up_vote(loop: Loop, timeout: float) -> None:
         loop.when(lambda: not (replica.absence.busy and replica.may_decide()) or None, deadline)
 
 
-def _stop_forgotten(loop: Loop, control: Control, unexpose: Callable[[], None] | None, life: LifeLock | None) -> None:
+def _stop_forgotten(
+    loop: Loop, control: Control, unexpose: Callable[[], None] | None, life: LivenessLock | None
+) -> None:
     """Stop a node that was garbage collected. No leader-only tasks can still be running at this point."""
     control.begin_shutdown()
     if unexpose is not None:

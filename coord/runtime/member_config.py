@@ -21,7 +21,7 @@ from coord.runtime.dns_seeds import DnsSeeds, parse_dns
 from coord.security.keys import Keys, check_keys
 from coord.system.logs import Log
 from coord.system.texts import split_list
-from coord.transports.address import is_lent, is_local, leads_to, parse_bind, parse_peer
+from coord.transports.address import has_same_port_or_path, is_ephemeral_port, is_local, parse_bind, parse_peer
 
 _log = Log("coord.host")
 
@@ -279,7 +279,7 @@ def warn_of_place(name: str, bind: str, dialled: str, clients: int, *, insecure:
     _check_descriptors(name, clients)
     _check_dialled(name, bind, dialled)
     port = parse_bind(bind).port
-    if is_lent(port):
+    if is_ephemeral_port(port):
         _log.warning(
             "%s: port %d is in the ephemeral range, so an outgoing connection may be using it when this member "
             "restarts. Choose a lower port, or add it to net.ipv4.ip_local_reserved_ports.",
@@ -297,7 +297,7 @@ def warn_of_even(name: str, members: int) -> None:
 
 def _check_dialled(name: str, bind: str, dialled: str) -> None:
     """Warn if the other members dial a different port or socket path from the one that this member listens on."""
-    if not leads_to(dialled, bind):
+    if not has_same_port_or_path(dialled, bind):
         _log.warning(
             "%s: this member listens on %s, but peers lists it at %s. Correct one of the addresses, or pass "
             "advertise=%r if that address is forwarded to this member.",

@@ -20,7 +20,7 @@ from coord.errors import CoordError, QueueFull, Unavailable
 from coord.member.figures import figures_of, round_trips_of
 from coord.member.jobs import job_summaries
 from coord.member.replica import member_of
-from coord.metrics.by_name import Reading
+from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import Sample, activity_sample, client_sample, member_sample
 from coord.security.permissions import ELECTION
 from coord.system.logs import Log
@@ -60,14 +60,14 @@ class WorkerReader:
             self._noticed = numbers
             engine.counters.changed()
 
-    def read(self) -> Reading:
+    def read(self) -> MetricsReading:
         engine, caller = self._loop.engine, self._caller()
         holds, waiting = engine.requests.snapshot(self._loop.clock())
         declared = []
         if caller is not None:
             declared += [LOCK + name for name in list(caller.job_names)]
             declared += [ELECTION + name for name, candidates in caller.elections.copy().items() if candidates]
-        return Reading(self._sample(), holds, waiting, declared, session=engine.lease.session)
+        return MetricsReading(self._sample(), holds, waiting, declared, session=engine.lease.session)
 
     def _sample(self) -> Sample:
         return activity_sample(self.current_counters())
@@ -106,7 +106,7 @@ class ClientReader(WorkerReader):
             self._loaded.add(name)
             self._executor.run(partial(self._load, ConfigMap(caller), name))
 
-    def read(self) -> Reading:
+    def read(self) -> MetricsReading:
         jobs = list(self._jobs.values())[::-1]
         schedules = summarize_schedules(list(self._schedules.values()), jobs, self._loop.wall_clock())
         return super().read()._replace(jobs=jobs, schedules=schedules)
@@ -146,7 +146,7 @@ class MemberReader(WorkerReader):
         super().__init__(caller, loop)
         self.status = status
 
-    def read(self) -> Reading:
+    def read(self) -> MetricsReading:
         replica = member_of(self._loop)
         locks, sessions = list(replica.machine.locks.records()), replica.machine.sessions
         # A member without a leader may not know the newest sessions.

@@ -14,7 +14,7 @@ from coord.calls.status import Status
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError
 from coord.health import ElasticHostHealth, Health
-from coord.metrics.register import expose
+from coord.metrics.export import expose
 from coord.metrics.shared import Publisher, SharedSource
 from coord.options import for_member
 from coord.raft.membership import NAME_BYTES_MAX
@@ -26,7 +26,7 @@ from coord.runtime.helper import Helper
 from coord.runtime.host import Host, HostMember, HostSelector, attach_address
 from coord.runtime.member_config import MemberConfig
 from coord.runtime.metric_readers import WorkerReader
-from coord.storage.lives import LifeLock
+from coord.storage.liveness import LivenessLock
 from coord.system import shutdown
 from coord.system.clock import clock
 from coord.system.green_threads import instead_of_threads
@@ -74,7 +74,7 @@ class SharedBackend(ClientBackend):
         self._configure(replace(config, data_dir=self._data_dir, options=for_member(config.options)))
         own = _client_name(config.name) if process is None else process
         super().__init__(coordinator, (self._attach,), name=own, cache=cache, keys=config.keys)
-        self._unlocked = self._attach
+        self._keyless_peer = self._attach
         #: The prefix of the names of forked children, or None to use the default name.
         self._stem = process or config.name
         self._has_name_of_member = False
@@ -82,7 +82,7 @@ class SharedBackend(ClientBackend):
             self._host_class, self.stop_seconds = ElasticHost, shutdown.LEAVE_SECONDS
         self._host: Host | None = None
         #: The liveness lock. It shows the member when this process has exited, even if its PID is reused.
-        self._life: LifeLock | None = None
+        self._life: LivenessLock | None = None
         self._has_metrics = False
         self._publisher: Publisher | None = None
         if healthcheck is not None:
@@ -143,7 +143,7 @@ class SharedBackend(ClientBackend):
         self._host = self._host_class(self._make_member, *places, self._wanted, self._lost, self._make_apart)
         try:
             self._host.start(timeout)
-            self._life = LifeLock(self._data_dir, self._caller.owner.rpartition("~")[2], NEWEST)
+            self._life = LivenessLock(self._data_dir, self._caller.owner.rpartition("~")[2], NEWEST)
             super().begin_run(max(0.0, deadline - clock()))
         except BaseException:
             self.end_run(GIVE_UP_SECONDS)

@@ -105,7 +105,7 @@ def _read_1(row: list[Any]) -> StoredIdentity:
 _READERS: dict[int, Callable[[list[Any]], StoredIdentity]] = {FORMAT_VERSION: _read_1}
 
 
-def is_another(directory: str, incarnation: int | None) -> bool:
+def no_longer_belongs_to(directory: str, incarnation: int | None) -> bool:
     """Return True if it is certain that `directory` no longer belongs to the member with this `incarnation`.
 
     If `incarnation` is None, any member counts as the owner.
@@ -159,7 +159,7 @@ class DataDirectory:
         """Reassign the directory, which must contain no data, to a new member of the same name. May raise OSError."""
         self._rewrite(StoredIdentity(self.identity.group, self.identity.name, incarnation, fingerprint))
 
-    def note_boot(self, boot: bytes) -> bool:
+    def record_boot(self, boot: bytes) -> bool:
         """Record the current boot ID (see `boot_id`), and return whether the directory was last used in the same boot.
 
         If it was, holding the lock proves that the previous process is dead. The lock proves nothing if the directory

@@ -1,7 +1,7 @@
 """Disk storage: combines the data directory, the write-ahead log and the snapshots, and runs the sync thread.
 
 In "inline" mode, `sync` does its work on the calling thread. Unless the disk is full, nothing then depends on a thread,
-clock or random source, so a simulation on `coord.storage.memory` is deterministic.
+clock or random source, so a simulation on `coord.testing.memory_disk` is deterministic.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from coord.storage.base import Recovered
 from coord.storage.directory import DataDirectory
 from coord.storage.files import Files
 from coord.storage.records import AcceptorWrite
-from coord.storage.recovery import Cut, LogReading, read_log
+from coord.storage.recovery import LogReading, TornTail, read_log
 from coord.storage.snapshots import SnapshotFile, SnapshotStore
 from coord.storage.stream import StreamEnd
 from coord.storage.wal import NoDiskSpace, Reserve, WriteAheadLog, end_of, is_full
@@ -145,8 +145,10 @@ class DiskStorage:
             self._reserve.allocate()
             for name in broken:
                 self._snapshots.set_aside(name)
-            if reading.cut is not None:
-                notes.append(f"removed a torn tail from the log: {reading.cut}; {self._save_torn_tail(reading.cut)}")
+            if reading.torn_tail is not None:
+                notes.append(
+                    f"removed a torn tail from the log: {reading.torn_tail}; {self._save_torn_tail(reading.torn_tail)}"
+                )
             self._log.start(reading, position)
             self._directory.set_has_log()
         batches = [] if position else [batch for batch in replay.batches if batch.last >= first_needed]
@@ -189,16 +191,16 @@ class DiskStorage:
                 self._files.unlink(f"{self._path}/{name}")
         self._snapshots.find_parts()
 
-    def _save_torn_tail(self, cut: Cut) -> str:
+    def _save_torn_tail(self, torn_tail: TornTail) -> str:
         """Save a copy of the log's torn tail (an incomplete last write) for inspection. Old copies are deleted."""
-        copy = f"{cut.name}-{cut.offset}{_BROKEN}"
+        copy = f"{torn_tail.name}-{torn_tail.offset}{_BROKEN}"
         copies = [name for name in self._files.names(self._path) if name.startswith("wal-") and name.endswith(_BROKEN)]
         surplus = set(copies[: max(0, len(copies) - _TORN_TAILS_KEPT + 1)])
         for old in sorted(surplus | ({copy} & set(copies))):
             self._files.unlink(f"{self._path}/{old}")
         handle = self._files.create(f"{self._path}/{copy}", 0)
         try:
-            self._files.write(handle, 0, [cut.data])
+            self._files.write(handle, 0, [torn_tail.data])
             self._files.sync(handle)
         except OSError as error:
             if not is_full(error):

@@ -1,6 +1,6 @@
 """The storage layer's file system interface: the `Files` protocol, and `OsFiles` for a real disk.
 
-All disk access goes through this protocol, so that tests can substitute a simulated disk (`coord.storage.memory`).
+All disk access goes through this protocol, so that tests can substitute a simulated disk (`coord.testing.memory_disk`).
 Calls raise plain OSError and leave error handling to the caller.
 
 An existing file cannot be reopened for writing. It can only be read, renamed or removed. mmap is not used, because a

@@ -176,7 +176,7 @@ def _write(storage: DiskStorage, persist: Persist) -> None:
 # A member that has stopped.
 
 
-class Stopped:
+class StoppedDirectory:
     """The data directory of a stopped member, loaded as the member would load it at startup.
 
     Created by `open_stopped` or `read_stopped`. The caller must close it.
@@ -244,7 +244,7 @@ class Stopped:
         so no member starts on an unfinished copy. Raises ConfigurationError or StorageError."""
         _copy(self._directory.files, self.path, path)
 
-    def take_over(self, meta: SnapshotMeta, content: Iterable[bytes]) -> None:
+    def replace_data(self, meta: SnapshotMeta, content: Iterable[bytes]) -> None:
         """Replace all of the member's data with a snapshot that has a later log index and its own membership.
 
         This is the only method that modifies the directory. Raises StorageError if the disk fails, in which case the
@@ -274,7 +274,7 @@ class Stopped:
 
 def open_stopped(
     path: str, *, mint: Callable[[], int], files: Files | None = None, segment_bytes: int = SEGMENT_BYTES
-) -> Stopped:
+) -> StoppedDirectory:
     """Lock and load the data directory of a stopped member.
 
     Raises ConfigurationError if it contains no member's data, IdentityError if the member is running, and StorageError
@@ -291,20 +291,20 @@ def open_stopped(
         return DiskStorage(directory, mint=mint, fsync="inline", segment_bytes=segment_bytes, read_only=read_only)
 
     try:
-        return Stopped(directory, open_storage)
+        return StoppedDirectory(directory, open_storage)
     except BaseException:
         directory.close()
         raise
 
 
-def read_stopped(path: str) -> Stopped:
+def read_stopped(path: str) -> StoppedDirectory:
     """Open a data directory read-only and without locking it, so that a member can still start there.
 
     Raises the same errors as `open_stopped`. A member that is writing at the same time can also cause a StorageError.
     """
     files = OsFiles()
     directory = DataDirectory(files, path, None, _identity_of(files, path))
-    return Stopped(directory, lambda _: DiskStorage(directory, mint=int, fsync="inline", read_only=True))
+    return StoppedDirectory(directory, lambda _: DiskStorage(directory, mint=int, fsync="inline", read_only=True))
 
 
 def last_written(path: str) -> float:

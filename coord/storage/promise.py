@@ -57,7 +57,7 @@ def load_promise(files: Files, path: str, identity: StoredIdentity) -> Promise:
     return Promise(*fields) if is_current else Promise()
 
 
-def keep_promise(directory: DataDirectory, promise: Promise) -> None:
+def save_promise(directory: DataDirectory, promise: Promise) -> None:
     """Store `promise` durably. Blocks on disk I/O and may raise OSError."""
     directory.write(PROMISE, _framed(_FIELDS.pack(directory.incarnation, directory.group_number, *promise)))
 

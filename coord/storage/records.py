@@ -150,7 +150,7 @@ _HEADER_READERS: dict[int, Callable[[bytes], SegmentHeader]] = {
 }
 
 
-class Record:
+class WalRecord:
     """A record read from a segment. It occupies `data[start:end]`."""
 
     __slots__ = ("batch_count", "commit", "crc", "data", "durable", "end", "kind", "parts", "sequence", "start")
@@ -181,7 +181,7 @@ class Contents:
         self.acceptor: tuple[int, bytes] | None = None
 
 
-def read_record(data: bytes, start: int, seed: int, previous: int | None) -> Record:
+def read_record(data: bytes, start: int, seed: int, previous: int | None) -> WalRecord:
     """Return the record at `start`, after verifying its checksum and its link to the previous record.
 
     `previous` is the CRC of the previous record, or None to skip that check. Raises DamagedRecord if there is no valid
@@ -200,10 +200,10 @@ def read_record(data: bytes, start: int, seed: int, previous: int | None) -> Rec
         raise DamagedRecord("a record's checksum does not match")
     if previous is not None and header[0] != previous:
         raise DamagedRecord("a record does not link to the previous record")
-    return Record(data, start, header, crc)
+    return WalRecord(data, start, header, crc)
 
 
-def read_contents(record: Record) -> Contents:
+def read_contents(record: WalRecord) -> Contents:
     """Decode the record's body. Raises ValueError (such as DamagedBatch) if it is malformed, which indicates a bug."""
     contents = Contents()
     data, offset, parts = record.data, record.start + RECORD_HEADER_BYTES, record.parts
@@ -262,7 +262,7 @@ def end_of_content(data: bytes, start: int) -> int:
     return end
 
 
-def find_records(data: bytes, start: int, seed: int) -> Iterator[Record]:
+def find_records(data: bytes, start: int, seed: int) -> Iterator[WalRecord]:
     """Yield every intact record from offset `start` on, including records that follow damaged bytes."""
     needle, end = _CRC.pack(seed), end_of_content(data, start) + _CRC.size
     at = data.find(needle, start, end)

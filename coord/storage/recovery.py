@@ -30,8 +30,8 @@ from coord.storage.records import (
     SEGMENT_HEADER_BYTES,
     Contents,
     DamagedRecord,
-    Record,
     SegmentHeader,
+    WalRecord,
     end_of_content,
     find_records,
     read_contents,
@@ -90,7 +90,7 @@ class Replay:
         at = bisect_right(self.batches, index, key=lambda batch: batch.first) - 1
         return self.batches[at].term if at >= 0 and index <= self.batches[at].last else None
 
-    def apply(self, record: Record, contents: Contents) -> None:
+    def apply(self, record: WalRecord, contents: Contents) -> None:
         """Apply the next record. Raises Violation if it is inconsistent with the previous records."""
         if record.kind == CHECKPOINT:
             self._apply_checkpoint(contents)
@@ -164,7 +164,7 @@ class SegmentFile:
 
 
 @dataclass(slots=True)
-class Cut:
+class TornTail:
     """A torn tail: bytes that were being written when the process or the machine stopped."""
 
     name: str
@@ -186,11 +186,11 @@ class LogReading:
     #: Segments rewritten by an earlier start and not yet deleted.
     superseded: list[str] = field(default_factory=list)
     #: The records of the last segment, unless there is `damage`.
-    tail: list[Record] = field(default_factory=list)
+    tail: list[WalRecord] = field(default_factory=list)
     next_sequence: int = 1
     #: Records up to this sequence are known to have been on disk.
     durable: int = 0
-    cut: Cut | None = None
+    torn_tail: TornTail | None = None
     #: The location and description of any corruption; empty if the log is intact.
     damage: str = ""
     #: The format version of the last segment.
@@ -222,7 +222,7 @@ def read_log(files: Files, directory: str) -> LogReading:
             break
     reading.damage = reading.damage or header_damage or _read_acceptor(files, directory, reading)
     if reading.damage:
-        reading.cut, reading.tail = None, []
+        reading.torn_tail, reading.tail = None, []
     return reading
 
 
@@ -274,7 +274,7 @@ def _read_segment(
     data = files.read(path, 0, files.size(path))
     segment = SegmentFile(name, header.number, header.first_sequence, len(data))
     reading.segments.append(segment)
-    tail: list[Record] = []
+    tail: list[WalRecord] = []
     reading.tail, reading.version = tail, header.version
     reading.durable = max(reading.durable, header.through)
     offset, previous, sequence = SEGMENT_HEADER_BYTES, header.seed, header.first_sequence
@@ -312,7 +312,7 @@ def _read_segment(
     reading.next_sequence = sequence
 
 
-def _stored(files: Files, path: str, record: Record, batches: list[Batch]) -> list[Batch]:
+def _stored(files: Files, path: str, record: WalRecord, batches: list[Batch]) -> list[Batch]:
     """Return on-disk references to `batches`, which are stored at the end of `record`."""
     offset = record.end - sum(len(batch.data) for batch in batches)
     stored: list[Batch] = []
@@ -357,7 +357,7 @@ def _read_single_entries(
         batches.append(Batch(COMMANDS, term, first, 1, time, data[begin:end]))
         found = offset, (before, size, PERSIST, 0, 0, 1, number, durable, commit), crc
         if limit is None:
-            tail.append(Record(data, *found))
+            tail.append(WalRecord(data, *found))
         if replay.commit < commit <= first:
             replay.commit = commit
         if durable > reading.durable:
@@ -366,7 +366,7 @@ def _read_single_entries(
         offset, previous, sequence = end, crc, sequence + 1
     if taken:
         if limit is not None:
-            tail.append(Record(data, *found))  # for earlier segments, only the last record is needed
+            tail.append(WalRecord(data, *found))  # for earlier segments, only the last record is needed
         segment.last_index = max(segment.last_index, last)
     return taken
 
@@ -393,10 +393,10 @@ def _classify_damage(
         return
     rest = data[offset : end_of_content(data, offset)].rstrip(b"\0")
     if rest:
-        reading.cut = Cut(segment.name, offset, rest, reason)
+        reading.torn_tail = TornTail(segment.name, offset, rest, reason)
 
 
-def _record_indexes(segments: list[SegmentFile], record: Record, contents: Contents) -> None:
+def _record_indexes(segments: list[SegmentFile], record: WalRecord, contents: Contents) -> None:
     if contents.position is not None and record.kind != CHECKPOINT:
         for segment in segments:
             segment.last_index = 0

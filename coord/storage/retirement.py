@@ -10,9 +10,9 @@ from collections.abc import Callable
 
 from coord.errors import StorageError
 from coord.storage import acceptor, snapshots
+from coord.storage.bootstrap_record import BOOTSTRAP_FILE
 from coord.storage.directory import IDENTITY, DataDirectory, StoredIdentity
 from coord.storage.files import Files
-from coord.storage.pledge import PLEDGE
 from coord.storage.recovery import SEGMENT_PREFIX
 
 #: Prefix of the files of the member that was removed last. Those of earlier members are deleted.
@@ -20,7 +20,7 @@ PREVIOUS = "previous-"
 #: The marker. It names the removed incarnation and its group, so it does not apply after `coord recover`.
 _MARKER = "removed"
 #: Prefixes of the files that belong to one incarnation.
-_DATA = (SEGMENT_PREFIX, snapshots.PREFIX, acceptor.NAME, PLEDGE)
+_DATA = (SEGMENT_PREFIX, snapshots.PREFIX, acceptor.NAME, BOOTSTRAP_FILE)
 
 
 def retire(directory: DataDirectory) -> None:

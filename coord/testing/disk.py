@@ -17,10 +17,10 @@ from coord.raft.messages import HardState, Persist, SnapshotMeta
 from coord.storage.base import Recovered
 from coord.storage.directory import DataDirectory
 from coord.storage.disk import DiskStorage, Group
-from coord.storage.memory import SECTOR_BYTES, MemoryDisk, NameChange
 from coord.storage.records import RECORD_HEADER_BYTES
 from coord.storage.recovery import SEGMENT_PREFIX, is_segment_name
 from coord.storage.snapshots import PREFIX as SNAPSHOT_PREFIX
+from coord.testing.memory_disk import SECTOR_BYTES, MemoryDisk, NameChange
 
 #: Where a member keeps its data.
 DATA = "/data"

@@ -15,8 +15,8 @@ from coord.options import Options
 from coord.runtime.member import MemberBackend
 from coord.runtime.member_config import MemberConfig
 from coord.storage.directory import DataDirectory, open_directory
-from coord.storage.memory import MemoryDisk
 from coord.system.clock import clock
+from coord.testing.memory_disk import MemoryDisk
 from coord.transports.base import Arrival, PeerEvent
 from coord.transports.memory import LinkFaults, MemoryNetwork, MemoryTransport
 
@@ -244,7 +244,7 @@ class RealWorld:
     def resume(self, name: str) -> None:
         transport = self._members[name].network
         assert transport is not None
-        self.network.go_on(name)
+        self.network.resume(name)
         transport.resume()
 
     def cut(self, links: Collection[tuple[str, str]]) -> None:

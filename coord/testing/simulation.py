@@ -21,8 +21,8 @@ from coord.testing.hardware import Clock, Hardware, Start, address_of
 from coord.testing.network import Conditions, Link, Network
 from coord.testing.process import Crash, Process, Watcher
 from coord.testing.timeline import Timeline
-from coord.transports.base import GONE, STANDS_STILL, STILL, UNREACHABLE
-from coord.transports.inquiry import UNANSWERED
+from coord.transports.base import GONE, PAUSED, PROCESS_PAUSED, UNREACHABLE
+from coord.transports.pause_check import UNANSWERED
 from coord.wire.frame import HEADER_BYTES, BadFrame, Identity
 from coord.wire.peer_codec import decode
 
@@ -225,14 +225,14 @@ class Simulation:
         why = self._fate(process, place)
         self.say(process.name, f"probes the process of {place}")
         if why:
-            wait = patience if why == STANDS_STILL else UNANSWERED * patience
+            wait = patience if why == PROCESS_PAUSED else UNANSWERED * patience
             self.timeline.after(wait / self.clocks[process.name].rate, self._tell_still, process, place, why)
 
     def _tell_still(self, process: Process, place: str, why: str) -> None:
         # A process that was paused itself cannot conclude anything from a missing response.
         if not process.dead and process.paused_until <= self.timeline.now and self._fate(process, place) == why:
             self.say(process.name, f"is notified that the process of {place} {why}")
-            process.told(STILL, place, why)
+            process.told(PAUSED, place, why)
             self.want_turn(process, self.timeline.now)
 
     def _fate(self, process: Process, place: str) -> str:
@@ -242,7 +242,7 @@ class Simulation:
             return UNREACHABLE
         other = self.living(place)
         stopped = other is not None and other.paused_until > self.timeline.now and not other.busy
-        return STANDS_STILL if stopped else ""
+        return PROCESS_PAUSED if stopped else ""
 
     # -----------------------------------------------------------------------------------------------------------------
     # Loop iterations.

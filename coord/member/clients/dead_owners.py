@@ -22,7 +22,7 @@ from coord.member.context import MemberContext
 from coord.member.snapshots import Background
 from coord.raft.batch import encode_entry
 from coord.storage.directory import belongs_to
-from coord.storage.lives import is_over, sweep
+from coord.storage.liveness import is_dead, sweep
 from coord.system.logs import Log
 from coord.system.processes import Book, Deaths, Process, attached, this_process
 from coord.wire.client_messages import Alive
@@ -130,7 +130,7 @@ class DeadOwners:
         if self._directory is None or _boot_of(process) != self._boot:
             return
         for owner in self._book.of(process):
-            if is_over(self._directory, owner.rpartition("~")[2]):
+            if is_dead(self._directory, owner.rpartition("~")[2]):
                 self._book.remove(owner)
                 self._left.pop(owner, None)
                 self.add(owner)
@@ -218,7 +218,7 @@ class DeadOwners:
             self._left.pop(owner, None)
             self.add(owner)
             if self._directory is not None:
-                is_over(self._directory, owner.rpartition("~")[2])  # also removes the liveness lock file
+                is_dead(self._directory, owner.rpartition("~")[2])  # also removes the liveness lock file
         for client in [client for client in self._serving.clients.values() if client.process == process]:
             self._serving.forget(client)
         for name, member in list(self._neighbours.items()):

@@ -13,7 +13,7 @@ from typing import NamedTuple, Protocol
 
 from coord.member.context import MemberContext
 from coord.member.seeds import Answer
-from coord.transports.base import NAMELESS
+from coord.transports.base import UNNAMED_PREFIX
 from coord.wire.frame import Identity, group_hash
 from coord.wire.peer_codec import encode
 from coord.wire.peer_messages import RecoveryProbe, RecoveryReport
@@ -70,7 +70,7 @@ class Census:
         self._probes = {number: probe for number, probe in self._probes.items() if now < probe[1] + self._fresh}
         self._responses = {key: one for key, one in self._responses.items() if now < one.probed_at + self._fresh}
         addresses = [*self._expected, *self._replica.peers().values()]
-        self.dialled = {NAMELESS + address: address for address in addresses if address != self._address}
+        self.dialled = {UNNAMED_PREFIX + address: address for address in addresses if address != self._address}
 
     def probe(self) -> None:
         """Send a probe to every address in `dialled`."""

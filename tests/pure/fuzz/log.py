@@ -17,9 +17,9 @@ from coord.raft.batch import NOOP, encode_entry, make_batch
 from coord.raft.messages import Append, HardState, Heartbeat, Persist
 from coord.storage.directory import open_directory
 from coord.storage.disk import DiskStorage
-from coord.storage.memory import MemoryDisk
 from coord.storage.records import HARD_STATE, POSITION, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, TRUNCATE
 from coord.storage.recovery import segment_name
+from coord.testing.memory_disk import MemoryDisk
 from coord.wire.frame import BadFrame, Identity
 from coord.wire.peer_codec import decode, encode
 from fuzz.frames import mend_batches

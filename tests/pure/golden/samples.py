@@ -22,7 +22,7 @@ from coord.raft.membership import MemberRecord, Membership
 from coord.raft.messages import HardState, Persist, SnapshotMeta
 from coord.storage.directory import StoredIdentity, open_directory
 from coord.storage.disk import DiskStorage
-from coord.storage.memory import MemoryDisk
+from coord.testing.memory_disk import MemoryDisk
 
 SECOND = 1_000_000_000
 TERM = 3

@@ -154,7 +154,7 @@ def test_a_data_directory(golden_files: dict[str, tuple[str, bytes]]) -> None:
     disk = samples.disk_with(golden_files)
     assert read_identity(disk, PATH) == IDENTITY
     reading = read_log(disk, PATH)
-    assert (reading.damage, reading.cut) == ("", None)
+    assert (reading.damage, reading.torn_tail) == ("", None)
     assert reading.replay.batches == list(BATCHES.values())
     assert reading.replay.hard_state == VOTE
     assert reading.replay.commit == BATCHES["more commands"].last

@@ -11,7 +11,7 @@ from coord.machine.values import pack
 from coord.member import schedules
 from coord.member.schedules import ScheduleIndex
 from coord.metrics import names
-from coord.metrics.by_name import Reading
+from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import JOB, Sample
 from coord.metrics.local import LocalSource
 from coord.wire.job_summary import JobSummary
@@ -126,7 +126,7 @@ def test_schedules_beyond_the_cap_show_their_worst_values():
         counters, patterns = Counters(), ()
 
         def read(self):
-            return Reading(Sample({}, {}), [], [], [], jobs=old_jobs, schedules=summaries)
+            return MetricsReading(Sample({}, {}), [], [], [], jobs=old_jobs, schedules=summaries)
 
     found = LocalSource("g", "a", Reader()).read()
     overdue = {key[1]: value for key, value in found.items() if key[0] == "coord_schedule_overdue_seconds"}

@@ -8,7 +8,7 @@ from coord.engine.counters import Counters
 from coord.machine.records import Record
 from coord.machine.values import encode_value
 from coord.metrics import names
-from coord.metrics.by_name import PerNameTotals, Reading, with_labels
+from coord.metrics.by_name import MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import Sample
 from coord.wire import shard_layout
 from coord.wire.shard_layout import StoredPlan, lock_name
@@ -61,7 +61,7 @@ def test_items_are_added_up_and_take_no_names():
     counters.hold_ended(items[0], 1.0)
     counters.lock_granted(items[0], 0.1)
     holds = [(lock, 1.0, lock != items[1]) for lock in held]  # one lease has lapsed
-    reading = Reading(Sample({}, {}), holds, items[1000:], [planner], led=[planner])
+    reading = MetricsReading(Sample({}, {}), holds, items[1000:], [planner], led=[planner])
     for _ in range(2):
         ledger.update(reading)
         numbers = with_labels(ledger.sample(reading), ledger.table, 2.0)
@@ -71,7 +71,7 @@ def test_items_are_added_up_and_take_no_names():
 
 def test_items_do_not_count_as_other_locks():
     ledger = PerNameTotals(SimpleNamespace(counters=Counters(), patterns=()), names.MemoryStore())
-    reading = Reading(Sample({}, {}), [("shard:mail/1", 1.0, True), ("other", 1.0, True)], ["shard:mail/2"], [])
+    reading = MetricsReading(Sample({}, {}), [("shard:mail/1", 1.0, True), ("other", 1.0, True)], ["shard:mail/2"], [])
     ledger.update(reading)
     numbers = with_labels(ledger.sample(reading), ledger.table, 2.0)
     assert (numbers["coord_named_lock_holders", "other"], numbers["coord_named_lock_waiters", "other"]) == (1, 0)

@@ -5,7 +5,7 @@ import pytest
 import coord
 from coord.engine.counters import Counters
 from coord.metrics import by_name, names
-from coord.metrics.by_name import PerNameTotals, Reading, with_labels
+from coord.metrics.by_name import MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import JOB, LOCK, Sample
 from coord.wire.job_summary import JobSummary
 
@@ -26,7 +26,7 @@ class Node:
         self.ledger = PerNameTotals(self, self.store)
 
     def scrape(self, holds=(), waiting=(), declared=(), **more):
-        reading = Reading(Sample({}, {("coord_raft_has_leader",): 1}), holds, waiting, declared, **more)
+        reading = MetricsReading(Sample({}, {("coord_raft_has_leader",): 1}), holds, waiting, declared, **more)
         self.ledger.update(reading)
         return with_labels(self.ledger.sample(reading), self.ledger.table, self.now)
 

@@ -8,7 +8,7 @@ import pytest
 
 from coord.engine.counters import Counters
 from coord.metrics import files, names, shared
-from coord.metrics.by_name import Reading
+from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import activity_sample
 from coord.metrics.files import MetricsDirectory
 from coord.storage.directory import IDENTITY
@@ -75,7 +75,7 @@ def test_each_outage_of_the_disk_is_logged_once(directory, monkeypatch):
 
     counters, warnings = Counters(), []
     reader = SimpleNamespace(
-        counters=counters, patterns=(), read=lambda: Reading(activity_sample(counters), (), (), ())
+        counters=counters, patterns=(), read=lambda: MetricsReading(activity_sample(counters), (), (), ())
     )
     monkeypatch.setattr(shared, "_log", SimpleNamespace(warning=lambda *arguments: warnings.append(arguments)))
     monkeypatch.setattr(shared, "_THREAD_SECONDS", 60)

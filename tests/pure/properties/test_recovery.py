@@ -9,7 +9,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coord.storage.memory import SECTOR_BYTES, MemoryDisk
+from coord.testing.memory_disk import SECTOR_BYTES, MemoryDisk
 from storage.builders import PATH
 from storage.damage import Made, directory, is_state, start
 

@@ -13,7 +13,7 @@ from coord.member.replica import Replica
 from coord.options import Options
 from coord.raft.batch import COMMANDS, NOOP, encode_entry, make_batch
 from coord.raft.messages import Append, Heartbeat, HeartbeatResponse
-from coord.storage.memory import MemoryDisk
+from coord.testing.memory_disk import MemoryDisk
 from coord.wire.frame import BadFrame
 from coord.wire.peer_codec import decode, encode
 from properties.frames import EXTREMES, damaged, noop_batch

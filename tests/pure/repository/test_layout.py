@@ -74,7 +74,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
         *("coord.wire.shard_layout", "coord.wire.shard_summary"),
     ),
     "coord.metrics.files": ("coord.metrics", "coord.system", "coord.storage.directory"),
-    "coord.metrics.register": ("coord.metrics", "coord.errors", "coord.system", "coord.transports.address"),
+    "coord.metrics.export": ("coord.metrics", "coord.errors", "coord.system", "coord.transports.address"),
     "coord.transactions.participants": ("coord.transactions.participants", "coord.errors", "coord.system"),
     "coord.fencing": ("coord.fencing", "coord.errors", "coord.system"),
     "coord.calls": (

@@ -13,7 +13,7 @@ from coord.storage.base import Storage
 from coord.storage.directory import DataDirectory, open_directory
 from coord.storage.disk import DiskStorage
 from coord.storage.files import Files
-from coord.storage.memory import MemoryDisk
+from coord.testing.memory_disk import MemoryDisk
 
 PATH = "/data"
 MEMBERSHIP = membership_of({"a": "ipc:///tmp/a", "b": "ipc:///tmp/b", "c": "ipc:///tmp/c"})

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from coord.raft.messages import HardState, Persist
-from coord.storage.memory import MemoryDisk
+from coord.testing.memory_disk import MemoryDisk
 from storage.builders import appended, batch, fresh_storage, open_storage, put, take_snapshot
 from storage.test_log import power_cut, segments, used
 

@@ -11,7 +11,7 @@ import pytest
 from coord.errors import ConfigurationError, IdentityError, StorageError
 from coord.storage.directory import DataDirectory, StoredIdentity, is_locked, open_directory, read_identity
 from coord.storage.files import OsFiles
-from coord.storage.memory import MemoryDisk
+from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH, counter_mint, fresh_storage, open_data
 
 

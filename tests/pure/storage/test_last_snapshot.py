@@ -18,8 +18,8 @@ from coord.member.snapshots import Snapshots
 from coord.options import Options
 from coord.raft.messages import SnapshotMeta
 from coord.storage.disk import DiskStorage
-from coord.storage.memory import MemoryDisk
 from coord.storage.volatile import VolatileStorage
+from coord.testing.memory_disk import MemoryDisk
 from storage.builders import MEMBERSHIP, PATH, appended, fresh_storage, open_storage, put, take_snapshot
 
 ENOUGH = snapshots._LAST_ENTRIES

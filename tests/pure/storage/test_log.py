@@ -15,8 +15,8 @@ from coord.raft.batch import MEMBERSHIP, encode_entry, make_batch
 from coord.raft.messages import HardState, Persist
 from coord.storage.base import Recovered
 from coord.storage.disk import DiskStorage
-from coord.storage.memory import MemoryDisk
 from coord.storage.records import SEGMENT_HEADER_BYTES, read_record, read_segment_header
+from coord.testing.memory_disk import MemoryDisk
 from storage.builders import (
     PATH,
     appended,

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from coord.storage.files import Files, OsFiles
-from coord.storage.memory import MemoryDisk
+from coord.testing.memory_disk import MemoryDisk
 
 
 @pytest.fixture

@@ -9,7 +9,6 @@ import pytest
 
 from coord.raft.messages import HardState, Persist
 from coord.storage.base import Recovered
-from coord.storage.memory import MemoryDisk
 from coord.storage.records import (
     PERSIST,
     RECORD_HEADER_BYTES,
@@ -19,6 +18,7 @@ from coord.storage.records import (
     read_segment_header,
 )
 from coord.storage.recovery import read_log
+from coord.testing.memory_disk import MemoryDisk
 from storage.builders import (
     PATH,
     appended,

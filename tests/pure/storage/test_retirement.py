@@ -9,8 +9,8 @@ import pytest
 
 from coord.errors import StorageError
 from coord.storage.directory import DataDirectory, StoredIdentity, open_directory
-from coord.storage.memory import MemoryDisk
 from coord.storage.retirement import PREVIOUS, retire, set_aside_if_retired
+from coord.testing.memory_disk import MemoryDisk
 
 PATH, FINGERPRINT = "/data", 7
 DATA = ("acceptor", "pledge", "snapshot-1", "wal-1", "wal-2")

@@ -12,9 +12,9 @@ import pytest
 
 from coord.raft.batch import BATCH_BYTES_MAX, COMMANDS, MEMBERSHIP, NOOP, encode_entry, make_batch
 from coord.storage import recovery
-from coord.storage.memory import MemoryDisk
 from coord.storage.records import CHECKPOINT, MARK, NUMBER_LIMIT, PERSIST, SegmentHeader, encode_record
 from coord.storage.recovery import LogReading, read_log, segment_name
+from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH, appended, fresh_storage, put, take_snapshot
 from support.sample_sizes import seeds
 
@@ -29,7 +29,7 @@ def account(reading: LogReading) -> dict[str, Any]:
         "batches": [(one.kind, one.term, one.first, one.last, one.time, one.data) for one in replay.batches],
         "tail": [[getattr(record, name) for name in record.__slots__ if name != "data"] for record in reading.tail],
         "segments": reading.segments,
-        "rest": (reading.superseded, reading.next_sequence, reading.durable, str(reading.cut), reading.damage),
+        "rest": (reading.superseded, reading.next_sequence, reading.durable, str(reading.torn_tail), reading.damage),
     }
 
 

@@ -20,9 +20,9 @@ from coord.member.snapshots import Snapshots, _Ready
 from coord.options import Options
 from coord.raft.messages import HardState, Persist
 from coord.storage.disk import DiskStorage
-from coord.storage.memory import MemoryDisk
 from coord.storage.snapshots import decode_meta, encode_meta
 from coord.storage.volatile import VolatileStorage
+from coord.testing.memory_disk import MemoryDisk
 from coord.testing.realtime import Disk
 from storage.builders import PATH, appended, batch, content_of, fresh_storage, meta_of, open_storage, put, take_snapshot
 from support.sample_sizes import seeds

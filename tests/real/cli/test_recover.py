@@ -32,8 +32,8 @@ from coord.raft.messages import HardState, Persist, SnapshotMeta
 from coord.storage.base import Recovered
 from coord.storage.directory import IDENTITY, StoredIdentity, open_directory
 from coord.storage.disk import DiskStorage
-from coord.storage.memory import MemoryDisk
 from coord.storage.offline import MARKER, make_directory, open_stopped
+from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH, appended, batch, counter_mint, fresh_storage, put, take_snapshot, voted
 from storage.crash_workload import CHANGING
 from support.pages import blocks, read, typed
@@ -177,7 +177,7 @@ def test_a_recovery_that_is_stopped_anywhere_leaves_the_old_or_the_new() -> None
 
     def recover() -> None:
         stopped = open_stopped(PATH, mint=counter_mint(), files=disk, segment_bytes=SEGMENT_BYTES)
-        stopped.take_over(new, [CONTENT])
+        stopped.replace_data(new, [CONTENT])
         stopped.close()
 
     outcomes = {before: 0, after: 0}

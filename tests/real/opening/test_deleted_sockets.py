@@ -11,7 +11,7 @@ import pytest
 
 import coord
 from cli.harness import output
-from coord.transports import places
+from coord.transports import socket_paths
 from opening.conftest import SMALL, Opener
 from support.waiting import MAX_WAIT, until
 
@@ -37,7 +37,7 @@ def test_the_directory_for_long_paths_is_created_again(
     opened: Opener, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sockets, data = directory / "sockets", directory / ("d" * 100)
-    monkeypatch.setattr(places, "_USER_DIRECTORY", str(sockets))
+    monkeypatch.setattr(socket_paths, "_USER_DIRECTORY", str(sockets))
     first, second = opened(data_dir=data), opened(data_dir=data)
     first.config["k"] = 1
     files = [sockets / file.name for file in sockets.rename(directory / "deleted").iterdir()]

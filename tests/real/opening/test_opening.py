@@ -26,7 +26,7 @@ from coord.runtime import host as host_member
 from coord.runtime.helper import Helper
 from coord.runtime.host import ATTACH, HostMember, attach_address
 from coord.system.clock import clock
-from coord.transports import places
+from coord.transports import socket_paths
 from opening.conftest import SMALL, Opener
 from support.waiting import MAX_WAIT, until
 
@@ -442,7 +442,7 @@ def test_a_path_that_is_no_text_gets_a_short_socket(directory: Path) -> None:
 
 def test_where_there_is_no_place_for_a_short_one(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     taken = directory / "taken"
-    monkeypatch.setattr(places, "_USER_DIRECTORY", str(taken))
+    monkeypatch.setattr(socket_paths, "_USER_DIRECTORY", str(taken))
     deep = f"{directory}/{'d' * 100}"
     taken.mkdir(mode=0o755)
     for prepare in (_keep, _file, _link):
@@ -451,7 +451,7 @@ def test_where_there_is_no_place_for_a_short_one(directory: Path, monkeypatch: p
             coord.ConfigurationError, match=r"not a private directory owned by this user\. Use a data_dir of at most 9"
         ):
             attach_address(deep)
-    monkeypatch.setattr(places, "_USER_DIRECTORY", str(directory / "absent" / "taken"))
+    monkeypatch.setattr(socket_paths, "_USER_DIRECTORY", str(directory / "absent" / "taken"))
     with pytest.raises(coord.ConfigurationError, match="No such file"):
         attach_address(deep)
 

@@ -10,7 +10,7 @@ from coord.runtime.client import ClientBackend, check_addresses
 from coord.system.clock import clock
 from coord.transports.base import Arrival
 from coord.transports.dialer import Dialer
-from coord.transports.side import InlineConnection
+from coord.transports.inline_connection import InlineConnection
 from support.node_group import Group
 from support.waiting import until
 
@@ -24,8 +24,8 @@ class CuttableDialer(Dialer):
     def send(self, peer: str, frame: bytes) -> bool:
         return True if self.mute else super().send(peer, frame)
 
-    def take_side(self, peer: str) -> InlineConnection | None:
-        return None if self.deaf or self.mute else super().take_side(peer)
+    def borrow_inline_connection(self, peer: str) -> InlineConnection | None:
+        return None if self.deaf or self.mute else super().borrow_inline_connection(peer)
 
     def receive(self, limit: int) -> list[Arrival]:
         arrived = super().receive(limit)

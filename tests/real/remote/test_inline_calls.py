@@ -15,7 +15,7 @@ from coord.calls import inline_caller
 from coord.machine.commands import WINDOW
 from coord.remote import engine as remote
 from coord.system import interpreter
-from coord.transports import side
+from coord.transports import inline_connection
 from coord.wire.version import NEWEST
 from support import interruptions
 from support.waiting import MAX_WAIT, until
@@ -30,7 +30,7 @@ def client(three, monkeypatch):
     """Its home is a follower. It dials at once, and a slow machine does not make it go the general way."""
     monkeypatch.setattr(inline_caller, "PATIENCE", MAX_WAIT)
     monkeypatch.setattr(remote, "_SIDE_CALL_SECONDS", 3 * MAX_WAIT)
-    monkeypatch.setattr(side, "REDIAL_SECONDS", 0.0)
+    monkeypatch.setattr(inline_connection, "REDIAL_SECONDS", 0.0)
     home = three.followers()[0]
     until(lambda: engine(home).core.membership.protocol == NEWEST, "the version is in force")
     made = three.client(addresses=three.peers[home.name])
@@ -154,22 +154,24 @@ def test_a_signal_handler_that_writes_at_any_line(client):
 
 def test_a_signal_handler_that_outlasts_the_window_of_the_session(client, monkeypatch):
     def exchange_slowly(*given):
-        monkeypatch.setattr(side.InlineConnection, "exchange", exchange)
+        monkeypatch.setattr(inline_connection.InlineConnection, "exchange", exchange)
         answer = exchange(*given)
         monkeypatch.setattr(remote, "_SIDE_CALL_SECONDS", 0.0)
         for future in [client.config.put_async("k", number, timeout=MAX_WAIT) for number in range(2 * WINDOW)]:
             future.result(MAX_WAIT)
         return answer
 
-    exchange = side.InlineConnection.exchange
-    monkeypatch.setattr(side.InlineConnection, "exchange", exchange_slowly)
+    exchange = inline_connection.InlineConnection.exchange
+    monkeypatch.setattr(inline_connection.InlineConnection, "exchange", exchange_slowly)
     client.config.put("once", 1, **LONG)
     assert (client.config.entry("once").version, client.config["k"]) == (1, 2 * WINDOW - 1)
 
 
 def test_a_stop_in_the_middle_does_not_deny_the_write(three, client, monkeypatch):
-    exchange = side.InlineConnection.exchange
-    monkeypatch.setattr(side.InlineConnection, "exchange", lambda *given: exchange(*given) and client.stop())
+    exchange = inline_connection.InlineConnection.exchange
+    monkeypatch.setattr(
+        inline_connection.InlineConnection, "exchange", lambda *given: exchange(*given) and client.stop()
+    )
     with pytest.raises(coord.OutcomeUnknown):
         client.config.put("k", "done", **LONG)
     assert three.leader().config.get("k", linearizable=True) == "done"
@@ -185,10 +187,10 @@ def test_the_home_tells_it_from_a_direct_connection_and_it_ends_with_the_client(
 
 def test_a_forked_child_leaves_it_to_the_parent(client):
     client.config.put("k", 1, **LONG)
-    (connection,) = client.network.side._spare
+    (connection,) = client.network.inline_pool._spare
     child = os.fork()
     if child == 0:
-        os._exit(len(client.network.side._spare))
+        os._exit(len(client.network.inline_pool._spare))
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
     client.config.put("k", 2, **LONG)
-    assert list(client.network.side._spare) == [connection]
+    assert list(client.network.inline_pool._spare) == [connection]

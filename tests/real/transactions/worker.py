@@ -44,8 +44,10 @@ class Committer:
         connection._send_frame = lambda *frame: self._mute or send(*frame)
         connection.receive = lambda *frame: None if self._deaf else receive(*frame)
         # An inline call would bypass the cut, and cannot stop between its request and the answer.
-        dialer, take_side = caller.loop.transport, caller.loop.transport.take_side
-        dialer.take_side = lambda home: None if self._mute or self._stop == "proposed" else take_side(home)
+        dialer, borrow_inline_connection = caller.loop.transport, caller.loop.transport.borrow_inline_connection
+        dialer.borrow_inline_connection = lambda home: (
+            None if self._mute or self._stop == "proposed" else borrow_inline_connection(home)
+        )
 
         def proposing(proposal):
             self._deaf |= proposal.maker is commands.commit and self._stop == "proposed"

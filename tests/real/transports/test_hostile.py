@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import zmq
 
-from coord.transports import callers
+from coord.transports import incoming
 from coord.transports.poller import wait_readable
 from coord.transports.zeromq import REJECTIONS_CHECK_SECONDS, REJECTIONS_PER_CHECK, ZeroMQTransport
 from support.transport_harness import GREETING, READY_DEALER, READY_ROUTER, Lab, Member, shake_hands, turns_for, until
@@ -215,9 +215,9 @@ def test_who_sends_much_is_not_taken_for_who_never_ends(
 ) -> None:
     """However often it is looked at, and however late what it sent is taken."""
     member, peer = victim
-    monkeypatch.setattr(callers, "_FAST_CHECK_SECONDS", 0.0)
-    monkeypatch.setattr(callers, "_CHECK_SECONDS", 0.0)
-    monkeypatch.setattr(callers, "_SHARE", 1.0)
+    monkeypatch.setattr(incoming, "_FAST_CHECK_SECONDS", 0.0)
+    monkeypatch.setattr(incoming, "_CHECK_SECONDS", 0.0)
+    monkeypatch.setattr(incoming, "_SHARE", 1.0)
     dealer.setsockopt(zmq.SNDHWM, 0)
     dealer.connect(member.transport.address)
     for number in range(300):
@@ -249,7 +249,7 @@ def test_heartbeats_are_no_message() -> None:
     """They come for days over a connection that has nothing to say; and so may a message without end."""
     days = 86_400.0
     for bytes_per_second, ends in ((100, False), (1000, True)):
-        caller = callers._IncomingConnection(0.0, is_unix=False)
+        caller = incoming._IncomingConnection(0.0, is_unix=False)
         looks = [caller.in_endless_message(int(at * bytes_per_second), at, 4 << 20) for at in (1.0, days, 10 * days)]
         assert looks == [False, ends, ends]
 
@@ -257,7 +257,7 @@ def test_heartbeats_are_no_message() -> None:
 def test_a_socket_that_libzmq_has_no_time_for_is_left_alone() -> None:
     """Each look finds more on its way, on a busy machine also of one that sends little."""
     for grows, ends in ((0, False), (2 << 20, True)):
-        caller = callers._IncomingConnection(0.0, is_unix=True)
+        caller = incoming._IncomingConnection(0.0, is_unix=True)
         looks = [caller.in_endless_message(1, 0.02 * look, 4 << 20, 1 + look * grows) for look in range(6)]
         assert looks[-1] is ends
         assert not any(looks[:3])

@@ -15,7 +15,7 @@ from coord.cli.main import main
 from coord.machine import state_snapshot as state
 from coord.machine.state_machine import Machine
 from coord.storage import directory, records, snapshots
-from coord.storage.memory import MemoryDisk
+from coord.testing.memory_disk import MemoryDisk
 from golden import samples
 from golden.samples import PATH
 

@@ -16,7 +16,7 @@ import pytest
 
 import coord
 from coord.member import worker_versions
-from coord.storage.lives import LifeLock
+from coord.storage.liveness import LivenessLock
 from coord.wire.version import NEWEST
 from support.checkout import ROOT
 from support.ports import free_addresses
@@ -114,8 +114,8 @@ def test_a_member_with_an_old_worker_follows_a_group_that_has_upgraded(directory
         stack.callback(opened.stop, 0.3)
         return opened
 
-    def add_old_worker(name: str) -> LifeLock:
-        lock = LifeLock(str(directory / name), "old", NEWEST - 1)
+    def add_old_worker(name: str) -> LivenessLock:
+        lock = LivenessLock(str(directory / name), "old", NEWEST - 1)
         stack.callback(lock.release)
         return lock
 

@@ -95,7 +95,7 @@ def test_a_directory_from_another_machine_proves_nothing(tmp_path: Path) -> None
     def opened(boot: bytes) -> bool:
         directory = open_directory(str(tmp_path / "a"), group="g", name="a", fingerprint=1, mint=lambda: 7)
         try:
-            return directory.note_boot(boot)
+            return directory.record_boot(boot)
         finally:
             directory.close()
 

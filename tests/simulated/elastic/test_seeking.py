@@ -9,7 +9,7 @@ from coord.errors import IdentityError, StorageError
 from coord.member.seeds import Answer
 from coord.member.seeking import Seeking
 from coord.testing.network import Conditions
-from coord.transports.base import NAMELESS
+from coord.transports.base import UNNAMED_PREFIX
 from coord.wire.peer_messages import Founding
 from elastic.simulation import World
 
@@ -278,7 +278,7 @@ def test_a_spare_asks_only_the_leader_and_knows_the_members():
     seeking, leader = spare.replica.seeking, world.leader()
     received, lookups = spare.replica.counters.frames_received, len(spare.resolver.lookups)
     world.run(30)
-    assert seeking.dialled == {NAMELESS + leader.address: leader.address}
+    assert seeking.dialled == {UNNAMED_PREFIX + leader.address: leader.address}
     assert spare.replica.counters.frames_received - received <= 31 + len(members)
     assert len(spare.resolver.lookups) - lookups <= 3
     assert set(seeking.member_addresses()) == {pod.address for pod in members}

@@ -13,7 +13,7 @@ from unittest.mock import patch
 from coord.raft.roles import LEADER
 from coord.testing.network import between
 from coord.testing.process import Process
-from coord.transports.base import STANDS_STILL, STILL
+from coord.transports.base import PAUSED, PROCESS_PAUSED
 from simulation.scenarios import leader_of, let_pass, quiet
 from simulation.simulator import World
 
@@ -97,7 +97,7 @@ def an_answer_that_is_out_of_date(seed: int) -> None:
     world.pause(leader.name, 0.5, busy=True)
     let_pass(world, 0.6)
     for process in world.alive():
-        process.told(STILL, leader.name, STANDS_STILL)
+        process.told(PAUSED, leader.name, PROCESS_PAUSED)
         process.wake()
     let_pass(world, 5.0)
     check_leads_on(leader, term)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from typing import Generic, TypeVar
 
-from coord.storage.memory import MemoryDisk
+from coord.testing.memory_disk import MemoryDisk
 
 Result = TypeVar("Result")
 #: Every directory and file: the size of each file, and its bytes without the zeros at its end.

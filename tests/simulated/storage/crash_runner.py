@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from coord.raft.messages import HardState, Persist
 from coord.storage.base import Recovered
 from coord.storage.disk import DiskStorage
-from coord.storage.memory import MemoryDisk
+from coord.testing.memory_disk import MemoryDisk
 from storage.builders import batch, open_storage, take_snapshot
 from storage.crash_disk import CrashDisk, Seen
 from storage.crash_model import Found, Lost, Promises, look, newest_snapshot

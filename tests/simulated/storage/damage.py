@@ -5,8 +5,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from coord.raft.messages import HardState, Persist
-from coord.storage.memory import MemoryDisk
-from coord.storage.records import PERSIST, SEGMENT_HEADER_BYTES, DamagedRecord, Record, read_record, read_segment_header
+from coord.storage.records import (
+    PERSIST,
+    SEGMENT_HEADER_BYTES,
+    DamagedRecord,
+    WalRecord,
+    read_record,
+    read_segment_header,
+)
+from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH, appended, batch, fresh_storage, put, take_snapshot, voted
 from storage.crash_model import Found, ModelState, look
 from storage.crash_workload import mint_from
@@ -34,17 +41,17 @@ class Made:
     def size(self, name: str) -> int:
         return self.disk.size(f"{PATH}/{name}")
 
-    def records(self, name: str) -> list[Record]:
+    def records(self, name: str) -> list[WalRecord]:
         """The whole records of a segment."""
         data = self.disk.read(f"{PATH}/{name}", 0, self.size(name))
-        seed, records = read_segment_header(data).seed, list[Record]()
+        seed, records = read_segment_header(data).seed, list[WalRecord]()
         while True:
             try:
                 records.append(read_record(data, records[-1].end if records else SEGMENT_HEADER_BYTES, seed, None))
             except DamagedRecord:
                 return records
 
-    def after(self, record: Record) -> ModelState:
+    def after(self, record: WalRecord) -> ModelState:
         """The state when this record, and no later one, is in the log."""
         later = [one for name in self.segments for one in self.records(name) if one.sequence > record.sequence]
         return self.states[len(self.states) - 1 - sum(one.kind == PERSIST for one in later)]

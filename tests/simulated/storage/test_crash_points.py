@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from coord.storage.files import OsFiles
-from coord.storage.memory import MemoryDisk
+from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH
 from storage.crash_model import Found, Lost, look
 from storage.crash_runner import Counts, CrashRunner, Thoroughness

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from coord.storage.memory import MemoryDisk
+from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH
 from storage.damage import Made, directory, is_state, start
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from coord.transports.address import Target
-from coord.transports.base import STANDS_STILL, UNREACHABLE
+from coord.transports.base import PROCESS_PAUSED, UNREACHABLE
 from coord.transports.poller import Poller
 from coord.transports.probe import Greeting
 
@@ -71,7 +71,7 @@ class PauseCheck:
             if self._restarts <= RESTARTS_MAX:
                 self._start(now)
         elif any(connection.overdue_at <= now for connection in self._connections):
-            self._end(STANDS_STILL)
+            self._end(PROCESS_PAUSED)
         elif now >= self._unanswered_at and all(connection.overdue_at == math.inf for connection in self._connections):
             self._end(UNREACHABLE)
         else:

@@ -17,7 +17,7 @@ from coord.system.logs import Log
 from coord.transports.address import Address, parse_bind
 
 if TYPE_CHECKING:
-    from coord.metrics.collector import Registry, Source
+    from coord.metrics.collector import MetricsSource, Registry
     from coord.metrics.http import Health
 
 _log = Log("coord.host")
@@ -26,7 +26,7 @@ _log = Log("coord.host")
 _importing = forks.Guard()
 
 
-def parse_site(metrics: int | str | None) -> Address | None:
+def parse_metrics_address(metrics: int | str | None) -> Address | None:
     """Parse the `metrics` setting into the HTTP listen address, or raise ConfigurationError. A port without a host
     binds to localhost."""
     if metrics is None:
@@ -42,25 +42,25 @@ def parse_site(metrics: int | str | None) -> Address | None:
         ) from None
 
 
-def load(registry: Registry | Unset | None, site: Address | None) -> bool:
+def load(registry: Registry | Unset | None, address: Address | None) -> bool:
     """Import the modules that `expose` needs for these arguments, and return whether metrics are enabled.
 
     Call this early if `expose` may run much later, because a deployment may have replaced the package by then.
 
     Raises ConfigurationError if the application asked for metrics and the modules cannot be imported.
     """
-    if registry is None and site is None:
+    if registry is None and address is None:
         return False
     try:
         with _importing.lock:
             from coord.metrics import collector, multiprocess  # noqa: F401
 
-            if site is not None:
+            if address is not None:
                 from coord.metrics import http  # noqa: F401
     except (ImportError, OSError) as error:
         failure = f"Cannot load the metrics modules ({error})."
         remedy = "Import coord.metrics.http and coord.metrics.multiprocess while the process can still read them."
-        if site is not None or not isinstance(registry, Unset):
+        if address is not None or not isinstance(registry, Unset):
             raise ConfigurationError(f"{failure} Nothing was started. {remedy}") from error
         _warn_once(f"{failure} The member is running without metrics. {remedy}")
         return False
@@ -73,9 +73,9 @@ def _warn_once(message: str) -> None:
 
 
 def expose(
-    source: Source,
+    source: MetricsSource,
     registry: Registry | Unset | None,
-    site: Address | None = None,
+    address: Address | None = None,
     health: Health | None = None,
     *,
     mirror: bool = True,
@@ -87,7 +87,7 @@ def expose(
 
     mirror: also write to `PROMETHEUS_MULTIPROC_DIR`, if it is set. Only one process of a node may do that.
     """
-    if not load(registry, site):
+    if not load(registry, address):
         return _nothing
     from coord.metrics import collector, multiprocess
 
@@ -101,10 +101,10 @@ def expose(
         if shared is not None:
             shared.close()
 
-    if site is None or health is None:
+    if address is None or health is None:
         return unexport
     try:
-        return _serve(site, health, chosen, unexport)
+        return _serve(address, health, chosen, unexport)
     except BaseException:
         unexport()
         raise
@@ -123,14 +123,14 @@ def has_application_metrics(registry: Registry | Unset | None) -> bool:
         return True
 
 
-def _serve(site: Address, health: Health, registry: Registry, unexport: Callable[[], None]) -> Callable[[], None]:
+def _serve(address: Address, health: Health, registry: Registry, unexport: Callable[[], None]) -> Callable[[], None]:
     from coord.metrics.http import Server
 
     try:
-        server = Server("" if site.host == "*" else site.host, site.port, health, registry, forks.Guard())
+        server = Server("" if address.host == "*" else address.host, address.port, health, registry, forks.Guard())
     except OSError as error:
         raise ConfigurationError(
-            f"Cannot listen on {site.text} for metrics ({error}). Each process needs a port of its own, unless the "
+            f"Cannot listen on {address.text} for metrics ({error}). Each process needs a port of its own, unless the "
             "processes share a member through coord.open."
         ) from error
     forks.mind(server)

@@ -24,7 +24,7 @@ _VERSION_IF_EMPTY = 2
 _FLAGS = os.O_CLOEXEC | os.O_NOFOLLOW
 
 
-class LifeLock:
+class LivenessLock:
     """A liveness lock, acquired on construction and held until `release`, exit or exec.
 
     If the file cannot be created, no lock is held, and other processes cannot be sure when this one has died.
@@ -62,7 +62,7 @@ class LifeLock:
         _close(self._files, descriptor)
 
 
-def is_over(directory: str, name: str) -> bool:
+def is_dead(directory: str, name: str) -> bool:
     """Return whether the process that held the lock `name` is definitely dead. If so, remove the lock file."""
     path, files = f"{directory}/{PREFIX}{name}", Descriptors()
     try:
@@ -81,13 +81,13 @@ def is_over(directory: str, name: str) -> bool:
         _close(files, descriptor)
 
 
-def begin_member(directory: str) -> tuple[LifeLock, bool]:
+def acquire_member_lock(directory: str) -> tuple[LivenessLock, bool]:
     """Acquire the liveness lock for a process that is about to run the member.
 
     Also return whether a process that previously ran the member is still alive, and might still be finishing its work.
     """
-    still_alive = [name for name in _names(directory) if name.startswith(_MEMBER) and not is_over(directory, name)]
-    return LifeLock(directory, f"{_MEMBER}{random.SystemRandom().getrandbits(64):016x}"), bool(still_alive)
+    still_alive = [name for name in _names(directory) if name.startswith(_MEMBER) and not is_dead(directory, name)]
+    return LivenessLock(directory, f"{_MEMBER}{random.SystemRandom().getrandbits(64):016x}"), bool(still_alive)
 
 
 def exists(directory: str, name: str) -> bool:
@@ -111,7 +111,7 @@ def versions_below(directory: str, limit: int) -> set[int]:
         except (FileNotFoundError, PermissionError):
             continue  # it has just ended, or another user left it behind
         version = int(text) if text.isdigit() else _VERSION_IF_EMPTY
-        if version < limit and not is_over(directory, name):
+        if version < limit and not is_dead(directory, name):
             versions.add(version)
     return versions
 
@@ -119,7 +119,7 @@ def versions_below(directory: str, limit: int) -> set[int]:
 def sweep(directory: str) -> None:
     """Remove the lock files of all dead processes."""
     for name in _names(directory):
-        is_over(directory, name)
+        is_dead(directory, name)
 
 
 def _names(directory: str) -> list[str]:

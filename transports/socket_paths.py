@@ -20,7 +20,7 @@ _SUFFIX_BYTES = len(".lock")
 _NO_SOCKETS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 
 
-def place_of(directory: str, name: str) -> str:
+def socket_path(directory: str, name: str) -> str:
     """Return the path of the socket `name`, such as "attach.sock", for the absolute data directory `directory`.
 
     Every process of this user gets the same path. Raise ConfigurationError if there is no usable location.
@@ -34,7 +34,7 @@ def place_of(directory: str, name: str) -> str:
 def find_socket(directory: str, name: str) -> str:
     """Return the path at which a client should connect to the socket `name`.
 
-    Unlike `place_of`, this function creates no file in `directory`.
+    Unlike `socket_path`, this function creates no file in `directory`.
     """
     wanted = os.path.join(directory, name)
     outside = f"{_USER_DIRECTORY.format(uid=os.getuid())}/{_outside_name(directory, name)}"

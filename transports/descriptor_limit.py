@@ -19,7 +19,7 @@ BIND = 2
 _FREE_MIN = 32
 
 
-def check_room(count: int) -> None:
+def check_free_descriptors(count: int) -> None:
     """Raise OSError (EMFILE) unless this process can open `count` more file descriptors now."""
     with contextlib.ExitStack() as opened:
         for _ in range(count):

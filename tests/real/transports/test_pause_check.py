@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.transports import inquiry
+from coord.transports import pause_check
 from coord.transports.address import Target, look_up, parse_peer
-from coord.transports.base import STANDS_STILL, STILL, UNREACHABLE, PeerEvent
-from coord.transports.inquiry import LATE, REDIAL, RESTARTS_MAX, UNANSWERED, PauseCheck
+from coord.transports.base import PAUSED, PROCESS_PAUSED, UNREACHABLE, PeerEvent
 from coord.transports.memory import MemoryNetwork
+from coord.transports.pause_check import LATE, REDIAL, RESTARTS_MAX, UNANSWERED, PauseCheck
 from coord.transports.poller import Poller
 from coord.transports.probe import Greeting
 from coord.transports.zeromq import ZeroMQTransport
@@ -78,7 +78,7 @@ def test_no_greeting_means_that_it_stands_still(listener: socket.socket) -> None
     asker.later(REDIAL)
     assert not asker.told and not asker.over
     asker.later(1.0 - REDIAL)
-    assert asker.told == [STANDS_STILL] and asker.over
+    assert asker.told == [PROCESS_PAUSED] and asker.over
 
 
 def test_a_greeting_needs_a_round_trip_too(listener: socket.socket) -> None:
@@ -89,7 +89,7 @@ def test_a_greeting_needs_a_round_trip_too(listener: socket.socket) -> None:
         asker.later(0.1)
     assert not asker.told
     asker.later(0.11)
-    assert asker.told == [STANDS_STILL]
+    assert asker.told == [PROCESS_PAUSED]
 
 
 @pytest.mark.parametrize("answer", [b"\xff", b""])
@@ -128,7 +128,7 @@ def test_who_was_late_itself_asks_anew(listener: socket.socket) -> None:
     asker.later(REDIAL)
     assert not asker.told
     asker.later(1.0 - REDIAL)
-    assert asker.told == [STANDS_STILL]
+    assert asker.told == [PROCESS_PAUSED]
 
 
 def test_who_is_always_late_finds_out_nothing(listener: socket.socket) -> None:
@@ -159,7 +159,7 @@ class Unanswered(Greeting):
 
 
 def test_a_machine_that_does_not_answer_is_given_more_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inquiry, "Greeting", Unanswered)
+    monkeypatch.setattr(pause_check, "Greeting", Unanswered)
     asker = Asker(Target("-", socket.AF_INET, ("127.0.0.1", 9)))
     steps = round(UNANSWERED / REDIAL)
     for _ in range(steps - 1):
@@ -265,11 +265,11 @@ def test_in_memory() -> None:
 
     assert told(1.0) == []
     network.stop("b")
-    assert told(10.0) == [PeerEvent(STILL, "b", STANDS_STILL)]
-    network.go_on("b")
+    assert told(10.0) == [PeerEvent(PAUSED, "b", PROCESS_PAUSED)]
+    network.resume("b")
     assert told(20.0) == []
     network.cut("b", "a")
-    assert told(30.0) == [PeerEvent(STILL, "b", UNREACHABLE)]
+    assert told(30.0) == [PeerEvent(PAUSED, "b", UNREACHABLE)]
     network.check_paused(40.0, "a", "b", 1.0)
     network.heal()
     assert network.due(50.0) == []

@@ -22,7 +22,7 @@ PYTHON, SHELL = blocks(README), blocks(README, "sh")
 def test_the_two_commands_to_begin_with_are_one_line_each_and_come_first() -> None:
     assert [block.strip() for block in SHELL] == [
         "python3 -m venv .venv && .venv/bin/pip install . && .venv/bin/coord demo",
-        "python3 -m venv .venv && .venv/bin/pip install tox && .venv/bin/tox",
+        "python3 -m venv .venv && .venv/bin/pip install tox && .venv/bin/tox -p 2",
     ]
     assert README.index(SHELL[1]) < README.index("\n## ")
     assert build_parser().parse(["demo"]).func

@@ -92,5 +92,5 @@ class Report:
         if not self.anomalies:
             return f"no anomalies in {self.checked} operations or events"
         shown = [str(anomaly) for anomaly in self.anomalies[:_SHOWN]]
-        left_out = len(self.anomalies) - len(shown)
-        return "\n".join(shown + ([f"and {left_out} more"] if left_out else []))
+        omitted = len(self.anomalies) - len(shown)
+        return "\n".join(shown + ([f"and {omitted} more"] if omitted else []))

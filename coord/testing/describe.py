@@ -87,7 +87,7 @@ def describe_log(log: Log) -> str:
 
 
 def describe_membership(membership: Membership) -> str:
-    members = [name + _standing(member) for name, member in membership.members.items()]
+    members = [name + _describe_status(member) for name, member in membership.members.items()]
     places = [f"the place of {ghost_name(ghost)}" for ghost in membership.ghosts]
     text = ", ".join([*members, *places])
     if membership.outgoing:
@@ -95,7 +95,7 @@ def describe_membership(membership: Membership) -> str:
     return text if membership.group_number else f"{text}; no group number yet"
 
 
-def _standing(member: MemberRecord) -> str:
+def _describe_status(member: MemberRecord) -> str:
     """Describe a member's status (voter, learner or leaving), and whether the group has had contact with it yet."""
     if member.voter:
         text = ""

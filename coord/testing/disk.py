@@ -26,7 +26,7 @@ from coord.testing.memory_disk import SECTOR_BYTES, MemoryDisk, NameChange
 DATA = "/data"
 
 
-class View:
+class DurableState:
     """The term, vote and log stored on a disk."""
 
     def __init__(self) -> None:
@@ -84,18 +84,18 @@ class SimDisk(MemoryDisk):
 
     def __init__(self, capacity: int | None = None) -> None:
         super().__init__(capacity)
-        self.view = View()
+        self.view = DurableState()
         #: Writes given to the log that are not durable yet, oldest first.
-        self.asked: list[Persist] = []
+        self.pending_writes: list[Persist] = []
         #: Why the data on this disk can no longer be trusted; "" if it can.
-        self.harm = ""
+        self.corruption = ""
         #: A write was misdirected and no later record reveals it yet, so recovery would trust the log.
-        self.lying = False
+        self.has_hidden_corruption = False
         #: If set, the next write to the log goes to a wrong place, which this random stream chooses.
         self.misdirect: random.Random | None = None
         #: Segments written to since their last sync, and from which offset.
         self._written: dict[str, int] = {}
-        self._lied = False
+        self._misdirected = False
         #: The (file, offset) where the log's last commit started. The log marks all earlier data as durable.
         self._last_commit: tuple[str, int] = ("", 0)
 
@@ -109,8 +109,8 @@ class SimDisk(MemoryDisk):
         self._written.setdefault(name, offset)
         rng = self.misdirect
         if rng is not None and offset >= 2 * SECTOR_BYTES:
-            self.misdirect, self._lied = None, True
-            self.harm, self.lying = "a write was misdirected", True
+            self.misdirect, self._misdirected = None, True
+            self.corruption, self.has_hidden_corruption = "a write was misdirected", True
             # Move it back by whole sectors, over earlier data.
             offset -= SECTOR_BYTES * (1 + rng.randrange(offset // SECTOR_BYTES))
         super().write(handle, offset, buffers)
@@ -128,7 +128,7 @@ class SimDisk(MemoryDisk):
         begun = self._written.pop(name, None)
         if begun is not None:
             self._last_commit = (name, begun)
-            self.lying, self._lied = self._lied, False
+            self.has_hidden_corruption, self._misdirected = self._misdirected, False
 
     def _log_name(self, handle: int) -> str:
         """Return the log segment name for `handle`, even while the file has a temporary name, or "" for other files."""
@@ -155,8 +155,8 @@ class SimDisk(MemoryDisk):
         """Update `view` with the writes up to `seq`, which the storage has reported as durable. Do nothing unless the
         log is actually synced."""
         if self.log_is_synced():
-            while self.asked and self.asked[0].seq <= seq:
-                self.view.apply(self.asked.pop(0))
+            while self.pending_writes and self.pending_writes[0].seq <= seq:
+                self.view.apply(self.pending_writes.pop(0))
 
     # For the simulation.
 
@@ -176,8 +176,8 @@ class SimDisk(MemoryDisk):
             return self
         survivor = self.crash(rng, subset=rng.random() < 0.3)
         assert isinstance(survivor, SimDisk)
-        survivor.view, survivor.asked, survivor.harm = self.view, self.asked, self.harm
-        survivor.lying, survivor.misdirect = self.lying, self.misdirect
+        survivor.view, survivor.pending_writes, survivor.corruption = self.view, self.pending_writes, self.corruption
+        survivor.has_hidden_corruption, survivor.misdirect = self.has_hidden_corruption, self.misdirect
         survivor._last_commit = self._last_commit
         return survivor
 
@@ -197,7 +197,7 @@ class SimDisk(MemoryDisk):
         held = len(self._names[DATA][name].data)
         offset = rng.randrange(min(size, held) or 1)
         self.flip(f"{DATA}/{name}", offset, 1 << rng.randrange(8))
-        self.harm = f"a bit in {name} was flipped"
+        self.corruption = f"a bit in {name} was flipped"
         return f"{name} at {offset}"
 
     def compare(self, recovered: Recovered) -> str:
@@ -205,7 +205,7 @@ class SimDisk(MemoryDisk):
 
         On success, make the recovered state the new `view` and return "". Otherwise describe the mismatch.
         """
-        found = View()
+        found = DurableState()
         found.hard_state, found.commit = recovered.hard_state, recovered.commit
         snapshot = recovered.snapshot
         if snapshot is not None:
@@ -214,20 +214,20 @@ class SimDisk(MemoryDisk):
             found.reset(recovered.batches[0].first - 1, 0)
         for batch in recovered.batches:
             found.append(batch)
-        expected, told = self.view, []
-        for persist in (None, *self.asked):
+        expected, description = self.view, []
+        for persist in (None, *self.pending_writes):
             if persist is not None:
                 expected.apply(persist)
-            told.append(f"{expected.hard_state} to {expected.last}")
+            description.append(f"{expected.hard_state} to {expected.last}")
             if _same(found, expected, snapshot):
                 if snapshot is not None and not found.holds(snapshot.index, snapshot.term):
                     found.reset(snapshot.index, snapshot.term)
-                self.view, self.asked = found, []
+                self.view, self.pending_writes = found, []
                 return ""
-        return f"kept {' or '.join(told)}; found {found.hard_state} to {found.last}, snapshot {snapshot}"
+        return f"kept {' or '.join(description)}; found {found.hard_state} to {found.last}, snapshot {snapshot}"
 
 
-def _same(found: View, expected: View, snapshot: SnapshotMeta | None) -> bool:
+def _same(found: DurableState, expected: DurableState, snapshot: SnapshotMeta | None) -> bool:
     if found.hard_state != expected.hard_state:
         return False
     if snapshot is not None and not expected.holds(snapshot.index, snapshot.term):
@@ -238,8 +238,8 @@ def _same(found: View, expected: View, snapshot: SnapshotMeta | None) -> bool:
 
 
 class SimStorage(DiskStorage):
-    """The real storage without its sync thread. It calls `ask` when writes are pending, and the simulation then calls
-    `work`. With `inline`, writes complete immediately, and `work` is needed only after the disk was full."""
+    """The real storage without its sync thread. It calls `request_sync` when writes are pending, and the simulation
+    then calls `work`. With `inline`, writes complete immediately, and `work` is needed only after the disk was full."""
 
     def __init__(
         self,
@@ -249,13 +249,13 @@ class SimStorage(DiskStorage):
         mint: Callable[[], int],
         segment_bytes: int,
         inline: bool,
-        ask: Callable[[], None],
+        request_sync: Callable[[], None],
     ) -> None:
         super().__init__(directory, mint=mint, fsync="inline" if inline else "thread", segment_bytes=segment_bytes)
         #: The result of `recover`.
         self.recovered: Recovered | None = None
         self._disk = disk
-        self._ask = ask
+        self._request_sync = request_sync
 
     def recover(self) -> Recovered:
         self.recovered = super().recover()
@@ -267,21 +267,21 @@ class SimStorage(DiskStorage):
 
     def write(self, persist: Persist) -> None:
         if self.failure is None and not self._closed:
-            self._disk.asked.append(persist)
+            self._disk.pending_writes.append(persist)
         super().write(persist)
 
     def sync(self) -> None:
         super().sync()
-        if self.waits:
-            self._ask()
+        if self.has_work:
+            self._request_sync()
 
     def compact(self, index: int) -> None:
         super().compact(index)
-        if self.waits:
-            self._ask()
+        if self.has_work:
+            self._request_sync()
 
     @property
-    def waits(self) -> bool:
+    def has_work(self) -> bool:
         """Whether there is something for `work` to do."""
         return self.failure is None and (not self._inbox.empty() or self.full)
 

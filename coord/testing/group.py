@@ -21,19 +21,19 @@ from coord.raft.batch import encode_entry
 from coord.raft.core import Core
 from coord.raft.roles import LEADER
 from coord.system.callbacks import check_ignored, check_result, check_sync
-from coord.testing.realtime import QUICK, RealWorld
-from coord.testing.virtual import VirtualWorld
+from coord.testing.realtime import QUICK, RealTimeRuntime
+from coord.testing.virtual import VirtualTimeRuntime
 
 #: Default timeout of every method that waits, in seconds of the group's time.
-PATIENCE = 30.0
+DEFAULT_TIMEOUT = 30.0
 _VIRTUAL_DELAY = 0.001
 
-__all__ = ["PATIENCE", "QUICK", "Group", "World"]
+__all__ = ["DEFAULT_TIMEOUT", "QUICK", "Group", "GroupRuntime"]
 
 Link = tuple[str, str]
 
 
-class World(Protocol):
+class GroupRuntime(Protocol):
     """Runs the members in real or virtual time. `Group` validates all arguments before calling these methods."""
 
     virtual: bool
@@ -110,13 +110,15 @@ class Group:
         self.names = _names(names, members)
         self.seed = seed
         each = _options(options, self.names, virtual)
-        self._world: World
+        self._runtime: GroupRuntime
         if virtual:
-            self._world = VirtualWorld(self.names, each, seed, None if trace is None else _checked(trace, "trace"))
+            self._runtime = VirtualTimeRuntime(
+                self.names, each, seed, None if trace is None else _checked(trace, "trace")
+            )
         elif trace is not None:
             raise ValueError("trace is supported only with virtual=True, because real time uses several threads.")
         else:
-            self._world = RealWorld(self.names, each, seed)
+            self._runtime = RealTimeRuntime(self.names, each, seed)
         self._nodes: dict[str, Node] = {}
         self._lock = threading.RLock()
         self._killed: set[str] = set()
@@ -126,7 +128,7 @@ class Group:
         self._found = ""
         self._loss, self._delay = 0.0, 0.0
         self._state = "not started. Call start(), or use it in a with statement."
-        self._condition(loss, _VIRTUAL_DELAY if delay is None and virtual else delay or 0.0)
+        self._set_conditions(loss, _VIRTUAL_DELAY if delay is None and virtual else delay or 0.0)
 
     # -- lifecycle
 
@@ -138,7 +140,7 @@ class Group:
         self._state = ""
         try:
             for name in self.names:
-                self._nodes[name] = self._world.start(name)
+                self._nodes[name] = self._runtime.start(name)
         except BaseException:
             self.close()
             raise
@@ -148,7 +150,7 @@ class Group:
         """Stop all members as if they were killed. This method is idempotent and never hangs."""
         if self._state != _CLOSED:
             self._state = _CLOSED
-            self._world.close()
+            self._runtime.close()
 
     def __enter__(self) -> Group:
         if not self._nodes:
@@ -165,13 +167,13 @@ class Group:
         return self._nodes[self._known(name)]
 
     def __repr__(self) -> str:
-        kind = "virtual" if self._world.virtual else "real"
+        kind = "virtual" if self._runtime.virtual else "real"
         return f"coord.testing.Group({', '.join(self.names)}; {kind} time, seed {self.seed})"
 
     @property
     def now(self) -> float:
         """Seconds of real or virtual time since the group was created."""
-        return self._world.now()
+        return self._runtime.now()
 
     # -- roles
 
@@ -181,16 +183,16 @@ class Group:
         self._check_open()
         return [self._nodes[name] for name in self.names if self._runs(name)]
 
-    def leader(self, timeout: float = PATIENCE) -> Node:
+    def leader(self, timeout: float = DEFAULT_TIMEOUT) -> Node:
         """Wait for a leader that can serve requests and that all reachable members follow, and return its node."""
         self.wait_until(self._find_leader, timeout, "a leader")
         # It may have lost its leadership again by now; then the last leader found is as good an answer as any.
         return self._nodes[self._found]
 
-    def followers(self, timeout: float = PATIENCE) -> list[Node]:
+    def followers(self, timeout: float = DEFAULT_TIMEOUT) -> list[Node]:
         """Wait until there is a leader, and return the nodes that follow it."""
         leader = self.leader(timeout)
-        return [self._nodes[name] for name in self._awake() if self._core(name).leader == leader.name != name]
+        return [self._nodes[name] for name in self._unpaused() if self._core(name).leader == leader.name != name]
 
     # -- faults
 
@@ -202,7 +204,7 @@ class Group:
         """
         with self._lock:
             name = self._must_run(member, "killed")
-            self._world.kill(name)
+            self._runtime.kill(name)
             self._killed.add(name)
             self._paused.discard(name)
 
@@ -214,7 +216,7 @@ class Group:
             if self._runs(name):
                 raise RuntimeError(f"Cannot restart member {name!r} while it is running. Call kill() or stop() first.")
             self._paused.discard(name)
-            self._nodes[name] = node = self._world.start(name)
+            self._nodes[name] = node = self._runtime.start(name)
             self._killed.discard(name)
             return node
 
@@ -225,8 +227,8 @@ class Group:
             name = self._must_run(member, "paused")
             if name in self._paused:
                 raise RuntimeError(f"Member {name!r} is already paused. Call resume() first.")
-            if not self._world.pause(name):
-                self._world.resume(name)
+            if not self._runtime.pause(name):
+                self._runtime.resume(name)
                 raise RuntimeError(f"Member {name!r} could not be paused. Its thread is hung or has just exited.")
             self._paused.add(name)
 
@@ -237,7 +239,7 @@ class Group:
             if name not in self._paused:
                 raise RuntimeError(f"Member {name!r} is not paused, so it cannot be resumed.")
             self._paused.discard(name)
-            self._world.resume(name)
+            self._runtime.resume(name)
 
     def partition(self, *sides: Iterable[str | Node] | str) -> None:
         """Partition the network so that only members on the same side can reach each other. Unlisted members form one
@@ -253,7 +255,7 @@ class Group:
                 raise ValueError(
                     "All members are on one side, so there is no partition. To end a partition, call heal()."
                 )
-            self._world.partition(groups)
+            self._runtime.partition(groups)
             side_of = {name: number for number, side in enumerate(groups) for name in side}
             self._cuts = {(one, other) for one in self.names for other in self.names if side_of[one] != side_of[other]}
 
@@ -263,14 +265,14 @@ class Group:
             link = self._known(source), self._known(target)
             if link[0] == link[1]:
                 raise ValueError(f"Cannot cut the link from member {link[0]!r} to itself. Pass two different members.")
-            self._world.cut([link])
+            self._runtime.cut([link])
             self._cuts.add(link)
 
     def heal(self) -> None:
         """Remove all partitions and cuts. Paused members stay paused, and killed members stay down."""
         with self._lock:
             self._check_open()
-            self._world.heal()
+            self._runtime.heal()
             self._cuts.clear()
 
     @property
@@ -280,7 +282,7 @@ class Group:
 
     @loss.setter
     def loss(self, share: float) -> None:
-        self._condition(share, self._delay)
+        self._set_conditions(share, self._delay)
 
     @property
     def delay(self) -> float:
@@ -289,9 +291,9 @@ class Group:
 
     @delay.setter
     def delay(self, seconds: float) -> None:
-        self._condition(self._loss, seconds)
+        self._set_conditions(self._loss, seconds)
 
-    def lose_lock_now(self, member: str | Node, timeout: float = PATIENCE) -> None:
+    def lose_lock_now(self, member: str | Node, timeout: float = DEFAULT_TIMEOUT) -> None:
         """End the member's session immediately, so that it loses its locks, leaderships and ephemeral keys.
 
         The member is otherwise unaffected, and soon opens a new session if it is running. Returns once the leader and
@@ -307,7 +309,7 @@ class Group:
             caught_up = partial(_has_applied_or_resigned, replica, announced)
             self.wait_until(caught_up, max(0.0, deadline - self.now), "the leader to catch up")
             index = _on_its_thread(leader, partial(_end_session, replica, name))
-            if index and self._everywhere(replica, index, max(0.0, deadline - self.now)):
+            if index and self._wait_applied(replica, index, max(0.0, deadline - self.now)):
                 return
             if index is None and not self._runs(name):
                 raise RuntimeError(f"Member {name!r} is not running and has no session, so it holds no locks.")
@@ -316,7 +318,7 @@ class Group:
 
     # -- time
 
-    def wait_until(self, condition: Callable[[], Any], timeout: float = PATIENCE, what: str = "") -> Any:
+    def wait_until(self, condition: Callable[[], Any], timeout: float = DEFAULT_TIMEOUT, what: str = "") -> Any:
         """Wait until `condition()` returns a true value, and return that value.
 
         The condition is checked after any activity of a member, and may be slow. Raises TimeoutError with the state of
@@ -326,17 +328,17 @@ class Group:
         check_sync(condition, "wait_until")
         found: list[Any] = []
 
-        def look() -> bool:
+        def poll() -> bool:
             found[:] = [check_result(condition(), "wait_until")]
             return bool(found[0])
 
-        if not self._world.wait(look, timeout):
+        if not self._runtime.wait(poll, timeout):
             raise TimeoutError(
                 f"Timed out after {timeout:g} s waiting for {what or 'the condition'}.\n{self.describe()}"
             )
         return found[0]
 
-    def wait_converged(self, timeout: float = PATIENCE) -> str:
+    def wait_converged(self, timeout: float = DEFAULT_TIMEOUT) -> str:
         """Wait until every running member has applied the leader's whole log. Returns their common state hash."""
         state_hash: str = self.wait_until(self._find_hash, timeout, "all running members to converge")
         return state_hash
@@ -346,7 +348,7 @@ class Group:
         self._virtual_only("run()", "wait for a specific condition with wait_until()")
         if not seconds >= 0:
             raise ValueError(f"seconds must not be negative, because time can only move forward; got {seconds!r}.")
-        self._world.wait(lambda: False, seconds)
+        self._runtime.wait(lambda: False, seconds)
 
     def after(self, seconds: float, action: Callable[..., Any], *arguments: Any) -> None:
         """Call `action(*arguments)` after `seconds` of virtual time, even in the middle of a blocking call.
@@ -355,8 +357,8 @@ class Group:
         advancing the time.
         """
         self._virtual_only("after()", "use a threading.Timer, or make the blocking call in another thread")
-        assert isinstance(self._world, VirtualWorld)
-        self._world.simulation.timeline.after(seconds, _checked(action, "after"), *arguments)
+        assert isinstance(self._runtime, VirtualTimeRuntime)
+        self._runtime.simulation.timeline.after(seconds, _checked(action, "after"), *arguments)
 
     def describe(self) -> str:
         """Return the state of the group as multi-line text. Never blocks."""
@@ -378,12 +380,12 @@ class Group:
         applied = self._replica(name).machine.applied_index
         return f"{'paused; ' if name in self._paused else ''}{role}, term {core.term}, applied {applied}"
 
-    def _condition(self, loss: float, delay: float) -> None:
+    def _set_conditions(self, loss: float, delay: float) -> None:
         if not 0 <= loss <= 1:
             raise ValueError(f"loss must be a fraction from 0 to 1, got {loss!r}.")
         if not 0 <= delay < float("inf"):
             raise ValueError(f"delay must be a non-negative number of seconds, got {delay!r}.")
-        self._world.set_conditions(loss=loss, delay=delay)
+        self._runtime.set_conditions(loss=loss, delay=delay)
         self._loss, self._delay = loss, delay
 
     def _check_open(self) -> None:
@@ -392,7 +394,7 @@ class Group:
 
     def _virtual_only(self, what: str, instead: str) -> None:
         self._check_open()
-        if not self._world.virtual:
+        if not self._runtime.virtual:
             raise RuntimeError(f"{what} requires virtual time. In real time, {instead}.")
 
     def _known(self, member: str | Node) -> str:
@@ -430,17 +432,19 @@ class Group:
     def _core(self, name: str) -> Core:
         return self._replica(name).core
 
-    def _awake(self) -> list[str]:
+    def _unpaused(self) -> list[str]:
         return [name for name in self.names if self._runs(name) and name not in self._paused]
 
     def _reached_by(self, source: str) -> list[str]:
         """Return the members that can exchange messages with `source`, including `source` itself."""
-        return [name for name in self._awake() if (name, source) not in self._cuts and (source, name) not in self._cuts]
+        return [
+            name for name in self._unpaused() if (name, source) not in self._cuts and (source, name) not in self._cuts
+        ]
 
     def _find_leader(self) -> bool:
         """Return whether there is a leader that can reach a majority, and that every reachable member follows. Store
         the leader's name as a side effect."""
-        awake = self._awake()
+        awake = self._unpaused()
         leading = [name for name in awake if self._core(name).leads_surely]
         if not leading:
             return False
@@ -472,7 +476,7 @@ class Group:
         assert len(hashes) == 1, f"members differ at index {last}: { {n: s.state_hash for n, s in found.items()} }"
         return hashes.pop()
 
-    def _everywhere(self, replica: Replica, index: int, timeout: float) -> bool:
+    def _wait_applied(self, replica: Replica, index: int, timeout: float) -> bool:
         """Wait until the leader and every member that it can reach have applied `index`, or until the leader steps
         down. Return whether the leader itself has applied `index`."""
         name = replica.identity.name
@@ -548,7 +552,7 @@ def _end_session(replica: Replica, owner: str) -> int | None:
 def _on_its_thread(node: Node, function: Callable[[], int | None]) -> int | None:
     """Call `function` on the node's background thread. Return its result, or 0 if the member has just stopped."""
     try:
-        done: int | None = caller_of(node).running_loop().call(function, PATIENCE)
+        done: int | None = caller_of(node).running_loop().call(function, DEFAULT_TIMEOUT)
     except CoordError:
         return 0
     return done

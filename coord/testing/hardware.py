@@ -17,14 +17,14 @@ class Hardware:
     #: Writing a snapshot takes up to this long.
     snapshot_time: float = 0.0
     #: The maximum delay before a member handles incoming messages, so that one loop iteration can get several.
-    turn_delay: float = 0.0
+    iteration_delay: float = 0.0
     #: The maximum delay with which a member runs its timers.
     timer_delay: float = 0.0
     segment_bytes: int = 4096
 
 
 @dataclass(slots=True, frozen=True)
-class Start:
+class StartArguments:
     """A member's startup arguments. They match those of `coord.Node`, except that `expect` is 0 instead of None."""
 
     peers: Mapping[str, str]

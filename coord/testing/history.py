@@ -107,9 +107,9 @@ class Operation:
     def __str__(self) -> str:
         end = "..." if self.returned == FOREVER else _time(self.returned)
         who = self.client if self.process == self.client else f"{self.process}/{self.client}"
-        return f"[{_time(self.invoked)}, {end}] {who}: {self._asked()} -> {self._told()}"
+        return f"[{_time(self.invoked)}, {end}] {who}: {self._describe_request()} -> {self._describe_response()}"
 
-    def _asked(self) -> str:
+    def _describe_request(self) -> str:
         if self.kind in LOCKS:
             return f"{self.kind} {self.key}" + (f" token {self.token}" if self.token and self.kind != HOLDER else "")
         if self.kind in (GET, LOOK):
@@ -119,7 +119,7 @@ class Operation:
         required = "".join(f" if {key} at {revision}" for key, revision in self.requires.items())
         return f"{self.kind} {', '.join(parts)}{required}"
 
-    def _told(self) -> str:
+    def _describe_response(self) -> str:
         parts = [self.outcome] if self.outcome != OK else []
         if self.revision:
             parts.append(f"revision {self.revision}")
@@ -240,7 +240,7 @@ class History:
             deletes = (key,)
         if revision is not None:
             requires[key] = revision
-        _check_asked(kind, key, puts, deletes, requires)
+        _check_request(kind, key, puts, deletes, requires)
         about = "" if kind in WRITES else key
         with self._lock:
             owner = process or self._process or client
@@ -248,7 +248,7 @@ class History:
                 len(self._operations), owner, client, kind, now, about, puts, deletes, requires, token=token
             )
             self._begin(operation)
-            self._write(_began(operation))
+            self._write(_begin_record(operation))
         return operation
 
     def ok(
@@ -315,14 +315,14 @@ class History:
         watched = Watched(process or self._process or name, name, prefix, from_revision, initial, conflate)
         with self._lock:
             self._add_watch(watched)
-            self._write(_watch_began(watched))
+            self._write(_watch_record(watched))
         return watched
 
     def told(self, watched: Watched, change: Change) -> None:
         """Record a change that the watch reported."""
         with self._lock:
             watched.events.append(change)
-            self._write(_told(watched, change))
+            self._write(_event_record(watched, change))
 
     # -- results
 
@@ -341,13 +341,13 @@ class History:
         """Write the history to a new file at `path`, which `load` can read."""
         with self._lock, open(path, "xb") as file:
             for operation in self._operations:
-                file.write(_line(_began(operation)))
+                file.write(_line(_begin_record(operation)))
                 if self._busy.get((operation.process, operation.client)) is not operation:
-                    file.write(_line(_ended(operation)))
+                    file.write(_line(_end_record(operation)))
             for watched in self._watches:
-                file.write(_line(_watch_began(watched)))
+                file.write(_line(_watch_record(watched)))
                 for change in watched.events:
-                    file.write(_line(_told(watched, change)))
+                    file.write(_line(_event_record(watched, change)))
 
     @classmethod
     def load(cls, *paths: str | os.PathLike[str]) -> History:
@@ -386,7 +386,7 @@ class History:
             for field_name, value in answer.items():
                 if field_name != "token" or operation.kind not in (RELEASE, EXPIRE):
                     setattr(operation, field_name, value)
-            self._write(_ended(operation))
+            self._write(_end_record(operation))
 
     def _add_watch(self, watched: Watched) -> None:
         if any((known.process, known.name) == (watched.process, watched.name) for known in self._watches):
@@ -415,7 +415,7 @@ class History:
             line["deletes"] = tuple(line["deletes"])
             own_number = line.pop("number")
             operation = Operation(number=len(self._operations), **line)
-            _check_asked(operation.kind, operation.key, operation.puts, operation.deletes, operation.requires)
+            _check_request(operation.kind, operation.key, operation.puts, operation.deletes, operation.requires)
             self._begin(operation)
             numbered[own_number] = operation
         elif what == "end":
@@ -435,7 +435,7 @@ class History:
             raise HistoryError(f"Unknown line type {what!r}.")
 
 
-def _check_asked(
+def _check_request(
     kind: str, key: str, puts: Mapping[str, Any], deletes: tuple[str, ...], requires: Mapping[str, int]
 ) -> None:
     if kind not in KINDS:
@@ -452,7 +452,7 @@ def _check_asked(
         raise HistoryError(f"{kind} cannot both put and delete the same key.")
 
 
-def _began(operation: Operation) -> dict[str, Any]:
+def _begin_record(operation: Operation) -> dict[str, Any]:
     return {
         "line": "begin",
         "number": operation.number,
@@ -469,7 +469,7 @@ def _began(operation: Operation) -> dict[str, Any]:
     }
 
 
-def _ended(operation: Operation) -> dict[str, Any]:
+def _end_record(operation: Operation) -> dict[str, Any]:
     line: dict[str, Any] = {
         "line": "end",
         "number": operation.number,
@@ -491,12 +491,12 @@ def _ended(operation: Operation) -> dict[str, Any]:
     return line
 
 
-def _watch_began(watched: Watched) -> dict[str, Any]:
+def _watch_record(watched: Watched) -> dict[str, Any]:
     names = ("process", "name", "prefix", "from_revision", "initial", "conflate")
     return {"line": "watch", **{name: getattr(watched, name) for name in names}}
 
 
-def _told(watched: Watched, change: Change) -> dict[str, Any]:
+def _event_record(watched: Watched, change: Change) -> dict[str, Any]:
     about = {"line": "told", "process": watched.process, "name": watched.name, "revision": change.revision}
     return {**about, "key": change.key, "value": _to_json(change.value), "deleted": change.deleted}
 

@@ -37,7 +37,7 @@ from coord.testing.history import (
 )
 
 
-def nobody_else(key: str) -> bool:
+def never_vanishes(key: str) -> bool:
     """Return False. This is the `may_vanish` function for a config map in which only clients delete keys."""
     return False
 
@@ -73,7 +73,7 @@ class KnownLog:
         #: The inferred revisions of operations whose responses did not contain one.
         self._places: dict[Operation, int] = {}
         #: Changes known from readers or from the log: the value, and the reader if there was one.
-        self._told: dict[tuple[str, int], tuple[Hashable, Operation | None]] = {}
+        self._reported: dict[tuple[str, int], tuple[Hashable, Operation | None]] = {}
         #: Writes that may have happened, at an unknown revision: by key and value; then puts, and deletes, by key.
         self._unplaced: dict[tuple[str, Hashable], list[Operation]] = defaultdict(list)
         self._unplaced_puts: dict[str, list[Operation]] = defaultdict(list)
@@ -83,9 +83,9 @@ class KnownLog:
         self._values: dict[tuple[str, Hashable], list[int]] | None = None
         self._by_value: dict[tuple[str, Hashable], list[Operation]] | None = None
         self._collect_writes()
-        self._collect_told()
-        for (key, revision), (value, who) in self._told.items():
-            self._attribute(key, revision, value, who)
+        self._collect_reported()
+        for (key, revision), (value, reader) in self._reported.items():
+            self._attribute(key, revision, value, reader)
         self._place_required()
         self._check_ambiguous()
         self._states = self._build_states()
@@ -95,12 +95,12 @@ class KnownLog:
             for key, revisions in self._revisions.items()
         }
         if changes is not None:
-            self._check_whole(changes)
+            self._check_complete(changes)
 
     # -- queries
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether every change is known."""
         return self._changes is not None
 
@@ -141,12 +141,12 @@ class KnownLog:
     def may_be_deleted(self, key: str) -> bool:
         """Return whether `key` may have been deleted at an unknown revision."""
         deletes = self._unplaced_deletes.get(key, ())
-        return not self.is_whole and (self._may_vanish(key) or any(not self.place_of(op) for op in deletes))
+        return not self.is_complete and (self._may_vanish(key) or any(not self.place_of(op) for op in deletes))
 
     def may_be_put(self, key: str) -> bool:
         """Return whether `key` may have been put at an unknown revision."""
         puts = self._unplaced_puts.get(key, ())
-        return not self.is_whole and any(not self.place_of(operation) for operation in puts)
+        return not self.is_complete and any(not self.place_of(operation) for operation in puts)
 
     def revision_of(self, key: str, value: Hashable) -> int:
         """Return the revision at which `key` was set to `value` if that happened exactly once, or else 0."""
@@ -179,10 +179,10 @@ class KnownLog:
                 for key in operation.deletes:
                     self._unplaced_deletes[key].append(operation)
 
-    def _collect_told(self) -> None:
-        told = self._told
+    def _collect_reported(self) -> None:
+        reported = self._reported
         for change in self._changes or ():
-            told[change.key, change.revision] = (_DELETED if change.deleted else identity(change.value), None)
+            reported[change.key, change.revision] = (_DELETED if change.deleted else identity(change.value), None)
         for operation in self._operations:
             found = operation.found
             if not isinstance(found, Found):
@@ -192,19 +192,19 @@ class KnownLog:
                 self._check_value(operation, value)
                 continue
             name = (operation.key, found.revision)
-            known = told.setdefault(name, (value, operation))
+            known = reported.setdefault(name, (value, operation))
             if known[0] != value:
                 text = f"{operation.key} at {found.revision} was reported with two different values"
                 self._report.add(WRONG_VALUE, text, [op for op in (known[1], operation) if op is not None])
 
-    def _attribute(self, key: str, revision: int, value: Hashable, who: Operation | None) -> None:
-        """Find the write that set `key` to `value` at `revision`. `who` is the read that reported this change, or None
-        if the change comes from the log."""
+    def _attribute(self, key: str, revision: int, value: Hashable, reader: Operation | None) -> None:
+        """Find the write that set `key` to `value` at `revision`. `reader` is the read that reported this change, or
+        None if the change comes from the log."""
         author = self._authors.get(revision)
         if author is not None:
             put = identity(author.puts[key]) if key in author.puts else _DELETED if key in author.deletes else None
             if (put is None and key not in author.puts) or put != value:
-                self._report_foreign(key, revision, value, who, author)
+                self._report_foreign(key, revision, value, reader, author)
             return
         if value is _DELETED:
             self._attribute_delete(key, revision)
@@ -215,7 +215,7 @@ class KnownLog:
         elif candidates:
             self._ambiguous[key, value].add(revision)
         else:
-            self._report_foreign(key, revision, value, who, None)
+            self._report_foreign(key, revision, value, reader, None)
 
     def _attribute_delete(self, key: str, revision: int) -> None:
         candidates = self._unplaced_deletes.get(key, [])
@@ -229,7 +229,7 @@ class KnownLog:
         place = self._places.setdefault(operation, revision)
         if place == revision:
             self._authors[revision] = operation
-        elif self._told.get((key, place)) is None:
+        elif self._reported.get((key, place)) is None:
             # Another key of this transaction changed at `place`, and `key` did not.
             self._report.add(
                 SPLIT_TRANSACTION,
@@ -240,25 +240,25 @@ class KnownLog:
             self._report.add(WRITTEN_TWICE, f"{key} was written at revisions {place} and {revision}", [operation])
 
     def _report_foreign(
-        self, key: str, revision: int, value: Hashable, who: Operation | None, author: Operation | None
+        self, key: str, revision: int, value: Hashable, reader: Operation | None, author: Operation | None
     ) -> None:
         """Report that `key` had `value` at `revision`, although no write explains that value. `author` is the operation
         that wrote something else at that revision, if any."""
         wrote = [op for op in self._operations if key in op.puts and identity(op.puts[key]) == value]
         shown = _show(value)
-        told = [who] if who is not None else []
+        reported = [reader] if reader is not None else []
         failed = [op for op in wrote if op.outcome in (FAILED, CONFLICT)]
         if failed and len(failed) == len(wrote):
             text = f"{key} was {shown} at revision {revision}, but the write was reported to have had no effect"
-            self._report.add(DIRTY_READ, text, [*failed, *told])
+            self._report.add(DIRTY_READ, text, [*failed, *reported])
         elif author is not None:
             text = f"{key} was {shown} at {revision}, but a different value was written at that revision"
-            self._report.add(WRONG_VALUE, text, [author, *told])
+            self._report.add(WRONG_VALUE, text, [author, *reported])
         elif placed := [op for op in wrote if op.outcome == OK and op.revision]:
             text = f"{key} was {shown} at revision {revision}, but that value was written at {placed[0].revision}"
-            self._report.add(WRITTEN_TWICE, text, [placed[0], *told])
+            self._report.add(WRITTEN_TWICE, text, [placed[0], *reported])
         else:
-            self._report.add(NEVER_WRITTEN, f"{key} = {shown} was read at {revision} but never written", told)
+            self._report.add(NEVER_WRITTEN, f"{key} = {shown} was read at {revision} but never written", reported)
 
     def _check_value(self, operation: Operation, value: Hashable) -> None:
         """Check that a value read without a revision comes from a write that was invoked before the read returned."""
@@ -283,7 +283,7 @@ class KnownLog:
         at the required revision."""
         for operation in list(self._authors.values()):
             for key, required in operation.requires.items():
-                if not required or required in self._authors or (key, required) in self._told:
+                if not required or required in self._authors or (key, required) in self._reported:
                     continue
                 candidates = [op for op in self._unplaced_puts.get(key, ()) if not self.place_of(op)]
                 if len(candidates) == 1:
@@ -302,9 +302,9 @@ class KnownLog:
 
     def _build_states(self) -> dict[str, dict[int, Hashable]]:
         states: dict[str, dict[int, Hashable]] = defaultdict(dict)
-        for (key, revision), (value, _) in self._told.items():
+        for (key, revision), (value, _) in self._reported.items():
             states[key][revision] = value
-        if self.is_whole:
+        if self.is_complete:
             return states
         for revision, operation in self._authors.items():
             for key, value in operation.puts.items():
@@ -314,7 +314,7 @@ class KnownLog:
                     states[key][revision] = _DELETED
         return states
 
-    def _check_whole(self, changes: list[Change]) -> None:
+    def _check_complete(self, changes: list[Change]) -> None:
         """Check that the log holds every acknowledged write, with all of its changes."""
         by_revision: dict[int, set[str]] = defaultdict(set)
         for change in changes:

@@ -35,7 +35,7 @@ from coord.testing.history import (
     Operation,
     identity,
 )
-from coord.testing.models import ConfigKeys, Lock, Model
+from coord.testing.models import ConfigModel, LockModel, Model
 
 LINEARIZABLE, VIOLATION, UNDECIDED = "linearizable", "not linearizable", "undecided"
 
@@ -76,9 +76,9 @@ class Judgement:
         if self.verdict == UNDECIDED:
             return f"undecided: {where}: no result after {self.steps} steps. Use a smaller history."
         lines = [f"not linearizable: {where}; these operations have no valid order:"]
-        left_out = len(self.window) - _SHOWN
-        if left_out > 0:
-            lines.append(f"  ({left_out} earlier operations omitted)")
+        omitted = len(self.window) - _SHOWN
+        if omitted > 0:
+            lines.append(f"  ({omitted} earlier operations omitted)")
         mark = self.stuck
         lines += [f"{'>' if operation is mark else ' '} {operation}" for operation in self.window[-_SHOWN:]]
         return "\n".join(lines)
@@ -91,7 +91,7 @@ def check_config(operations: Iterable[Operation], *, steps_max: int = STEPS_MAX)
     keys with a TTL.
     """
     wanted = [op for op in operations if op.kind in WRITES or op.kind == GET]
-    return _check_parts(_components(wanted), lambda keys: ConfigKeys(keys), steps_max)
+    return _check_parts(_components(wanted), lambda keys: ConfigModel(keys), steps_max)
 
 
 def check_locks(operations: Iterable[Operation], *, steps_max: int = STEPS_MAX) -> Judgement:
@@ -100,7 +100,7 @@ def check_locks(operations: Iterable[Operation], *, steps_max: int = STEPS_MAX) 
     for operation in operations:
         if operation.kind in LOCKS:
             by_lock[operation.key,].append(operation)
-    return _check_parts(by_lock, lambda _: Lock(), steps_max)
+    return _check_parts(by_lock, lambda _: LockModel(), steps_max)
 
 
 def check(
@@ -174,7 +174,7 @@ class _Item:
     returned: float
 
 
-def _only_looks(operation: Operation) -> bool:
+def _is_read_only(operation: Operation) -> bool:
     """Return whether the operation leaves the state unchanged at any position in the order."""
     if operation.outcome != OK:
         return operation.outcome == CONFLICT
@@ -192,12 +192,12 @@ def _items(operations: list[Operation]) -> list[_Item]:
     must precede the first read of its value, and is omitted if no operation could have observed it."""
     wanted = [op for op in operations if op.outcome != FAILED and op.kind != LOOK]
     wanted = [op for op in wanted if op.outcome != UNKNOWN or op.kind not in (GET, HOLDER)]
-    seen = _Seen(wanted)
+    seen = _ObservedValues(wanted)
     items = []
     for operation in wanted:
         returned = operation.returned
         if _is_unknown_write(operation):
-            if seen.can_be_left_out(operation):
+            if seen.can_be_omitted(operation):
                 continue
             returned = seen.first_seen(operation)
         elif operation.outcome == UNKNOWN:
@@ -206,7 +206,7 @@ def _items(operations: list[Operation]) -> list[_Item]:
     return items
 
 
-class _Seen:
+class _ObservedValues:
     """Tracks which values have only one writer, and which values were read."""
 
     def __init__(self, operations: list[Operation]) -> None:
@@ -214,8 +214,8 @@ class _Seen:
         #: When the first read that found a value returned, by key and value.
         self._found: dict[Any, float] = {}
         #: The keys on which an unknown put is observable even if its value was never read, and the same for deletes.
-        self._telling: set[str] = set()
-        self._puzzling: set[str] = set()
+        self._puts_observable: set[str] = set()
+        self._deletes_observable: set[str] = set()
         #: When the last operation returned that found a key absent, or required it to be absent.
         self._absent: dict[str, float] = defaultdict(lambda: -FOREVER)
         revisions = {op.revision for op in operations} | {0}
@@ -228,29 +228,29 @@ class _Seen:
                 name = (operation.key, identity(operation.found.value))
                 self._found[name] = min(self._found.get(name, FOREVER), operation.returned)
         for operation in operations:
-            self._look_at(operation, revisions)
+            self._record(operation, revisions)
 
-    def _look_at(self, operation: Operation, revisions: set[int]) -> None:
+    def _record(self, operation: Operation, revisions: set[int]) -> None:
         absent = self._absent
         if operation.found is None:
             absent[operation.key] = max(absent[operation.key], operation.returned)
         if operation.kind == DELETE and operation.existed is not None:
             (key,) = operation.deletes
             if operation.existed:
-                self._telling.add(key)
+                self._puts_observable.add(key)
             else:
                 absent[key] = max(absent[key], operation.returned)
         if operation.outcome == CONFLICT:
             if operation.found is not None and not isinstance(operation.found, Found):
-                self._telling.update(operation.requires)
-                self._puzzling.update(operation.requires)
+                self._puts_observable.update(operation.requires)
+                self._deletes_observable.update(operation.requires)
             return
         for key, required in operation.requires.items():
             if required == 0:
                 absent[key] = max(absent[key], operation.returned)
             elif required not in revisions:
                 # A condition on a revision that no response contained may refer to any unknown write.
-                self._telling.add(key)
+                self._puts_observable.add(key)
 
     def first_seen(self, operation: Operation) -> float:
         """Return the earliest return time of a read of a value that only `operation` wrote, or FOREVER."""
@@ -258,12 +258,14 @@ class _Seen:
         seen = min((self._found.get(name, FOREVER) for name in names if self._writers[name] == 1), default=FOREVER)
         return seen if seen >= operation.invoked else FOREVER
 
-    def can_be_left_out(self, operation: Operation) -> bool:
+    def can_be_omitted(self, operation: Operation) -> bool:
         """Return whether a write with an unknown outcome was never observed, and can therefore be omitted.
 
         This is the case if no operation read its values, saw its deletes, or could detect it in another way.
         """
-        if not self._telling.isdisjoint(operation.puts) or not self._puzzling.isdisjoint(operation.deletes):
+        if not self._puts_observable.isdisjoint(operation.puts) or not self._deletes_observable.isdisjoint(
+            operation.deletes
+        ):
             return False
         if any(self._absent.get(key, -FOREVER) >= operation.invoked for key in operation.deletes):
             return False
@@ -288,7 +290,7 @@ class _Search:
     def __init__(self, items: list[_Item], model: Model) -> None:
         self._model = model
         self._prepared = [model.prepare(item.operation) for item in items]
-        self._only_looks = [_only_looks(item.operation) for item in items]
+        self._is_read_only = [_is_read_only(item.operation) for item in items]
         events = [(item.invoked, 0, number) for number, item in enumerate(items)]
         # Sort calls first, because operations that end and start at the same instant are concurrent.
         events += [(item.returned, 1, number) for number, item in enumerate(items) if item.returned != FOREVER]
@@ -307,8 +309,8 @@ class _Search:
                 calls[number] = place
         self._open = [(place, number) for number, place in calls.items() if not self._return[place]]
         self._open.sort()
-        left_out = {place for place, _ in self._open}
-        inside = [place for place in range(1, size) if place not in left_out]
+        omitted = {place for place, _ in self._open}
+        inside = [place for place in range(1, size) if place not in omitted]
         self._next = [0] * (size + 1)
         self._previous = [0] * (size + 1)
         for before, after in zip([0, *inside], [*inside, 0], strict=True):
@@ -322,7 +324,7 @@ class _Search:
         return self._times[self._farthest]
 
     def run(self, steps_max: int) -> str:
-        step, prepared, looks = self._model.step, self._prepared, self._only_looks
+        step, prepared, read_only = self._model.step, self._prepared, self._is_read_only
         numbers, returns, following = self._number, self._return, self._next
         state, taken, seen = self._model.initial(), 0, set()
         #: (place, state before, taken before, next open operation to try; for a call that changed nothing -1: go back)
@@ -341,7 +343,7 @@ class _Search:
                         seen.add((bits, after))
                         # A read-only operation gains nothing from being ordered later, so there is no need to
                         # backtrack to it, unless it revealed a previously unknown revision.
-                        stack.append((at, state, taken, -1 if looks[number] and after == state else 0))
+                        stack.append((at, state, taken, -1 if read_only[number] and after == state else 0))
                         self._lift(at)
                         state, taken, at = after, bits, following[0]
                         continue
@@ -414,7 +416,7 @@ def _shrink(items: list[_Item], model: Model, end: float) -> list[_Item]:
     """
     cut = [item for item in items if item.invoked <= end]
     cut = [replace(item, returned=FOREVER) if item.returned > end else item for item in cut]
-    cut = [item for item in cut if item.returned != FOREVER or not _only_looks(item.operation)]
+    cut = [item for item in cut if item.returned != FOREVER or not _is_read_only(item.operation)]
     budget = _Budget()
     if not budget.fails(cut, model):
         return items
@@ -424,9 +426,9 @@ def _shrink(items: list[_Item], model: Model, end: float) -> list[_Item]:
         while position > 0 and budget.left():
             part = cut[max(0, position - size) : position]
             position -= size
-            removable = {item for item in part if _may_go(item)}
+            removable = {item for item in part if _is_removable(item)}
             rest = [item for item in cut if item not in removable]
-            if removable and _nobody_misses(removable, rest) and budget.fails(rest, model):
+            if removable and _are_unobserved(removable, rest) and budget.fails(rest, model):
                 cut = rest
         size //= 2
     return cut
@@ -441,7 +443,7 @@ class _Budget:
 
     def fails(self, items: list[_Item], model: Model) -> bool:
         # The read that observed an unknown write may have been removed, so recompute when that write was first seen.
-        seen = _Seen([item.operation for item in items])
+        seen = _ObservedValues([item.operation for item in items])
         items = [
             replace(item, returned=seen.first_seen(item.operation)) if _is_unknown_write(item.operation) else item
             for item in items
@@ -452,14 +454,14 @@ class _Budget:
         return verdict == VIOLATION
 
 
-def _may_go(item: _Item) -> bool:
+def _is_removable(item: _Item) -> bool:
     """Return whether the item is a candidate for removal from a counterexample. A write can be removed only if no
     remaining operation observes it, which the caller must check."""
-    return _only_looks(item.operation) or item.operation.kind in WRITES
+    return _is_read_only(item.operation) or item.operation.kind in WRITES
 
 
-def _nobody_misses(gone: set[_Item], rest: list[_Item]) -> bool:
+def _are_unobserved(gone: set[_Item], rest: list[_Item]) -> bool:
     """Return True if none of the operations in `rest` can observe the writes in `gone`."""
-    writes = [item.operation for item in gone if not _only_looks(item.operation)]
-    seen = _Seen([item.operation for item in rest]) if writes else None
-    return seen is None or all(seen.can_be_left_out(operation) for operation in writes)
+    writes = [item.operation for item in gone if not _is_read_only(item.operation)]
+    seen = _ObservedValues([item.operation for item in rest]) if writes else None
+    return seen is None or all(seen.can_be_omitted(operation) for operation in writes)

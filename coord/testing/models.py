@@ -49,7 +49,7 @@ class _Absent:
 ABSENT = _Absent()
 
 
-class Register:
+class RegisterModel:
     """Models a single key that supports put, get and delete. Revisions are ignored."""
 
     def initial(self) -> State:
@@ -75,7 +75,7 @@ class Register:
         return (value,)
 
 
-class ConfigKeys:
+class ConfigModel:
     """Models keys with revisions that support put, get, delete, compare-and-set and transactions.
 
     The state is (position, entries). `position` is the log index of the last write, or a lower bound for it, and each
@@ -177,7 +177,7 @@ def _value_found(operation: Operation) -> Hashable:
     return identity(operation.found.value) if isinstance(operation.found, Found) else ABSENT
 
 
-class Lock:
+class LockModel:
     """Models one exclusive lock. Tokens strictly increase, a `try_acquire` fails only if the lock is held, and only the
     holder can release it. A process's hold may expire at any time after its `EXPIRE` operation starts.
 
@@ -204,7 +204,7 @@ class Lock:
                 return None
             return (token or least) + 1, token, process
         if kind == HOLDER:
-            return self._look(state, token)
+            return self._step_holder_query(state, token)
         mine = held != -1 and holder == process and (held in (0, token) or (kind == EXPIRE and not token))
         if held == 0 and token and token < least - 1:
             mine = False
@@ -215,7 +215,7 @@ class Lock:
             return None
         return max(least, token + 1), -1, ""
 
-    def _look(self, state: State, token: int) -> State | None:
+    def _step_holder_query(self, state: State, token: int) -> State | None:
         least, held, holder = state
         if not token:
             return state if held == -1 else None

@@ -12,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
-from coord.testing.chance import stream
+from coord.testing.random_streams import stream
 from coord.testing.timeline import Timeline
 
 #: Maximum number of frames queued on a cut link. The oldest are dropped first.
@@ -22,7 +22,7 @@ Link = tuple[str, str]
 
 
 @dataclass(slots=True)
-class Conditions:
+class NetworkConditions:
     """The behavior of every link. Times are in seconds, and the other numbers are per-frame probabilities."""
 
     delay: float = 0.002
@@ -48,17 +48,17 @@ class Network:
     def __init__(
         self,
         seed: int,
-        conditions: Conditions,
+        conditions: NetworkConditions,
         timeline: Timeline,
         deliver: Callable[[str, str, bytes], None],
     ) -> None:
         self.conditions = conditions
         self.calm = False
-        self.sent = self.lost = self.doubled = self.damaged = self.clogs = 0
+        self.sent = self.lost = self.duplicated = self.damaged = self.clogs = 0
         self._seed = seed
         self._timeline = timeline
         self._deliver = deliver
-        self._chances: dict[Link, random.Random] = {}
+        self._rngs: dict[Link, random.Random] = {}
         #: When the last frame of each link arrives, so that no later one arrives before it.
         self._arrivals: dict[Link, float] = {}
         self._cut: set[Link] = set()
@@ -73,9 +73,9 @@ class Network:
         later frames."""
         link = (source, target)
         conditions, timeline = self.conditions, self._timeline
-        rng = self._chances.get(link)
+        rng = self._rngs.get(link)
         if rng is None:
-            rng = self._chances[link] = stream(self._seed, "link", source, target)
+            rng = self._rngs[link] = stream(self._seed, "link", source, target)
         chance = rng.random
         loss, duplicate, late, jitter, second, held, damage = [chance() for _ in range(7)]
         self.sent += 1
@@ -99,7 +99,7 @@ class Network:
                 frame = frame[: bit // 8] + bytes([frame[bit // 8] ^ (1 << bit % 8)]) + frame[bit // 8 + 1 :]
         timeline.at(arrival, self._arrive, link, frame, self._resets[link])
         if not self.calm and duplicate < conditions.duplicate:
-            self.doubled += 1
+            self.duplicated += 1
             arrival += (conditions.delay + conditions.jitter) * 5 * second
             timeline.at(arrival, self._arrive, link, frame, self._resets[link])
 
@@ -137,9 +137,9 @@ class Network:
 
     def heal(self) -> None:
         self._clogged.clear()
-        self.mend(sorted(self._cut))
+        self.restore(sorted(self._cut))
 
-    def mend(self, links: Iterable[Link]) -> None:
+    def restore(self, links: Iterable[Link]) -> None:
         """Restore the given links after a cut, and deliver any frames that were queued on them."""
         for link in links:
             self._cut.discard(link)
@@ -155,13 +155,13 @@ class Network:
         return 2 * conditions.delay + conditions.jitter + second + late + self._longest_clog
 
     @property
-    def whole(self) -> bool:
+    def is_intact(self) -> bool:
         return not self._cut and not self._clogged
 
     def is_cut(self, source: str, target: str) -> bool:
         return (source, target) in self._cut
 
-    def both_ways(self, one: str, other: str) -> bool:
+    def is_connected(self, one: str, other: str) -> bool:
         return (one, other) not in self._cut and (other, one) not in self._cut
 
 

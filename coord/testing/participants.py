@@ -35,7 +35,7 @@ _PAUSE_STEPS = 16
 _FAULTS = ("the coordinator dies", "the coordinator is paused", "the connection is lost", "the group is out of reach")
 
 
-class Watched:
+class HookedParticipant:
     """A participant that calls `hook("before NAME")` and `hook("after NAME")` around each of its methods."""
 
     def __init__(self, participant: Any, hook: Callable[[str], None]) -> None:
@@ -73,7 +73,7 @@ def check_participant(
     belongs to this call.
     """
     with _event_loop() as wait:
-        kit = _Kit(
+        kit = _ParticipantChecker(
             _blocking(connect, "connect", wait),
             _blocking(write, "write", wait),
             _blocking(read, "read", wait),
@@ -88,7 +88,7 @@ def check_participant(
             group.leader()
             group["b"].transactions.register(_NAME, connect=kit.connect_for_recovery, mode=mode)
             group.run(_GRACE)
-            kit.check_plainly(group)
+            kit.check_without_faults(group)
             outcomes = [
                 kit.check(group, f"{when} {call}", fault)
                 for call, when, fault in product(calls, ("before", "after"), _FAULTS)
@@ -117,7 +117,7 @@ def _blocking(fn: Callable[..., Any], parameter: str, wait: Await) -> Callable[.
     return lambda *arguments: check_result(wait(fn(*arguments)), what)
 
 
-class _Outcome(NamedTuple):
+class _FaultOutcome(NamedTuple):
     """The outcome of a transaction into which a fault was injected."""
 
     where: str
@@ -128,7 +128,7 @@ class _Outcome(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Kit:
+class _ParticipantChecker:
     connect: Callable[[], Any]
     write: Callable[[Any, str], object]
     read: Callable[[Any, str], object]
@@ -149,9 +149,9 @@ class _Kit:
             self.wait(connection.close())
 
     @contextmanager
-    def connect_for_recovery(self) -> Iterator[Watched]:
+    def connect_for_recovery(self) -> Iterator[HookedParticipant]:
         with self.connected() as connection:
-            yield Watched(self.adapt(connection), self.recovery_steps.add)
+            yield HookedParticipant(self.adapt(connection), self.recovery_steps.add)
 
     def has(self, key: str) -> bool:
         with self.connected() as connection:
@@ -164,17 +164,17 @@ class _Kit:
         """Check the participant's identity, and how it handles an unknown transaction. Return its guarantee."""
         with self.connected() as one, self.connected() as other:
             first, second = (Branch(_NAME, self.adapt(connection)) for connection in (one, other))
-            _demand(first.key == second.key, "two connections to one resource have different identities")
+            _require(first.key == second.key, "two connections to one resource have different identities")
             never = first.xid(secrets.token_hex(8))
             if first.guarantee == MARKABLE:
-                _demand(not first.table.decide(never.gtrid), "an unmarked transaction is reported as committed")
-                _demand(never.gtrid not in first.table.marked(), 'marked() returned an "abort" row for deletion')
+                _require(not first.table.decide(never.gtrid), "an unmarked transaction is reported as committed")
+                _require(never.gtrid not in first.table.marked(), 'marked() returned an "abort" row for deletion')
             else:
                 first.participant.tpc_commit(never)
                 first.participant.tpc_rollback(never)
         return first.guarantee
 
-    def check_plainly(self, group: Group) -> None:
+    def check_without_faults(self, group: Group) -> None:
         """Check that one connection is reusable after each way of ending a transaction."""
         with self.connected() as connection:
             for end in ("rollback", "plain commit", "failed requirement", "commit"):
@@ -187,11 +187,11 @@ class _Kit:
                     elif end != "plain commit":
                         (tx.require_empty if end == "commit" else tx.require_exists)(key)
                 there = self.has(key)
-                _demand(
+                _require(
                     there == end.endswith("commit"), f"after a {end} the write is {'there' if there else 'missing'}"
                 )
 
-    def check(self, group: Group, step: str, fault: str) -> _Outcome:
+    def check(self, group: Group, step: str, fault: str) -> _FaultOutcome:
         """Run a transaction with `fault` at `step`, let recovery finish it, and verify the outcome."""
         key, where, reached, lost = secrets.token_hex(8), f"{fault} {step}", False, False
         reported: bool | None = True
@@ -209,17 +209,17 @@ class _Kit:
 
             try:
                 with group["a"].transaction() as tx:
-                    tx.enlist(Watched(self.adapt(connection), hook), name=_NAME)
+                    tx.enlist(HookedParticipant(self.adapt(connection), hook), name=_NAME)
                     self.write(connection, key)
                     tx.put(key, True)
             except (TransactionAborted, TransactionInDoubt) as error:
-                _demand(reached, f"{where}: the transaction failed before that step: {error}")
+                _require(reached, f"{where}: the transaction failed before that step: {error}")
                 reported = False if isinstance(error, TransactionAborted) else None
         group.heal()
         if group["a"] not in group.running:
             group.restart("a")
         group["a"].config.get(key, None, linearizable=True, timeout=_RECOVERY_SECONDS)  # waits until it has a leader
-        outcome = _Outcome(where, tx.id, key, reported)
+        outcome = _FaultOutcome(where, tx.id, key, reported)
         with self.connected() as observer:
             for _ in range(round(_RECOVERY_SECONDS / _GRACE)):
                 if not group["b"].transactions.in_doubt() and tx.id not in self.prepared(observer):
@@ -228,17 +228,17 @@ class _Kit:
         self.verify(group, [outcome])
         return outcome
 
-    def verify(self, group: Group, outcomes: list[_Outcome]) -> None:
+    def verify(self, group: Group, outcomes: list[_FaultOutcome]) -> None:
         in_doubt = group["b"].transactions.in_doubt()
         with self.connected() as connection:
             prepared = self.prepared(connection)
             for where, id, key, reported in outcomes:
-                _demand(not in_doubt, f"{where}: the transaction is still in doubt")
-                _demand(id not in prepared, f"{where}: the transaction's branch is still prepared")
+                _require(not in_doubt, f"{where}: the transaction is still in doubt")
+                _require(id not in prepared, f"{where}: the transaction's branch is still prepared")
                 in_map = group["b"].config.get(key, False, linearizable=True)
                 only = "config map" if in_map else "resource"
-                _demand(in_map == bool(self.read(connection, key)), f"{where}: only the {only} has the write")
-                _demand(reported in (None, in_map), f"{where}: the caller got the wrong outcome")
+                _require(in_map == bool(self.read(connection, key)), f"{where}: only the {only} has the write")
+                _require(reported in (None, in_map), f"{where}: the caller got the wrong outcome")
 
     def cause(self, fault: str, group: Group) -> bool:
         """Inject the fault, and return whether the fault also closes the connection."""
@@ -261,6 +261,6 @@ class _Kit:
                 return
 
 
-def _demand(condition: bool, otherwise: str) -> None:
+def _require(condition: bool, otherwise: str) -> None:
     if not condition:
         raise AssertionError(otherwise)

@@ -20,10 +20,10 @@ from coord.options import Options
 from coord.raft.batch import Batch
 from coord.raft.messages import Command, InstallSnapshot
 from coord.storage.directory import open_directory
-from coord.testing.chance import stream
 from coord.testing.disk import DATA, SimDisk, SimStorage
-from coord.testing.hardware import Hardware, Start
+from coord.testing.hardware import Hardware, StartArguments
 from coord.testing.network import Network
+from coord.testing.random_streams import stream
 from coord.testing.timeline import Timeline
 from coord.transports.base import Arrival, PeerEvent
 from coord.wire.frame import Identity, fingerprint
@@ -40,34 +40,34 @@ class Crash(BaseException):
 class Watcher:
     """Receives a callback for every action of a member, as it happens. The methods of this base class do nothing."""
 
-    def started(self, process: Process) -> None:
+    def started(self, process: SimProcess) -> None:
         """Called after the process has recovered."""
 
-    def before_step(self, process: Process, sender: str, message: AnyMessage) -> None:
+    def before_step(self, process: SimProcess, sender: str, message: AnyMessage) -> None:
         """Called before the process handles a message."""
 
-    def after_step(self, process: Process, sender: str, message: AnyMessage) -> None:
+    def after_step(self, process: SimProcess, sender: str, message: AnyMessage) -> None:
         """Called after the process has handled a message."""
 
-    def before_command(self, process: Process, command: Command) -> None:
+    def before_command(self, process: SimProcess, command: Command) -> None:
         """Called before the process executes a command of its Raft core, once all earlier input has been handled."""
 
-    def sending(self, process: Process, to: str, message: AnyMessage) -> None:
+    def sending(self, process: SimProcess, to: str, message: AnyMessage) -> None:
         """Called when the process sends a message."""
 
-    def after_disk(self, process: Process) -> None:
+    def after_disk(self, process: SimProcess) -> None:
         """Called after the process has checked the progress of its disk."""
 
-    def applied(self, process: Process, batch: Batch) -> None:
+    def applied(self, process: SimProcess, batch: Batch) -> None:
         """Called after the process has applied `batch`."""
 
-    def installed(self, process: Process, command: InstallSnapshot) -> None:
+    def installed(self, process: SimProcess, command: InstallSnapshot) -> None:
         """Called after the process has installed a snapshot."""
 
-    def settling(self, process: Process, sequence: int, reply: Any) -> None:
+    def settling(self, process: SimProcess, sequence: int, reply: Any) -> None:
         """Called when the process receives the reply to a command from its own session."""
 
-    def after_turn(self, process: Process) -> None:
+    def after_iteration(self, process: SimProcess) -> None:
         """Called at the end of each loop iteration."""
 
 
@@ -100,7 +100,7 @@ class WatchedInbox(Inbox):
 
     def _watched(self, step: Callable[[Identity, Any], None], sender: Identity, message: AnyMessage) -> None:
         process = self._replica.process
-        process.hears = sender
+        process.current_sender = sender
         process.watcher.before_step(process, sender.name, message)
         step(sender, message)
         process.watcher.after_step(process, sender.name, message)
@@ -111,7 +111,7 @@ class WatchedReplica(Replica):
 
     applier_class = WatchedApplier
     inbox_class = WatchedInbox
-    process: Process
+    process: SimProcess
 
     def _look_at_disk(self) -> None:
         super()._look_at_disk()
@@ -119,8 +119,8 @@ class WatchedReplica(Replica):
 
     def _perform(self, command: Command) -> None:
         process = self.process
-        process.burn()
-        process.say_command(command)
+        process.count_down()
+        process.trace_command(command)
         process.watcher.before_command(process, command)
         super()._perform(command)
         if type(command) is InstallSnapshot:
@@ -132,14 +132,14 @@ class WatchedReplica(Replica):
         super().send(to, message)
 
 
-class Surroundings(Protocol):
+class ProcessEnvironment(Protocol):
     """The interface that a process needs from its simulation."""
 
     seed: int
     group: str
     epoch: int
     members: dict[str, str]
-    starts: dict[str, Start]
+    starts: dict[str, StartArguments]
     disks: dict[str, SimDisk]
     hardware: Hardware
     timeline: Timeline
@@ -158,25 +158,25 @@ class Surroundings(Protocol):
 
     def time_of(self, name: str, local: float) -> float: ...
 
-    def want_turn(self, process: Process, at: float) -> None: ...
+    def schedule_iteration(self, process: SimProcess, at: float) -> None: ...
 
-    def plan_sync(self, process: Process) -> None: ...
+    def plan_sync(self, process: SimProcess) -> None: ...
 
-    def doubt(self, process: Process, place: str, patience: float) -> None: ...
+    def probe(self, process: SimProcess, place: str, timeout: float) -> None: ...
 
-    def background(self, process: Process, task: Callable[[], Callable[[], None]]) -> None: ...
+    def background(self, process: SimProcess, task: Callable[[], Callable[[], None]]) -> None: ...
 
-    def say_command(self, process: Process, command: Command) -> None: ...
+    def trace_command(self, process: SimProcess, command: Command) -> None: ...
 
 
-class Process:
+class SimProcess:
     """A simulated process, from its start until it crashes or stops itself. `Simulation` can then start a new process
     on the same disk."""
 
     #: Whether a pause simulates an application that holds the GIL instead of a SIGSTOP. libzmq then still handshakes.
     busy = False
 
-    def __init__(self, simulation: Surroundings, name: str, life: int, fuse: int = -1) -> None:
+    def __init__(self, simulation: ProcessEnvironment, name: str, start_number: int, crash_countdown: int = -1) -> None:
         """Recover the state from disk. Like a real node, this may raise StorageError, IdentityError or
         ConfigurationError. It raises Crash if a simulated crash occurs."""
         self.simulation = simulation
@@ -189,12 +189,12 @@ class Process:
         self.peers: dict[str, str] = {}
         self._formatted = False
         #: The sender of the message that is being handled.
-        self.hears: Identity | None = None
-        self.life, self.dead = life, False
+        self.current_sender: Identity | None = None
+        self.start_number, self.dead = start_number, False
         #: Until when the process is stopped (SIGSTOP), in the simulation's time.
         self.paused_until = 0.0
         #: The number of commands and file operations until a crash. Negative if no crash is scheduled.
-        self.fuse = fuse
+        self.crash_countdown = crash_countdown
         self.inbox: deque[Arrival] = deque()
         self.events: list[PeerEvent] = []
         self.reads: list[Read] = []
@@ -207,7 +207,7 @@ class Process:
         self._handing_over = False
         #: The time of the next loop iteration, on the local clock.
         self.due_local = 0.0
-        self.rng = stream(simulation.seed, "process", name, life)
+        self.rng = stream(simulation.seed, "process", name, start_number)
         self.disk: SimDisk = simulation.disks[name]
         self.disk.before = self._file_operation
         self.storage = self._open()
@@ -237,11 +237,11 @@ class Process:
             seeds=self.start.seeds and self.start.seeds.kept_in(self._directory),
             wall_clock=lambda: simulation.wall_time(self.name),
         )
-        self.replica.service.reply, self.replica.peer_news.doubt = self._reply, self._doubt
+        self.replica.service.reply, self.replica.peer_news.doubt = self._reply, self._probe
 
     def _open(self) -> SimStorage:
         simulation, hardware = self.simulation, self.simulation.hardware
-        mint_from = stream(simulation.seed, "mint", self.name, self.life)
+        mint_from = stream(simulation.seed, "mint", self.name, self.start_number)
 
         def mint() -> int:
             return mint_from.getrandbits(64) or 1
@@ -267,7 +267,7 @@ class Process:
             mint=mint,
             segment_bytes=hardware.segment_bytes,
             inline=not hardware.sync_time,
-            ask=lambda: simulation.plan_sync(self),
+            request_sync=lambda: simulation.plan_sync(self),
         )
         storage.on_progress(self._disk_progressed)
         return storage
@@ -310,7 +310,7 @@ class Process:
         self.wake()
 
     def wake(self) -> None:
-        self.simulation.want_turn(self, self.simulation.timeline.now)
+        self.simulation.schedule_iteration(self, self.simulation.timeline.now)
 
     def _disk_progressed(self) -> None:
         """Wake the process if it needs to handle its disk's progress, as the real loop does."""
@@ -323,7 +323,7 @@ class Process:
     def receive(self, source: str, frame: bytes) -> None:
         self.inbox.append((source.encode(), frame))
 
-    def told(self, kind: str, place: str, why: str = "") -> None:
+    def queue_peer_event(self, kind: str, place: str, why: str = "") -> None:
         """Queue a peer event about the process at `place`."""
         place_at = self.simulation.place_at
         self.events += [
@@ -333,7 +333,7 @@ class Process:
     # -----------------------------------------------------------------------------------------------------------------
     # One loop iteration.
 
-    def turn(self) -> None:
+    def iterate(self) -> None:
         """Run one loop iteration. Raises Crash when the countdown to a scheduled crash reaches zero."""
         if self.calls:
             self.replica.enqueue(self.proposals)
@@ -346,7 +346,7 @@ class Process:
         proposals, self.proposals = self.proposals, []
         reads, self.reads = self.reads, []
         self.due_local = self.replica.turn(self.local(), frames, events, proposals, reads)
-        self.watcher.after_turn(self)
+        self.watcher.after_iteration(self)
         if self.leaving_until is not None and self.failure is None and self._has_left(self.leaving_until):
             self.replica.end(ClosedError(f"member {self.name!r} has been stopped"))
             self.storage.close()
@@ -377,23 +377,23 @@ class Process:
         """The error with which the replica stopped itself, if any."""
         return self.replica.failure
 
-    def burn(self) -> None:
+    def count_down(self) -> None:
         self.check_alive()
-        if self.fuse == 0:
+        if self.crash_countdown == 0:
             raise Crash
-        self.fuse -= self.fuse > 0
+        self.crash_countdown -= self.crash_countdown > 0
 
     def check_alive(self) -> None:
         """Raise Crash if a watcher has killed the process during this loop iteration."""
         if self.dead:
             raise Crash
 
-    def say_command(self, command: Command) -> None:
+    def trace_command(self, command: Command) -> None:
         if self.simulation.trace is not None:
-            self.simulation.say_command(self, command)
+            self.simulation.trace_command(self, command)
 
     def _file_operation(self, kind: str) -> None:
-        self.burn()
+        self.count_down()
 
     def _send(self, to: str, frame: bytes) -> bool:
         place = self.simulation.place_at(self.peers.get(to, ""))
@@ -406,10 +406,10 @@ class Process:
         self.simulation.network.send(self.name, route.decode(), frame)
         return True
 
-    def _doubt(self, peer: str, patience: float) -> None:
+    def _probe(self, peer: str, timeout: float) -> None:
         place = self.simulation.place_at(self.peers.get(peer, ""))
         if place is not None:
-            self.simulation.doubt(self, place, patience)
+            self.simulation.probe(self, place, timeout)
 
     def _set_peers(self, addresses: Mapping[str, str]) -> None:
         self.peers = dict(addresses)

@@ -27,9 +27,9 @@ QUICK = Options(heartbeat=0.05, election_timeout=(0.3, 0.6), session_ttl=2.0, fs
 GROUP = "testing"
 _DIRECTORY = "/data"
 #: Seconds to wait for a member's thread to respond. A thread that hangs for longer is abandoned.
-_PATIENCE = 5.0
+_THREAD_TIMEOUT = 5.0
 #: A condition may become true although no member does anything, so it is checked at least this often.
-_LOOK_AGAIN_SECONDS = 0.1
+_POLL_SECONDS = 0.1
 
 
 def addresses(names: Sequence[str]) -> dict[str, str]:
@@ -111,19 +111,19 @@ class Disk:
 class GroupTransport(MemoryTransport):
     """A transport that can pause the member's thread, by blocking the call that the thread makes in every iteration."""
 
-    def __init__(self, network: MemoryNetwork, name: str, turned: Callable[[], None]) -> None:
+    def __init__(self, network: MemoryNetwork, name: str, on_iteration: Callable[[], None]) -> None:
         super().__init__(network, name, clock)
-        self._turned = turned
+        self._on_iteration = on_iteration
         self._gate = threading.Condition()
-        self._paused = self._standing = self._dead = False
+        self._paused = self._blocked = self._dead = False
 
     def receive(self, limit: int) -> list[Arrival]:
         with self._gate:
             while self._paused:
-                self._standing = True
+                self._blocked = True
                 self._gate.notify_all()
                 self._gate.wait()
-            self._standing = False
+            self._blocked = False
             dead = self._dead
         return [] if dead else super().receive(limit)
 
@@ -131,12 +131,12 @@ class GroupTransport(MemoryTransport):
         return [] if self._dead else super().events()
 
     def poll(self, timeout: float) -> None:
-        self._turned()
+        self._on_iteration()
         super().poll(timeout)
 
     def close(self) -> None:
         super().close()
-        self._turned()
+        self._on_iteration()
 
     def pause(self) -> bool:
         """Pause the member's thread. Return False if the thread does not respond, because it is hung or has exited."""
@@ -144,7 +144,7 @@ class GroupTransport(MemoryTransport):
             self._paused = True
         self.wake()
         with self._gate:
-            return self._gate.wait_for(lambda: self._standing, _PATIENCE)
+            return self._gate.wait_for(lambda: self._blocked, _THREAD_TIMEOUT)
 
     def resume(self) -> None:
         with self._gate:
@@ -160,13 +160,13 @@ class GroupTransport(MemoryTransport):
 class RealBackend(MemberBackend):
     """An in-memory member that uses no sockets or files."""
 
-    def __init__(self, node: Node, world: RealWorld) -> None:
-        peers = addresses(world.names)
+    def __init__(self, node: Node, runtime: RealTimeRuntime) -> None:
+        peers = addresses(runtime.names)
         config = MemberConfig(
             name=node.name, bind=peers[node.name], peers=peers, group=GROUP, options=node.options, registry=None
         )
         super().__init__(node, config)
-        self._world = world
+        self._runtime = runtime
         self.network: GroupTransport | None = None
 
     def _open_directory(self) -> DataDirectory:
@@ -176,16 +176,16 @@ class RealBackend(MemberBackend):
             name=self.name,
             fingerprint=self._fingerprint,
             mint=lambda: random.SystemRandom().getrandbits(64) or 1,
-            files=self._world.disks[self.name],
+            files=self._runtime.disks[self.name],
         )
 
     def _transport(self) -> GroupTransport:
-        self.network = GroupTransport(self._world.network, self.name, self._world.turned)
+        self.network = GroupTransport(self._runtime.network, self.name, self._runtime.on_iteration)
         return self.network
 
 
-class RealWorld:
-    """Implements `coord.testing.group.World`."""
+class RealTimeRuntime:
+    """Implements `coord.testing.group.GroupRuntime`."""
 
     virtual = False
 
@@ -195,14 +195,14 @@ class RealWorld:
         self.network = MemoryNetwork(seed)
         self.disks = {name: Disk() for name in names}
         self._members: dict[str, RealBackend] = {}
-        self._began = clock()
+        self._started_at = clock()
         self._changed = threading.Condition()
         #: The number of loop iterations that members have run while a caller was in `wait`.
-        self._turns = 0
+        self._iterations = 0
         self._waiting = 0
 
     def now(self) -> float:
-        return clock() - self._began
+        return clock() - self._started_at
 
     def start(self, name: str) -> Node:
         node = Node(name, group=GROUP, options=self.options[name])
@@ -229,11 +229,11 @@ class RealWorld:
 
         transport.die()
         try:
-            loop.call(end, _PATIENCE)
+            loop.call(end, _THREAD_TIMEOUT)
         except CoordError:
             # The member has just ended, or its thread hangs: the next process finds what was written so far.
             self.disks[name] = self.disks[name].image()
-        member.stop(_PATIENCE)
+        member.stop(_THREAD_TIMEOUT)
 
     def pause(self, name: str) -> bool:
         transport = self._members[name].network
@@ -260,11 +260,11 @@ class RealWorld:
     def set_conditions(self, *, loss: float, delay: float) -> None:
         self.network.set_faults(LinkFaults(delay=delay, loss=loss))
 
-    def turned(self) -> None:
+    def on_iteration(self) -> None:
         """Wake the callers of `wait`. A member's thread calls this after each loop iteration."""
         if self._waiting:
             with self._changed:
-                self._turns += 1
+                self._iterations += 1
                 self._changed.notify_all()
 
     def wait(self, condition: Callable[[], object], seconds: float) -> bool:
@@ -275,15 +275,15 @@ class RealWorld:
             self._waiting += 1
         try:
             while True:
-                seen = self._turns
+                seen = self._iterations
                 if condition():
                     return True
                 left = deadline - clock()
                 if left <= 0:
                     return False
                 with self._changed:
-                    if self._turns == seen:
-                        self._changed.wait(min(left, _LOOK_AGAIN_SECONDS))
+                    if self._iterations == seen:
+                        self._changed.wait(min(left, _POLL_SECONDS))
         finally:
             with self._changed:
                 self._waiting -= 1
@@ -300,6 +300,6 @@ class RealWorld:
                 threads.append(threading.Thread(target=self._end, args=(name, closed), daemon=True))
         for thread in threads:
             thread.start()
-        deadline = clock() + 4 * _PATIENCE
+        deadline = clock() + 4 * _THREAD_TIMEOUT
         for thread in threads:
             thread.join(max(0.0, deadline - clock()))

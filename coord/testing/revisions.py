@@ -40,14 +40,14 @@ from coord.testing.history import (
     Operation,
     identity,
 )
-from coord.testing.known_log import KnownLog, nobody_else
+from coord.testing.known_log import KnownLog, never_vanishes
 
 
 def check_revisions(
     operations: Iterable[Operation],
     changes: Iterable[Change] | None = None,
     *,
-    may_vanish: Callable[[str], bool] = nobody_else,
+    may_vanish: Callable[[str], bool] = never_vanishes,
 ) -> Report:
     """Run all checks of this module. The config map must start empty.
 
@@ -130,7 +130,7 @@ class _Floor:
         self._position = position
         return self.place
 
-    def stands(self, operation: Operation, place: int) -> None:
+    def record(self, operation: Operation, place: int) -> None:
         """Record that every operation that starts after `operation` returns must observe at least position `place`."""
         self._places[operation] = place
 
@@ -145,25 +145,25 @@ def _check_order(operations: list[Operation], log: KnownLog, report: Report) -> 
         if operation.kind == LOOK:
             # A local read may be stale, but the state that it observed was committed.
             if isinstance(operation.found, Found):
-                floor.stands(operation, operation.found.revision)
+                floor.record(operation, operation.found.revision)
         elif operation.outcome == CONFLICT or operation.kind == GET:
             if operation.outcome not in (OK, CONFLICT):
                 continue
-            stands, missed = _place(log, operation, place)
-            floor.stands(operation, stands)
+            observed, missed = _place(log, operation, place)
+            floor.record(operation, observed)
             if missed:
                 _report_missed(operation, missed, floor, log, report)
-            _check_served(operation, stands, report)
+            _check_served(operation, observed, report)
         elif revision := log.place_of(operation):
-            floor.stands(operation, revision)
+            floor.record(operation, revision)
             if place >= revision:
                 _report_disorder(operation, revision, floor, report)
 
 
-def _check_served(operation: Operation, stands: int, report: Report) -> None:
-    if operation.at and stands > operation.at:
+def _check_served(operation: Operation, observed: int, report: Report) -> None:
+    if operation.at and observed > operation.at:
         report.add(
-            FUTURE_READ, f"revision {stands} was read from a replica that was at index {operation.at}", [operation]
+            FUTURE_READ, f"revision {observed} was read from a replica that was at index {operation.at}", [operation]
         )
 
 
@@ -209,16 +209,18 @@ def _check_sessions(operations: list[Operation], log: KnownLog, report: Report) 
             place = floor.advance(operation.invoked)
             if operation.kind not in (LOOK, GET):
                 # Conflicts come from the leader, so they imply nothing about the local copy.
-                floor.stands(operation, log.place_of(operation))
+                floor.record(operation, log.place_of(operation))
             elif operation.outcome == OK:
-                stands, missed = _place(log, operation, place)
-                floor.stands(operation, stands)
+                observed, missed = _place(log, operation, place)
+                floor.record(operation, observed)
                 if operation.kind == LOOK:
-                    _check_look(operation, stands, missed, floor, log, report)
+                    _check_local_read(operation, observed, missed, floor, log, report)
 
 
-def _check_look(operation: Operation, stands: int, missed: int, floor: _Floor, log: KnownLog, report: Report) -> None:
-    _check_served(operation, stands, report)
+def _check_local_read(
+    operation: Operation, observed: int, missed: int, floor: _Floor, log: KnownLog, report: Report
+) -> None:
+    _check_served(operation, observed, report)
     if not missed:
         return
     author, witness = log.author(missed), floor.witness
@@ -289,15 +291,15 @@ def _check_deletes(operations: list[Operation], log: KnownLog, report: Report) -
 def _check_versions(operations: list[Operation], log: KnownLog, report: Report) -> None:
     """Check each key's `created` revision and its `version`, the number of puts since then. Some puts may be
     unknown."""
-    told: dict[str, dict[int, tuple[Found, Operation]]] = defaultdict(dict)
+    reported: dict[str, dict[int, tuple[Found, Operation]]] = defaultdict(dict)
     for operation in operations:
         found = operation.found
         if isinstance(found, Found) and found.revision and (found.created or found.version):
-            known, first = told[operation.key].setdefault(found.revision, (found, operation))
+            known, first = reported[operation.key].setdefault(found.revision, (found, operation))
             if _differ(known.created, found.created) or _differ(known.version, found.version):
                 text = f"{operation.key} at {found.revision} was reported with inconsistent metadata"
                 report.add(WRONG_VERSION, text, [first, operation])
-    for key, by_revision in told.items():
+    for key, by_revision in reported.items():
         before: Found | None = None
         for revision in sorted(by_revision):
             found, operation = by_revision[revision]
@@ -321,7 +323,7 @@ def _wrong_version(log: KnownLog, key: str, found: Found, before: Found | None) 
         if 0 < deleted < revision:
             return f"the key was reportedly created at revision {created}, but it was deleted at revision {deleted}"
         puts = log.count_changes(key, created, revision)
-        if version and (version < puts or (log.is_whole and version != puts)):
+        if version and (version < puts or (log.is_complete and version != puts)):
             return f"the key has version {version}, but {puts} puts are known since its creation at revision {created}"
         last = log.last_change(key, created - 1)
         if last and not log.is_deleted(key, last) and not log.may_be_deleted(key):

@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from coord.errors import CoordError
 from coord.options import Options
 from coord.raft.messages import Command
-from coord.testing.chance import stream
 from coord.testing.describe import describe_command, describe_message
 from coord.testing.disk import SimDisk
-from coord.testing.hardware import Clock, Hardware, Start, address_of
-from coord.testing.network import Conditions, Link, Network
-from coord.testing.process import Crash, Process, Watcher
+from coord.testing.hardware import Clock, Hardware, StartArguments, address_of
+from coord.testing.network import Link, Network, NetworkConditions
+from coord.testing.process import Crash, SimProcess, Watcher
+from coord.testing.random_streams import stream
 from coord.testing.timeline import Timeline
 from coord.transports.base import GONE, PAUSED, PROCESS_PAUSED, UNREACHABLE
 from coord.transports.pause_check import UNANSWERED
@@ -43,7 +43,7 @@ class Simulation:
         names: Sequence[str],
         options: Mapping[str, Options],
         *,
-        conditions: Conditions | None = None,
+        conditions: NetworkConditions | None = None,
         hardware: Hardware | None = None,
         rates: Mapping[str, float] | None = None,
         notice: float = 1.0,
@@ -66,40 +66,40 @@ class Simulation:
         self.addresses = {name: address_of(name) for name in self.names}
         #: Which member's processes run at each place, and what they are started with.
         self.members = {name: name for name in self.names}
-        self.starts = {name: Start(self.addresses) for name in self.names}
+        self.starts = {name: StartArguments(self.addresses) for name in self.names}
         self.timeline = Timeline()
-        conditions = conditions if conditions is not None else Conditions()
+        conditions = conditions if conditions is not None else NetworkConditions()
         self.network = Network(seed, conditions, self.timeline, self._arrived)
         self.disks: dict[str, SimDisk] = {}
         self.clocks: dict[str, Clock] = {}
         #: The newest process at each place, dead or alive.
-        self.processes: dict[str, Process] = {}
-        self.lives: dict[str, int] = {}
+        self.processes: dict[str, SimProcess] = {}
+        self.start_counts: dict[str, int] = {}
         self.crashes = 0
         self._notice = notice
         self._stalled_until: dict[str, float] = {}
         #: The time of the next scheduled loop iteration at each place.
-        self._turns: dict[str, float] = {}
-        self._disk_chances: dict[str, random.Random] = {}
-        self._turn_chances: dict[str, random.Random] = {}
-        self._crash_chance = stream(seed, "crash leaves")
+        self._next_iteration_at: dict[str, float] = {}
+        self._disk_rngs: dict[str, random.Random] = {}
+        self._iteration_rngs: dict[str, random.Random] = {}
+        self._crash_rng = stream(seed, "crash leaves")
         for name in self.names:
-            self._furnish(name, (rates or {}).get(name, 1.0))
+            self._init_place(name, (rates or {}).get(name, 1.0))
 
-    def add_place(self, place: str, member: str, options: Options, start: Start, rate: float = 1.0) -> None:
+    def add_place(self, place: str, member: str, options: Options, start: StartArguments, rate: float = 1.0) -> None:
         """Add a simulated machine (a place) with an empty disk for `member`, without starting its process."""
         assert place not in self.members, place
         self.names = (*self.names, place)
         self.members[place], self.starts[place] = member, start
         self.options = {**self.options, place: options}
-        self._furnish(place, rate)
+        self._init_place(place, rate)
 
-    def _furnish(self, place: str, rate: float) -> None:
+    def _init_place(self, place: str, rate: float) -> None:
         seed = self.seed
         self.disks[place] = SimDisk()
         self.clocks[place] = Clock(rate, stream(seed, "clock", place).uniform(0, 1000))
-        self.lives[place], self._stalled_until[place] = 0, 0.0
-        self._disk_chances[place], self._turn_chances[place] = stream(seed, "sync", place), stream(seed, "turn", place)
+        self.start_counts[place], self._stalled_until[place] = 0, 0.0
+        self._disk_rngs[place], self._iteration_rngs[place] = stream(seed, "sync", place), stream(seed, "turn", place)
 
     def place_at(self, address: str) -> str | None:
         """Return the name of the simulated machine that has this address, or None."""
@@ -131,116 +131,116 @@ class Simulation:
 
     def jump(self, name: str, seconds: float) -> None:
         """Advance the clock of `name` abruptly, as happens when a machine resumes from an unnoticed suspend."""
-        self.say(name, f"its clock jumps {seconds:.2f} seconds ahead")
+        self.trace_event(name, f"its clock jumps {seconds:.2f} seconds ahead")
         self.clocks[name].offset += seconds
-        process = self.living(name)
+        process = self.live_process(name)
         if process is not None:
-            self.want_turn(process, self.timeline.now)
+            self.schedule_iteration(process, self.timeline.now)
 
     # -----------------------------------------------------------------------------------------------------------------
     # Members.
 
-    def alive(self) -> list[Process]:
+    def alive(self) -> list[SimProcess]:
         return [process for process in self.processes.values() if not process.dead]
 
-    def living(self, name: str) -> Process | None:
+    def live_process(self, name: str) -> SimProcess | None:
         process = self.processes.get(name)
         return process if process is not None and not process.dead else None
 
-    def start(self, name: str, *, fuse: int = -1) -> CoordError | None:
+    def start(self, name: str, *, crash_countdown: int = -1) -> CoordError | None:
         """Start a process on the simulated machine `name`, using its existing disk. Return the error if the process
-        could not start. `fuse` schedules a crash, as described for `Process.fuse`."""
-        assert self.living(name) is None, f"{name} is already running"
-        self.lives[name] += 1
-        self.say(name, f"starts (process {self.lives[name]})")
-        self._turns.pop(name, None)
+        could not start. `crash_countdown` schedules a crash, as described for `SimProcess.crash_countdown`."""
+        assert self.live_process(name) is None, f"{name} is already running"
+        self.start_counts[name] += 1
+        self.trace_event(name, f"starts (process {self.start_counts[name]})")
+        self._next_iteration_at.pop(name, None)
         try:
-            process = Process(self, name, self.lives[name], fuse)
+            process = SimProcess(self, name, self.start_counts[name], crash_countdown)
         except CoordError as error:
-            self.say(name, f"cannot start: {error}")
+            self.trace_event(name, f"cannot start: {error}")
             self.disks[name].restart()
             return error
         except Crash:
-            self.say(name, "crashes during startup")
+            self.trace_event(name, "crashes during startup")
             self.crashes += 1
-            self.disks[name] = self.disks[name].lose(self._crash_chance, power=True)
+            self.disks[name] = self.disks[name].lose(self._crash_rng, power=True)
             return None
         self.processes[name] = process
         self.watcher.started(process)
-        self.want_turn(process, self.timeline.now)
+        self.schedule_iteration(process, self.timeline.now)
         return None
 
     def kill(self, name: str, *, power: bool | None = None) -> None:
         """Kill the process. If `power` is true, its machine loses power and unsynced data may be lost. If `power` is
         None, the choice is random."""
-        process = self.living(name)
+        process = self.live_process(name)
         if process is None:
             return
         if power is None:
-            power = self._crash_chance.random() < 0.7
-        self.say(name, "its machine loses power" if power else "is killed")
+            power = self._crash_rng.random() < 0.7
+        self.trace_event(name, "its machine loses power" if power else "is killed")
         self.crashes += 1
-        self.buried(process, power=power)
+        self.process_ended(process, power=power)
 
-    def buried(self, process: Process, *, power: bool) -> None:
+    def process_ended(self, process: SimProcess, *, power: bool) -> None:
         """Handle the end of a process. Keep its disk for the next process, and notify the connected members."""
         name = process.name
         process.dead = True
-        self._turns.pop(name, None)
-        self.disks[name] = self.disks[name].lose(self._crash_chance, power=power)
+        self._next_iteration_at.pop(name, None)
+        self.disks[name] = self.disks[name].lose(self._crash_rng, power=power)
         for other in self.alive():
-            noticed = self._crash_chance.random() < self._notice
-            when = self._crash_chance.uniform(*_NOTICE_SECONDS)
-            if noticed and self.network.both_ways(name, other.name):
+            noticed = self._crash_rng.random() < self._notice
+            when = self._crash_rng.uniform(*_NOTICE_SECONDS)
+            if noticed and self.network.is_connected(name, other.name):
                 self.timeline.after(when, self._noticed, other.name, name)
 
     def _noticed(self, name: str, peer: str) -> None:
-        if self.living(peer) is None:
-            self.tell_gone(name, peer)
+        if self.live_process(peer) is None:
+            self.notify_gone(name, peer)
 
-    def tell_gone(self, name: str, peer: str) -> None:
+    def notify_gone(self, name: str, peer: str) -> None:
         """Notify `name` that the process of `peer` has died, whether or not that is true."""
-        process = self.living(name)
+        process = self.live_process(name)
         if process is not None:
-            self.say(name, f"is notified that the process of {peer} has died")
-            process.told(GONE, peer)
-            self.want_turn(process, self.timeline.now)
+            self.trace_event(name, f"is notified that the process of {peer} has died")
+            process.queue_peer_event(GONE, peer)
+            self.schedule_iteration(process, self.timeline.now)
 
     def pause(self, name: str, seconds: float, *, busy: bool = False) -> None:
         """Pause the process, as SIGSTOP does. With `busy`, simulate an application that holds the GIL instead."""
-        process = self.living(name)
+        process = self.live_process(name)
         if process is not None:
-            self.say(name, f"{'is kept busy' if busy else 'is paused'} for {seconds:.2f} seconds")
+            self.trace_event(name, f"{'is kept busy' if busy else 'is paused'} for {seconds:.2f} seconds")
             process.busy = busy
             process.paused_until = max(process.paused_until, self.timeline.now + seconds)
 
     def resume(self, name: str) -> None:
-        process = self.living(name)
+        process = self.live_process(name)
         if process is not None:
             process.paused_until = self.timeline.now
-            self.want_turn(process, self.timeline.now)
+            self.schedule_iteration(process, self.timeline.now)
 
-    def doubt(self, process: Process, place: str, patience: float) -> None:
+    def probe(self, process: SimProcess, place: str, timeout: float) -> None:
         """Simulate a liveness probe from `process` to the process on the simulated machine `place`."""
-        why = self._fate(process, place)
-        self.say(process.name, f"probes the process of {place}")
+        why = self._probe_result(process, place)
+        self.trace_event(process.name, f"probes the process of {place}")
         if why:
-            wait = patience if why == PROCESS_PAUSED else UNANSWERED * patience
-            self.timeline.after(wait / self.clocks[process.name].rate, self._tell_still, process, place, why)
+            wait = timeout if why == PROCESS_PAUSED else UNANSWERED * timeout
+            self.timeline.after(wait / self.clocks[process.name].rate, self._notify_unresponsive, process, place, why)
 
-    def _tell_still(self, process: Process, place: str, why: str) -> None:
+    def _notify_unresponsive(self, process: SimProcess, place: str, why: str) -> None:
         # A process that was paused itself cannot conclude anything from a missing response.
-        if not process.dead and process.paused_until <= self.timeline.now and self._fate(process, place) == why:
-            self.say(process.name, f"is notified that the process of {place} {why}")
-            process.told(PAUSED, place, why)
-            self.want_turn(process, self.timeline.now)
+        if not process.dead and process.paused_until <= self.timeline.now and self._probe_result(process, place) == why:
+            self.trace_event(process.name, f"is notified that the process of {place} {why}")
+            process.queue_peer_event(PAUSED, place, why)
+            self.schedule_iteration(process, self.timeline.now)
 
-    def _fate(self, process: Process, place: str) -> str:
+    def _probe_result(self, process: SimProcess, place: str) -> str:
         """Return the result of a probe from `process` to `place`, or "" if the peer accepts or refuses the
         connection."""
-        if not self.network.both_ways(process.name, place):
+        if not self.network.is_connected(process.name, place):
             return UNREACHABLE
-        other = self.living(place)
+        other = self.live_process(place)
         stopped = other is not None and other.paused_until > self.timeline.now and not other.busy
         return PROCESS_PAUSED if stopped else ""
 
@@ -248,34 +248,36 @@ class Simulation:
     # Loop iterations.
 
     def _arrived(self, target: str, source: str, frame: bytes) -> None:
-        process = self.living(target)
+        process = self.live_process(target)
         if self.trace is not None:
-            self._say_frame(target, source, frame, nobody=process is None)
+            self._trace_frame(target, source, frame, nobody=process is None)
         if process is not None:
             process.receive(source, frame)
-            delay = self.hardware.turn_delay
-            self.want_turn(process, self.timeline.now + (delay * self._turn_chances[target].random() if delay else 0))
+            delay = self.hardware.iteration_delay
+            self.schedule_iteration(
+                process, self.timeline.now + (delay * self._iteration_rngs[target].random() if delay else 0)
+            )
 
-    def want_turn(self, process: Process, at: float) -> None:
+    def schedule_iteration(self, process: SimProcess, at: float) -> None:
         """Schedule a loop iteration of `process` at the time `at`, or as soon as it is no longer paused."""
         at = max(at, process.paused_until, self.timeline.now)
-        planned = self._turns.get(process.name)
+        planned = self._next_iteration_at.get(process.name)
         if not process.dead and (planned is None or at < planned):
-            self._turns[process.name] = at
-            self.timeline.at(at, self._take_turn, process, at)
+            self._next_iteration_at[process.name] = at
+            self.timeline.at(at, self._run_iteration, process, at)
 
-    def _take_turn(self, process: Process, at: float) -> None:
-        if process.dead or self._turns.get(process.name) != at:
+    def _run_iteration(self, process: SimProcess, at: float) -> None:
+        if process.dead or self._next_iteration_at.get(process.name) != at:
             return
-        del self._turns[process.name]
+        del self._next_iteration_at[process.name]
         if process.paused_until > self.timeline.now:
-            self.want_turn(process, process.paused_until)
+            self.schedule_iteration(process, process.paused_until)
             return
         for task in process.parked:
             self.timeline.at(self.timeline.now, self._background, process, task)
         process.parked.clear()
         try:
-            process.turn()
+            process.iterate()
         except Crash:
             self.kill(process.name)
             return
@@ -283,19 +285,21 @@ class Simulation:
             self.stopped(process)
             return
         late = self.hardware.timer_delay
-        self.want_turn(process, process.due() + (late * self._turn_chances[process.name].random() if late else 0))
+        self.schedule_iteration(
+            process, process.due() + (late * self._iteration_rngs[process.name].random() if late else 0)
+        )
 
-    def stopped(self, process: Process) -> None:
+    def stopped(self, process: SimProcess) -> None:
         """Handle a process that has stopped itself while its machine keeps running."""
-        self.say(process.name, f"has stopped itself: {process.failure}")
-        self.buried(process, power=False)
+        self.trace_event(process.name, f"has stopped itself: {process.failure}")
+        self.process_ended(process, power=False)
 
-    def background(self, process: Process, task: Callable[[], Callable[[], None]]) -> None:
+    def background(self, process: SimProcess, task: Callable[[], Callable[[], None]]) -> None:
         """Run `task` later, as a background thread of the process would, unless the process dies first."""
-        delay = self.hardware.snapshot_time * self._disk_chances[process.name].random()
+        delay = self.hardware.snapshot_time * self._disk_rngs[process.name].random()
         self.timeline.after(delay, self._background, process, task)
 
-    def _background(self, process: Process, task: Callable[[], Callable[[], None]]) -> None:
+    def _background(self, process: SimProcess, task: Callable[[], Callable[[], None]]) -> None:
         if process.dead:
             return
         if process.paused_until > self.timeline.now:
@@ -306,24 +310,24 @@ class Simulation:
         except Crash:
             self.kill(process.name)
             return
-        self.want_turn(process, self.timeline.now)
+        self.schedule_iteration(process, self.timeline.now)
 
     # -----------------------------------------------------------------------------------------------------------------
     # Disks.
 
     def stall(self, name: str, seconds: float) -> None:
-        self.say(name, f"waits for its disk for {seconds:.2f} seconds")
+        self.trace_event(name, f"waits for its disk for {seconds:.2f} seconds")
         self._stalled_until[name] = max(self._stalled_until[name], self.timeline.now + seconds)
 
     def unstall(self, name: str) -> None:
         self._stalled_until[name] = self.timeline.now
 
-    def plan_sync(self, process: Process) -> None:
+    def plan_sync(self, process: SimProcess) -> None:
         """Schedule the completion of the next sync, which may cover several writes."""
-        time = self.hardware.sync_time * (1 + self._disk_chances[process.name].random())
+        time = self.hardware.sync_time * (1 + self._disk_rngs[process.name].random())
         self.timeline.at(max(self.timeline.now + time, self._stalled_until[process.name]), self._sync, process)
 
-    def _sync(self, process: Process) -> None:
+    def _sync(self, process: SimProcess) -> None:
         name = process.name
         if process.dead:
             return
@@ -340,7 +344,7 @@ class Simulation:
         else:
             self.timeline.after(_IDLE_SECONDS, self._idle, process, process.storage.durable())
 
-    def _idle(self, process: Process, durable: int) -> None:
+    def _idle(self, process: SimProcess, durable: int) -> None:
         if not process.dead and process.storage.durable() == durable:
             try:
                 process.storage.idle()
@@ -354,28 +358,28 @@ class Simulation:
         self.network.cut(links)
 
     def heal(self) -> None:
-        if not self.network.whole:
-            self.say("heal", "all links are restored")
+        if not self.network.is_intact:
+            self.trace_event("heal", "all links are restored")
             self.network.heal()
 
     # -----------------------------------------------------------------------------------------------------------------
     # The trace.
 
-    def say(self, who: str, what: str) -> None:
+    def trace_event(self, who: str, what: str) -> None:
         if self.trace is not None:
             self.trace(f"{self.timeline.now:9.4f} {who:<5} {what}")
 
-    def say_command(self, process: Process, command: Command) -> None:
-        self.say(process.name, f"   {describe_command(command)}")
+    def trace_command(self, process: SimProcess, command: Command) -> None:
+        self.trace_event(process.name, f"   {describe_command(command)}")
 
-    def _say_frame(self, target: str, source: str, frame: bytes, *, nobody: bool) -> None:
+    def _trace_frame(self, target: str, source: str, frame: bytes, *, nobody: bool) -> None:
         """Trace a frame as its recipient would decode it. If decoding fails, trace its size and the error."""
         reader = Identity(self.members[target], _header_number(frame, -16), _header_number(frame, -40))
         try:
-            told = describe_message(decode(frame, reader).message)
+            description = describe_message(decode(frame, reader).message)
         except BadFrame as error:
-            told = f"{len(frame)} bytes ({error})"
-        self.say(target, f"<- {source} {told}{' (no process)' if nobody else ''}")
+            description = f"{len(frame)} bytes ({error})"
+        self.trace_event(target, f"<- {source} {description}{' (no process)' if nobody else ''}")
 
 
 def _header_number(frame: bytes, place: int) -> int:

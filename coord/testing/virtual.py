@@ -22,16 +22,16 @@ from coord.options import Options
 from coord.runtime.member import MemberBackend
 from coord.runtime.member_config import MemberConfig
 from coord.system.threads import Dispatcher, LoopFuture, Task, Waiter, Waits, attempt, fresh
-from coord.testing.chance import stream
 from coord.testing.hardware import Hardware
-from coord.testing.network import Conditions, between
-from coord.testing.process import Process, Watcher
+from coord.testing.network import NetworkConditions, between
+from coord.testing.process import SimProcess, Watcher
+from coord.testing.random_streams import stream
 from coord.testing.simulation import Simulation
 
 #: A wait without a timeout raises an error after this many virtual seconds, because it is probably a bug in the test.
 _FOREVER_SECONDS = 600.0
 #: The delay before a member runs a loop iteration that a caller requested.
-_TURN_SECONDS = 0.001
+_ITERATION_SECONDS = 0.001
 #: A pause is extended in steps of this length until `resume`, so that deferred events run soon after `resume`.
 _PAUSE_SECONDS = 0.1
 #: 2026-01-01 00:00 UTC. Wall clocks start at a fixed date, so that schedules run at the same times in every test run.
@@ -54,17 +54,17 @@ class VirtualWaiter(Waiter):
 
     def wait(self, seconds: float) -> bool:
         limit = None if seconds == float("inf") else seconds
-        return self._loop.world.wait(lambda: self._answered, limit, "a response")
+        return self._loop.runtime.wait(lambda: self._answered, limit, "a response")
 
 
 class VirtualFuture(LoopFuture):
     """A future whose `result` and `exception` advance virtual time. Functions that wait for several futures raise an
     error, because they would block the only thread."""
 
-    def __init__(self, dispatcher: Dispatcher, world: VirtualWorld) -> None:
+    def __init__(self, dispatcher: Dispatcher, runtime: VirtualTimeRuntime) -> None:
         super().__init__(dispatcher)
-        self._world = world
-        self._waiters = _Refusing()
+        self._runtime = runtime
+        self._waiters = _RejectingWaiters()
 
     def result(self, timeout: float | None = None) -> Any:
         self._await(timeout)
@@ -75,21 +75,21 @@ class VirtualFuture(LoopFuture):
         return super().exception(0)
 
     def _await(self, timeout: float | None) -> None:
-        self._world.wait(self.done, timeout, "this result")
+        self._runtime.wait(self.done, timeout, "this result")
 
 
 class VirtualEvent(threading.Event):
     """An event whose `wait` runs the simulation until the event is set."""
 
-    def __init__(self, world: VirtualWorld) -> None:
+    def __init__(self, runtime: VirtualTimeRuntime) -> None:
         super().__init__()
-        self._world = world
+        self._runtime = runtime
 
     def wait(self, timeout: float | None = None) -> bool:
-        return self._world.wait(self.is_set, timeout, "this event")
+        return self._runtime.wait(self.is_set, timeout, "this event")
 
 
-class _Refusing(list[Any]):
+class _RejectingWaiters(list[Any]):
     """Replaces a future's list of waiters, and raises an error when `concurrent.futures.wait` or `as_completed` tries
     to add a waiter before blocking the thread."""
 
@@ -104,9 +104,9 @@ class VirtualDispatcher(Dispatcher):
     """Runs each callback as a separate simulation event. A member's callbacks run one at a time, as they would on a
     real callback thread."""
 
-    def __init__(self, world: VirtualWorld) -> None:
+    def __init__(self, runtime: VirtualTimeRuntime) -> None:
         super().__init__("virtual")
-        self._world = world
+        self._runtime = runtime
         self._waiting: deque[Task] = deque()
         self._busy = False
 
@@ -115,7 +115,7 @@ class VirtualDispatcher(Dispatcher):
         if self._closed:
             self._run_all()
         else:
-            self._world.simulation.timeline.after(0.0, self._run_all)
+            self._runtime.simulation.timeline.after(0.0, self._run_all)
 
     def close(self) -> None:
         self._closed = True
@@ -146,40 +146,40 @@ class _NoTransport:
 class VirtualLoop(Loop):
     """A node's loop that is backed by a simulated process instead of a thread."""
 
-    def __init__(self, world: VirtualWorld, name: str) -> None:
+    def __init__(self, runtime: VirtualTimeRuntime, name: str) -> None:
         super().__init__(name, _NoTransport(), _not_built_here)  # type: ignore[arg-type]
-        self.world = world
-        self.dispatcher = VirtualDispatcher(world)
-        self._back_off = stream(world.simulation.seed, "back off", name)
+        self.runtime = runtime
+        self.dispatcher = VirtualDispatcher(runtime)
+        self._back_off = stream(runtime.simulation.seed, "back off", name)
 
     # Clocks and waiting.
 
     def clock(self) -> float:
-        return self.world.simulation.local_time(self.name)
+        return self.runtime.simulation.local_time(self.name)
 
     def wall_clock(self) -> float:
-        return self.world.wall_clock_offsets[self.name] + self.world.now()
+        return self.runtime.wall_clock_offsets[self.name] + self.runtime.now()
 
     def waiter(self) -> VirtualWaiter:
         return VirtualWaiter(self)
 
     def event(self) -> VirtualEvent:
-        return VirtualEvent(self.world)
+        return VirtualEvent(self.runtime)
 
     def future(self) -> VirtualFuture:
-        return VirtualFuture(self.dispatcher, self.world)
+        return VirtualFuture(self.dispatcher, self.runtime)
 
     def wait_for(self, waits: Waits, predicate: Callable[[], bool], seconds: float | None) -> None:
-        self.world.wait(predicate, seconds, "this watch")
+        self.runtime.wait(predicate, seconds, "this watch")
 
     def back_off(self, longest: float) -> None:
-        self.world.wait(lambda: False, self._back_off.uniform(0, max(0.0, longest)))
+        self.runtime.wait(lambda: False, self._back_off.uniform(0, max(0.0, longest)))
 
     # Requests from callers.
 
     def start(self, timeout: float) -> None:
-        self.world.check_thread()
-        simulation = self.world.simulation
+        self.runtime.check_thread()
+        simulation = self.runtime.simulation
         problem = simulation.start(self.name)
         if problem is not None:
             self._problem = problem
@@ -191,7 +191,7 @@ class VirtualLoop(Loop):
         self._ready.set()
 
     def check(self) -> None:
-        self.world.check_thread()
+        self.runtime.check_thread()
         super().check()
 
     def propose(
@@ -211,7 +211,7 @@ class VirtualLoop(Loop):
                 made.append(proposal)
             return proposal is not None
 
-        return made[0] if self.world.wait(propose, patience) else None
+        return made[0] if self.runtime.wait(propose, patience) else None
 
     def read(self, read: Read) -> None:
         self.check()
@@ -220,12 +220,12 @@ class VirtualLoop(Loop):
     def call(self, function: Callable[[], Any], timeout: float) -> Any:
         """Call `function` between two loop iterations, as a real loop's thread would."""
         self.check()
-        simulation, process = self.world.simulation, self.process
-        if not self.world.wait(lambda: process.dead or process.paused_until <= simulation.timeline.now, timeout):
+        simulation, process = self.runtime.simulation, self.process
+        if not self.runtime.wait(lambda: process.dead or process.paused_until <= simulation.timeline.now, timeout):
             raise Unavailable(f"Member {self.name!r} did not respond within {timeout:g} s because it is paused.")
         self.check()
         result = function()
-        self._want_turn()
+        self._schedule_iteration()
         return result
 
     def post(self, function: Callable[[], None]) -> None:
@@ -234,10 +234,10 @@ class VirtualLoop(Loop):
             function()
             return
         self.process.calls.append(function)
-        self._want_turn()
+        self._schedule_iteration()
 
     def later(self, seconds: float, function: Callable[[], None]) -> None:
-        simulation = self.world.simulation
+        simulation = self.runtime.simulation
 
         def act() -> None:
             if not self._closed and not self.process.dead:
@@ -246,7 +246,7 @@ class VirtualLoop(Loop):
         simulation.timeline.at(simulation.time_of(self.name, self.clock() + seconds), act)
 
     def executor(self, name: str) -> VirtualDispatcher:
-        executor = VirtualDispatcher(self.world)
+        executor = VirtualDispatcher(self.runtime)
         self._executors = [*(other for other in self._executors if not other.closed), executor]
         return executor
 
@@ -254,13 +254,13 @@ class VirtualLoop(Loop):
         self.check()
         found: list[Any] = []
 
-        def look() -> bool:
+        def poll() -> bool:
             value = condition()
             if value is not None:
                 found.append(value)
             return value is not None or self.engine.failure is not None
 
-        self.world.wait(look, deadline - self.clock())
+        self.runtime.wait(poll, deadline - self.clock())
         if not found and self.engine.failure is not None:
             raise fresh(self.engine.failure)
         return found[0] if found else None
@@ -269,12 +269,12 @@ class VirtualLoop(Loop):
         return False  # there is only one thread, and waiting just advances virtual time
 
     def outlast(self, timeout: float | None = None) -> bool:
-        return self.world.wait(lambda: self._closed, timeout, "this member to stop")
+        return self.runtime.wait(lambda: self._closed, timeout, "this member to stop")
 
     def stop(self, timeout: float, *, end_session: bool = True) -> None:
         if self._closed:
             return
-        self.world.check_thread()
+        self.runtime.check_thread()
         self._closed = True
         self._end_session = end_session
         self._stop_deadline = self.clock() + timeout
@@ -288,7 +288,7 @@ class VirtualLoop(Loop):
         self._closed = True
         process = self.process
         if not process.dead:
-            self.world.simulation.kill(self.name, power=False)
+            self.runtime.simulation.kill(self.name, power=False)
         process.replica.end(error)
         for proposal in process.proposals:
             process.replica.numbering.end(proposal.sequence)
@@ -305,13 +305,13 @@ class VirtualLoop(Loop):
     def _turn(self) -> None:
         """Run the next loop iteration of the process."""
         process, turns = self.process, self.engine.counters.turns
-        self._want_turn()
-        self.world.wait(lambda: process.dead or self.engine.counters.turns != turns, 2 * _TURN_SECONDS)
+        self._schedule_iteration()
+        self.runtime.wait(lambda: process.dead or self.engine.counters.turns != turns, 2 * _ITERATION_SECONDS)
 
-    def _want_turn(self) -> None:
+    def _schedule_iteration(self) -> None:
         """Schedule a loop iteration after a short delay, so that time advances even if a caller polls in a loop."""
-        simulation = self.world.simulation
-        simulation.want_turn(self.process, simulation.timeline.now + _TURN_SECONDS)
+        simulation = self.runtime.simulation
+        simulation.schedule_iteration(self.process, simulation.timeline.now + _ITERATION_SECONDS)
 
 
 def _not_built_here(loop: Loop, rng: object) -> NoReturn:
@@ -321,7 +321,7 @@ def _not_built_here(loop: Loop, rng: object) -> NoReturn:
 class DiskWatcher(Watcher):
     """Checks that a restarted process recovers the data that was written to its disk."""
 
-    def started(self, process: Process) -> None:
+    def started(self, process: SimProcess) -> None:
         recovered = process.storage.recovered
         assert recovered is not None
         wrong = process.disk.compare(recovered)
@@ -331,20 +331,20 @@ class DiskWatcher(Watcher):
 class VirtualBackend(MemberBackend):
     """A simulated member."""
 
-    def __init__(self, node: Node, world: VirtualWorld) -> None:
-        peers = world.simulation.addresses
+    def __init__(self, node: Node, runtime: VirtualTimeRuntime) -> None:
+        peers = runtime.simulation.addresses
         config = MemberConfig(
             name=node.name, bind=peers[node.name], peers=peers, group=node.group, options=node.options, registry=None
         )
         super().__init__(node, config)
-        self._world = world
+        self._runtime = runtime
 
     def _make_loop(self, directory: object) -> VirtualLoop:
-        return VirtualLoop(self._world, self.name)
+        return VirtualLoop(self._runtime, self.name)
 
 
-class VirtualWorld:
-    """Implements `coord.testing.group.World`."""
+class VirtualTimeRuntime:
+    """Implements `coord.testing.group.GroupRuntime`."""
 
     virtual = True
 
@@ -357,7 +357,7 @@ class VirtualWorld:
     ) -> None:
         hardware = Hardware(sync_time=0.001, snapshot_time=0.005, segment_bytes=1 << 18)
         self.simulation = Simulation(
-            seed, names, options, conditions=Conditions(), hardware=hardware, watcher=DiskWatcher(), trace=trace
+            seed, names, options, conditions=NetworkConditions(), hardware=hardware, watcher=DiskWatcher(), trace=trace
         )
         #: The newest process of each member.
         self.processes = self.simulation.processes
@@ -365,7 +365,7 @@ class VirtualWorld:
         self.wall_clock_offsets = dict.fromkeys(names, _WALL_CLOCK_START)
         self._nodes: dict[str, Node] = {}
         self._thread = threading.get_ident()
-        self._pauses: dict[str, Process] = {}
+        self._pauses: dict[str, SimProcess] = {}
 
     def check_thread(self) -> None:
         if threading.get_ident() != self._thread:
@@ -389,18 +389,18 @@ class VirtualWorld:
 
     def pause(self, name: str) -> bool:
         self._pauses[name] = self.processes[name]
-        self.simulation.say(name, "is paused")
+        self.simulation.trace_event(name, "is paused")
         self._keep_paused(name, self.processes[name])
         return True
 
-    def _keep_paused(self, name: str, process: Process) -> None:
+    def _keep_paused(self, name: str, process: SimProcess) -> None:
         if self._pauses.get(name) is process and not process.dead:
             process.paused_until = self.now() + _PAUSE_SECONDS
             self.simulation.timeline.after(_PAUSE_SECONDS / 2, self._keep_paused, name, process)
 
     def resume(self, name: str) -> None:
         self._pauses.pop(name, None)
-        self.simulation.say(name, "is resumed")
+        self.simulation.trace_event(name, "is resumed")
         self.simulation.resume(name)
 
     def cut(self, links: Collection[tuple[str, str]]) -> None:

@@ -30,7 +30,7 @@ def check_watch(
         By default, it must have reported every change before the revision of its last event.
     """
     report = Report(checked=len(watched.events))
-    log = _Log(changes, watched.prefix)
+    log = _ChangeLog(changes, watched.prefix)
     if _check_events(watched, log, report):
         _check_gaps(watched, log, report, began_at, until)
     return report
@@ -43,50 +43,50 @@ def check_resumed(
     the series is checked for gaps between watches."""
     changes = list(changes)
     report = Report()
-    told = 0
+    reported = 0
     for position, watched in enumerate(watches):
         begins = began_at if position == 0 else None
         part = check_watch(changes, watched, began_at=begins, until=until if position == len(watches) - 1 else None)
         report.anomalies += part.anomalies
         report.checked += part.checked
         if position and watched.from_revision is None:
-            report.add(WATCH_GAP, f"{watched} resumes without a revision, so changes after {told} may be lost")
+            report.add(WATCH_GAP, f"{watched} resumes without a revision, so changes after {reported} may be lost")
         elif position and watched.from_revision is not None:
-            log = _Log(changes, watched.prefix)
-            lost = [change for change in log.changes if told < change.revision < watched.from_revision]
+            log = _ChangeLog(changes, watched.prefix)
+            lost = [change for change in log.changes if reported < change.revision < watched.from_revision]
             if lost:
                 report.add(WATCH_GAP, f"{watched} resumes at {watched.from_revision} and skips {lost[0]}")
-        told = max([told, *(event.revision for event in watched.events)])
+        reported = max([reported, *(event.revision for event in watched.events)])
     return report
 
 
 @dataclass(slots=True)
-class _Step:
+class _LoggedChange:
     """A change in the log, together with the revision of the next change to the same key."""
 
     change: Change
     replaced_at: float = _NO_END
 
 
-class _Log:
+class _ChangeLog:
     """The changes to the keys under a prefix, in revision order."""
 
     def __init__(self, changes: Iterable[Change], prefix: str) -> None:
         self.changes = sorted(
             (change for change in changes if change.key.startswith(prefix)), key=lambda change: change.revision
         )
-        self.steps: dict[tuple[int, str], _Step] = {}
-        last: dict[str, _Step] = {}
+        self.steps: dict[tuple[int, str], _LoggedChange] = {}
+        last: dict[str, _LoggedChange] = {}
         for change in self.changes:
-            step = self.steps[change.revision, change.key] = _Step(change)
+            step = self.steps[change.revision, change.key] = _LoggedChange(change)
             if change.key in last:
                 last[change.key].replaced_at = change.revision
             last[change.key] = step
 
 
-def _check_events(watched: Watched, log: _Log, report: Report) -> bool:
+def _check_events(watched: Watched, log: _ChangeLog, report: Report) -> bool:
     """Check that each event is a real change in the watch's range, and that none is duplicated or out of order."""
-    told: set[tuple[int, str]] = set()
+    reported: set[tuple[int, str]] = set()
     last: Change | None = None
     for event in watched.events:
         name = (event.revision, event.key)
@@ -99,59 +99,59 @@ def _check_events(watched: Watched, log: _Log, report: Report) -> bool:
             report.add(WATCH_FOREIGN, f"{watched} reported {event}, but the actual change was {step.change}")
         elif watched.from_revision is not None and event.revision < watched.from_revision:
             report.add(WATCH_FOREIGN, f"{watched} reported {event}, but was set to start at {watched.from_revision}")
-        elif name in told:
+        elif name in reported:
             report.add(WATCH_DUPLICATE, f"{watched} reported {event} twice")
         elif last is not None and event.revision < last.revision:
             report.add(WATCH_REORDER, f"{watched} reported {event} after {last}")
-        told.add(name)
+        reported.add(name)
         last = event
     return report.ok
 
 
-def _check_gaps(watched: Watched, log: _Log, report: Report, began_at: int | None, until: int | None) -> None:
+def _check_gaps(watched: Watched, log: _ChangeLog, report: Report, began_at: int | None, until: int | None) -> None:
     """Check that the watch omitted no changes. A change may be omitted only if it was overwritten before the watch
     started or, for a conflating watch, before it could be reported.
 
     Every change, reported or omitted, narrows the range in which the watch can have started to [`least`, `most`). If
     that range is empty, an omitted change is a gap.
     """
-    told = {(event.revision, event.key) for event in watched.events}
+    reported = {(event.revision, event.key) for event in watched.events}
     last = max((event.revision for event in watched.events), default=0)
     least, most = 0.0, _NO_END
-    left_out: Change | None = None
-    first_told: Change | None = None
-    begins_with_what_is_there = watched.initial and watched.from_revision is None
+    omitted: Change | None = None
+    first_reported: Change | None = None
+    reports_existing = watched.initial and watched.from_revision is None
     if watched.from_revision is not None:
         began_at = watched.from_revision - 1
     for change in log.changes:
         step = log.steps[change.revision, change.key]
-        if (change.revision, change.key) in told:
-            bound = _begins_below(step, begins_with_what_is_there)
+        if (change.revision, change.key) in reported:
+            bound = _start_upper_bound(step, reports_existing)
             if bound < most:
-                most, first_told = bound, change
+                most, first_reported = bound, change
         elif change.revision < last or (until is not None and change.revision <= until):
-            bound = _begins_from(step, watched, begins_with_what_is_there, until)
+            bound = _start_lower_bound(step, watched, reports_existing, until)
             if bound > least:
-                least, left_out = bound, change
+                least, omitted = bound, change
     if began_at is not None:
         if began_at >= most:
             report.add(
                 WATCH_FOREIGN,
-                f"{watched} started at {began_at} and reported {first_told}, which was already in the past",
+                f"{watched} started at {began_at} and reported {first_reported}, which was already in the past",
             )
         if began_at < least:
-            report.add(WATCH_GAP, f"{watched} started at {began_at} and never reported {left_out}")
+            report.add(WATCH_GAP, f"{watched} started at {began_at} and never reported {omitted}")
     elif least >= most or least == _NO_END:
-        report.add(WATCH_GAP, f"{watched} reported {first_told} but not {left_out}")
+        report.add(WATCH_GAP, f"{watched} reported {first_reported} but not {omitted}")
 
 
-def _begins_below(step: _Step, initial: bool) -> float:
+def _start_upper_bound(step: _LoggedChange, initial: bool) -> float:
     """Return an exclusive upper bound for the start revision of a watch that reported this change."""
     # A watch first reports the existing keys as puts, so it may have started after this change.
     return step.replaced_at if initial and not step.change.deleted else step.change.revision
 
 
-def _begins_from(step: _Step, watched: Watched, initial: bool, until: int | None) -> float:
+def _start_lower_bound(step: _LoggedChange, watched: Watched, initial: bool, until: int | None) -> float:
     """Return a lower bound for the start revision of a watch that did not report this change."""
     change, replaced_at = step.change, step.replaced_at
     in_time = until is None or change.revision > until or replaced_at <= until

@@ -27,8 +27,8 @@ class Stage:
         #: Nodes whose callers stand still.
         self.paused = set()
         self._dead = []
-        self._main, self._world = getcurrent(), group._world
-        self._run_until, self._world.wait = self._world.wait, self.wait
+        self._main, self._runtime = getcurrent(), group._runtime
+        self._run_until, self._runtime.wait = self._runtime.wait, self.wait
 
     def spawn(self, node, function):
         self.actors.append(Actor(node, greenlet(function, self._main)))

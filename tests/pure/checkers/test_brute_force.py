@@ -15,7 +15,7 @@ from checkers.brute_force import is_possible
 from checkers.generate import Group, Run, Shape, perturb
 from coord.testing.history import CONFLICT, DELETE, GET, OK, UNSAID, WRITES, Operation
 from coord.testing.linearizability import LINEARIZABLE, UNDECIDED, check, check_config
-from coord.testing.models import ConfigKeys, Register
+from coord.testing.models import ConfigModel, RegisterModel
 from coord.testing.revisions import check_revisions
 
 HISTORIES = int(os.environ.get("COORD_CHECKER_HISTORIES", "150"))
@@ -70,7 +70,7 @@ def test_the_register_agrees_with_the_map_without_revisions() -> None:
     verdicts: Counter[bool] = Counter()
     for seed in range(HISTORIES):
         operations = small(f"register {seed}", SHAPES["values"]).operations
-        possible, judgement = is_possible(operations), check(operations, Register())
+        possible, judgement = is_possible(operations), check(operations, RegisterModel())
         verdicts[possible] += 1
         assert judgement.ok == possible, f"seed {seed}: possible is {possible}: {judgement}\n{text(operations)}"
     assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all are alike, which shows little"
@@ -91,7 +91,7 @@ def test_the_checks_by_revision_agree_where_all_revisions_are_known(keys: int) -
         wrong = report.names - {"wrong version"}
         verdicts[possible] += 1
         assert (not wrong) == possible, f"seed {seed}: possible is {possible}: {report}\n{text(operations)}"
-        judgement = check(operations, ConfigKeys([f"k{number}" for number in range(keys)]))
+        judgement = check(operations, ConfigModel([f"k{number}" for number in range(keys)]))
         assert judgement.ok == possible, f"seed {seed}: possible is {possible}: {judgement}\n{text(operations)}"
     print(f"\n{keys} keys by revision: {dict(verdicts)}")
     assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all are alike, which shows little"

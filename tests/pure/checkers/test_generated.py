@@ -6,7 +6,7 @@ import pytest
 
 from checkers.generate import SPOILERS, Group, Shape, Spoiler, spoiled
 from coord.testing.linearizability import LINEARIZABLE, VIOLATION, check, check_config
-from coord.testing.models import ConfigKeys
+from coord.testing.models import ConfigModel
 from coord.testing.revisions import check_revisions
 from support.sample_sizes import seeds
 
@@ -64,6 +64,6 @@ def check_bad_without_the_log(seed: int, spoiler: Spoiler) -> None:
     if spoiler.search:
         judgement = check_config(run.operations)
         assert judgement.verdict == VIOLATION, f"{spoiler.anomaly} is there, and it was said: {judgement}"
-        again = check(judgement.window, ConfigKeys(judgement.partition))
+        again = check(judgement.window, ConfigModel(judgement.partition))
         assert again.verdict == VIOLATION, f"what is shown is no proof of it: {judgement}"
         assert len(judgement.window) < len(run.operations), "nothing was left out of what is shown"

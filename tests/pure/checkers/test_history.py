@@ -26,7 +26,7 @@ from coord.testing.history import (
     identity,
 )
 from coord.testing.linearizability import UNDECIDED, check, check_config
-from coord.testing.models import ConfigKeys, Lock, Register
+from coord.testing.models import ConfigModel, LockModel, RegisterModel
 from coord.testing.revisions import check_revisions
 
 VALUES: list[Any] = [None, True, 0, 1.5, "text", b"\x00\xff", [1, b"x", {"$bytes": "00"}], {"$$a": {"b": b""}}, {}]
@@ -251,9 +251,9 @@ def test_keys_are_judged_apart_unless_transactions_tie_them() -> None:
 def test_a_write_that_changes_nothing_now_may_matter_later() -> None:
     """Both orders of the two in the middle must be tried, though the first of them writes what is there already."""
     again = "a 0-1 put k 1 ->\nb 2-9 put k 1 ->\nc 3-9 put k 2 ->\nd 10-11 get k -> 1"
-    assert check(history(again), Register()).ok
-    assert check(history(again.replace("get k -> 1", "get k -> 2")), Register()).ok
-    assert not check(history(again.replace("get k -> 1", "get k -> 3")), Register()).ok
+    assert check(history(again), RegisterModel()).ok
+    assert check(history(again.replace("get k -> 1", "get k -> 2")), RegisterModel()).ok
+    assert not check(history(again.replace("get k -> 1", "get k -> 3")), RegisterModel()).ok
 
 
 def test_operations_of_two_recorders_are_not_taken_for_each_other() -> None:
@@ -276,13 +276,13 @@ def test_nothing_is_nothing_wrong() -> None:
 def test_models_refuse_what_they_do_not_know() -> None:
     (put, compare, acquire) = history("a 0-1 put k 1 -> @5\nb 0-1 cas k 2 if 0 -> @5\nc 0-1 acquire k -> #1")
     with pytest.raises(ValueError, match="Not a lock operation"):
-        Lock().prepare(put)
+        LockModel().prepare(put)
     with pytest.raises(ValueError, match="no conditions"):
-        Register().prepare(compare)
+        RegisterModel().prepare(compare)
     with pytest.raises(ValueError, match="Not a register operation"):
-        Register().prepare(acquire)
+        RegisterModel().prepare(acquire)
     with pytest.raises(ValueError, match="Not a config map operation"):
-        ConfigKeys(["k"]).prepare(acquire)
+        ConfigModel(["k"]).prepare(acquire)
 
 
 def test_what_nobody_said_is_not_nothing() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from checkers.known_histories import Case, cases
 from coord.testing.linearizability import VIOLATION, check, check_config
-from coord.testing.models import ConfigKeys
+from coord.testing.models import ConfigModel
 from coord.testing.revisions import check_revisions
 
 CASES = cases()
@@ -28,7 +28,7 @@ def test_the_search(case: Case) -> None:
     assert judgement.verdict == case.search, f"{case.search} was to be found, and it was said: {judgement}"
     if judgement.verdict == VIOLATION:
         assert judgement.stuck in judgement.window, "the window does not show the operation in the way"
-        again = check(judgement.window, ConfigKeys(judgement.partition))
+        again = check(judgement.window, ConfigModel(judgement.partition))
         assert again.verdict == VIOLATION, f"what is shown is no proof of it: {judgement}"
 
 

@@ -20,8 +20,8 @@ from coord.raft.membership_changes import changed_by, objection
 from coord.raft.messages import Append, AppendResponse, Heartbeat, Introduce, Unknown
 from coord.raft.roles import LEADER
 from coord.raft.sender_check import incarnation_of as incarnation_to
-from coord.testing.hardware import Start, address_of
-from coord.testing.process import Process
+from coord.testing.hardware import StartArguments, address_of
+from coord.testing.process import SimProcess
 from coord.testing.simulation import Simulation
 from coord.wire.frame import Identity
 from coord.wire.peer_codec import MEMBERSHIP_BYTES_MAX, decode, encode
@@ -243,22 +243,22 @@ class World(Simulation):
     def wait(self, seconds: float) -> None:
         self.run_until(lambda: False, self.timeline.now + seconds)
 
-    def leading(self) -> list[Process]:
+    def leading(self) -> list[SimProcess]:
         return [process for process in self.alive() if process.replica.core.leads_surely]
 
-    def leader(self) -> Process:
+    def leader(self) -> SimProcess:
         return max(self.leading(), key=lambda process: process.replica.core.term)
 
-    def follower(self) -> Process:
+    def follower(self) -> SimProcess:
         leader = self.leader()
         return max((process for process in self.alive() if process is not leader), key=lambda process: process.name)
 
-    def want(self, process: Process, kind: str, name: str, address: str) -> list[CoordError | None]:
+    def want(self, process: SimProcess, kind: str, name: str, address: str) -> list[CoordError | None]:
         """Ask `process` for a change; what will have been said to whoever wanted it."""
         told: list[CoordError | None] = []
         wish = Wish(kind, name, address, False, False, told.append)
         process.calls.append(lambda: process.replica.membership_requests.begin(wish))
-        self.want_turn(process, self.timeline.now)
+        self.schedule_iteration(process, self.timeline.now)
         return told
 
     def made(self, kind: str, name: str, address: str = "") -> None:
@@ -268,7 +268,7 @@ class World(Simulation):
     def start_elsewhere(self, member: str) -> None:
         """A fresh disk, at another place than the member of that name had."""
         peers = {**self.addresses, member: address_of("elsewhere")}
-        self.add_place("elsewhere", member, OPTIONS, Start(peers, join=True))
+        self.add_place("elsewhere", member, OPTIONS, StartArguments(peers, join=True))
         self.start("elsewhere")
 
     def votes(self, member: str) -> bool:
@@ -281,7 +281,7 @@ def test_members_started_before_they_are_added_found_no_group_of_their_own() -> 
     world = World("a")
     peers = {name: address_of(name) for name in "abc"}
     for name in "bc":
-        world.add_place(name, name, OPTIONS, Start(peers))
+        world.add_place(name, name, OPTIONS, StartArguments(peers))
         world.start(name)
     world.wait(3.0)
     assert [process.name for process in world.leading()] == ["a"]
@@ -293,7 +293,7 @@ def test_who_was_refused_by_a_group_founds_no_other() -> None:
     peers = {"a": address_of("a"), "b": address_of("b2"), "c": address_of("c2")}
     for name in "bc":
         world.kill(name, power=False)
-        world.add_place(f"{name}2", name, OPTIONS, Start(peers))
+        world.add_place(f"{name}2", name, OPTIONS, StartArguments(peers))
         world.start(f"{name}2")
     world.wait(0.5)
     world.kill("a", power=False)

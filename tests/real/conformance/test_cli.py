@@ -18,7 +18,7 @@ from conformance.holds import catch_up, election_lock, enqueue, in_thread
 from coord.api.job_records import record_path
 from coord.api.once import records
 from coord.machine.sessions import ending_key
-from coord.testing.participants import Watched
+from coord.testing.participants import HookedParticipant
 from coord.transactions.participants.adapt import adapt
 from support.waiting import MAX_WAIT, until
 
@@ -223,7 +223,7 @@ def test_a_transaction_in_doubt(here, cli, name, tmp_path):
 
     with closing(sqlite3.connect(tmp_path / "database")) as connection, here.lock(name) as hold:
         transaction = here.transaction()
-        transaction.enlist(Watched(adapt(connection), lose_the_response), name="orders")
+        transaction.enlist(HookedParticipant(adapt(connection), lose_the_response), name="orders")
         transaction.put("k", "decided")
         transaction.require(hold)
         with pytest.raises(coord.TransactionInDoubt):

@@ -26,7 +26,7 @@ import coord
 from commits.databases import Database
 from coord import health
 from coord.calls.caller import caller_of
-from coord.testing.participants import Watched
+from coord.testing.participants import HookedParticipant
 from coord.wire.timetable import Timetable
 from processes.harness import Group
 from support.ports import free_addresses, free_port
@@ -130,7 +130,8 @@ def test_it_shows_the_group_while_its_leader_is_killed(tmp_path: Path, browser: 
         with client.transaction(timeout=60.0) as tx:
             connection = Database("orders", "1", markable=False).connect()
             tx.enlist(
-                Watched(connection, lambda step: step == "before tpc_commit" and connection.close()), name="orders"
+                HookedParticipant(connection, lambda step: step == "before tpc_commit" and connection.close()),
+                name="orders",
             )
             tx.require_exists("limits/0")
         until(lambda: [row[::4] for row in its.rows("transactions")] == [[tx.id, "orders@1"]], "it shows the doubt")

@@ -14,7 +14,7 @@ from contextlib import suppress
 import prometheus_client
 
 import coord
-from coord.testing.participants import Watched
+from coord.testing.participants import HookedParticipant
 from coord.transactions.participants.adapt import adapt
 from opening.worker import Worker
 from processes.member import say, serve
@@ -70,7 +70,7 @@ class Application(Worker):
                 threading.Event().wait()
 
         with self._here.transaction() as transaction:
-            transaction.enlist(Watched(adapt(sqlite3.connect(database), "marker"), hang), name="orders")
+            transaction.enlist(HookedParticipant(adapt(sqlite3.connect(database), "marker"), hang), name="orders")
             transaction.put("paid", True)
 
 

@@ -10,7 +10,7 @@ import psycopg2
 import pytest
 
 import coord
-from coord.testing.participants import Watched
+from coord.testing.participants import HookedParticipant
 from coord.transactions.participants.adapt import adapt
 from transactions.databases import connect
 
@@ -42,7 +42,7 @@ def transact_with_outage(here, postgres, resource, key, block, mode, step, crash
 
     committed, tx = False, here.transaction()
     with suppress(coord.TransactionAborted, coord.TransactionInDoubt, psycopg.Error, psycopg2.Error), tx:
-        tx.enlist(Watched(adapt(resource, mode), hook), name="one")
+        tx.enlist(HookedParticipant(adapt(resource, mode), hook), name="one")
         block()
         hook("before block")
         tx.put(key, 1)

@@ -21,7 +21,7 @@ import coord
 import coord.aio
 from coord.aio.resources import wait_on
 from coord.testing import check_participant
-from coord.testing.participants import Watched
+from coord.testing.participants import HookedParticipant
 from coord.transactions.participants.adapt import adapt
 from support.waiting import MAX_WAIT, until
 from transactions import databases
@@ -360,7 +360,7 @@ def leave_unfinished(app, key, mode):
 
     with closing(databases.connect("psycopg", app.server.port)) as connection:
         with suppress(coord.TransactionInDoubt), app.here.sync.transaction() as tx:
-            tx.enlist(Watched(adapt(connection, mode), hook), name="one")
+            tx.enlist(HookedParticipant(adapt(connection, mode), hook), name="one")
             databases.write(connection, key)
             tx.put(key, 1)
         return tx.id

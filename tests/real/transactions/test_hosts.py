@@ -20,7 +20,7 @@ from sqlalchemy import orm
 import coord
 import coord.aio
 from cli.harness import complaint, output, parsed
-from coord.testing.participants import Watched
+from coord.testing.participants import HookedParticipant
 from coord.transactions.participants.adapt import adapt
 from support.waiting import MAX_WAIT, until
 from transactions.databases import dsn, write
@@ -36,7 +36,7 @@ def leave_in_doubt(here, database, key, hold=None):
             raise ConnectionError
 
     tx, connection = here.transaction(), database.open()
-    tx.enlist(Watched(adapt(connection), hook), name="one")
+    tx.enlist(HookedParticipant(adapt(connection), hook), name="one")
     write(connection, key)
     tx.put(key, "decided")
     if hold:

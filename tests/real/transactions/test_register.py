@@ -12,7 +12,7 @@ import pytest
 import sqlalchemy
 
 import coord
-from coord.testing.participants import Watched
+from coord.testing.participants import HookedParticipant
 from coord.transactions.participants.adapt import adapt
 from coord.transactions.resource import Resource
 from support.waiting import MAX_WAIT, until
@@ -34,7 +34,7 @@ def leave_prepared(here, port, key):
             raise ConnectionError
 
     with closing(connect("psycopg", port)) as connection, here.transaction() as tx:
-        tx.enlist(Watched(adapt(connection), hook), name="one")
+        tx.enlist(HookedParticipant(adapt(connection), hook), name="one")
         write(connection, key)
         tx.put(key, 1)
     return tx.id

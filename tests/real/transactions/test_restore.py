@@ -16,7 +16,7 @@ from cli.test_snapshot import saved_file
 from commits.databases import Database
 from coord.calls.caller import caller_of
 from coord.machine import commands
-from coord.testing.participants import Watched
+from coord.testing.participants import HookedParticipant
 from coord.transactions.participants.adapt import adapt
 from coord.transactions.participants.base import FORMAT_ID
 from coord.transactions.records import TransactionRecords
@@ -115,7 +115,7 @@ def test_an_operator_settles_a_branch_that_was_decided_after_the_backup(director
         group.save()
     group.restore()
     with group.running() as [node], node.transaction() as tx:
-        tx.enlist(Watched(adapt(connection := database.open()), hook), name="one")
+        tx.enlist(HookedParticipant(adapt(connection := database.open()), hook), name="one")
         write(connection, key)
         tx.put(key, 1)
     group.restore()
@@ -167,7 +167,7 @@ def test_the_abort_of_an_intent_in_the_backup_rolls_back_its_branches(directory,
     group, other = Group(directory, "a"), Database("two", "1", False)
     with group.running() as [node]:
         tx = node.transaction()
-        tx.enlist(Watched(adapt(database.open()), hook), name="one")
+        tx.enlist(HookedParticipant(adapt(database.open()), hook), name="one")
         tx.enlist(other.connect(), name="two").rows.add(key)
         with pytest.raises(coord.TransactionInDoubt):
             tx.commit()

@@ -9,7 +9,7 @@ import sqlalchemy
 from sqlalchemy import event, orm, text
 
 import coord
-from coord.testing.participants import Watched
+from coord.testing.participants import HookedParticipant
 from coord.transactions.participants.adapt import adapt
 from transactions.conftest import Database
 from transactions.databases import make_sqlite
@@ -88,7 +88,7 @@ def test_a_session_that_finds_the_outage_itself(here, postgres, database, key, a
 def test_a_session_that_is_closed_during_the_commit(here, database, key, step):
     tx = here.transaction()
     with orm.Session(engine_of(database)) as session:
-        tx.enlist(Watched(adapt(session), lambda reached: reached == step and session.close()), name="one")
+        tx.enlist(HookedParticipant(adapt(session), lambda reached: reached == step and session.close()), name="one")
         session.add(Row(key=key))
         tx.put(key, 1)
         with pytest.raises(coord.TransactionAborted) if database.driver == "sqlite" else nullcontext():

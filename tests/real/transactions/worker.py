@@ -12,7 +12,7 @@ from functools import partial
 
 import coord
 from coord.machine import commands
-from coord.testing.participants import Watched
+from coord.testing.participants import HookedParticipant
 from coord.transactions.commit import Commit
 from coord.transactions.participants.adapt import adapt
 from processes import member
@@ -86,7 +86,7 @@ class Committer:
                 self._tx.require(hold)
                 for name, mode in self._modes.items():
                     connection = stack.enter_context(closing(connect(self._driver, place, name)))
-                    self._tx.enlist(Watched(adapt(connection, mode), self._hook), name=name)
+                    self._tx.enlist(HookedParticipant(adapt(connection, mode), self._hook), name=name)
                     write(connection, key)
                 self._tx.put(key, True)
         except coord.TransactionAborted:

@@ -80,7 +80,7 @@ def test_exactly_one_revoked_for_each_elected_whatever_happens(seed: int) -> Non
             election.volunteer()
 
         def watch(seconds: float) -> None:
-            assert not group._world.wait(lambda: sum(election.is_leader for election, _ in candidates) > 1, seconds)
+            assert not group._runtime.wait(lambda: sum(election.is_leader for election, _ in candidates) > 1, seconds)
 
         for name in (*group.names, "a"):
             join(name)

@@ -393,7 +393,7 @@ def pause_after_next_answer(
         answered = wait(waiter, patience)
         if waiter._loop.name == name:
             monkeypatch.setattr(VirtualWaiter, "wait", wait)
-            world: Any = group._world
+            world: Any = group._runtime
             world.simulation.jump(name, DEFAULTS.lease + 1)
             also()
         return answered

@@ -15,7 +15,7 @@ import coord
 import coord.aio
 from commits.databases import Database
 from coord.testing import Group
-from coord.testing.participants import Watched
+from coord.testing.participants import HookedParticipant
 
 LOCKED = sqlite3.OperationalError("database is locked")
 
@@ -41,7 +41,7 @@ def enlist(tx, step="", error=ConnectionError, *, markable=False):
         if now == step:
             raise error
 
-    tx.enlist(Watched(Database("db", "1", markable).connect(), fail), name="db")
+    tx.enlist(HookedParticipant(Database("db", "1", markable).connect(), fail), name="db")
 
 
 @pytest.mark.parametrize(

@@ -36,7 +36,7 @@ def group():
 @contextmanager
 def drifting(seed, options=OPTIONS):
     group = Group(virtual=True, seed=seed, options=options)
-    for clock, rate in zip(group._world.simulation.clocks.values(), (1 - DRIFT, 1 + DRIFT, 1 + DRIFT), strict=True):
+    for clock, rate in zip(group._runtime.simulation.clocks.values(), (1 - DRIFT, 1 + DRIFT, 1 + DRIFT), strict=True):
         clock.rate = rate
     with group:
         group.run(5)

@@ -13,7 +13,7 @@ from coord.machine.cluster_clock import NANOSECONDS
 from coord.member.report import report_of
 from coord.system import logs
 from coord.testing import Group
-from coord.testing.participants import Watched
+from coord.testing.participants import HookedParticipant
 from coord.transactions.participants.base import FORMAT_ID
 
 RETENTION = 10
@@ -137,7 +137,7 @@ def test_recovery_under_another_name_keeps_the_row_of_an_intent(group):
             raise ConnectionError
 
     tx, database = group["a"].transaction(), Database("db", "1", True)
-    tx.enlist(Watched(database.connect(), lose), name="orders")
+    tx.enlist(HookedParticipant(database.connect(), lose), name="orders")
     tx.put("row", 1)
     with pytest.raises(coord.TransactionInDoubt):
         tx.commit()

@@ -14,7 +14,7 @@ from commits.databases import Database
 from coord.calls.caller import caller_of
 from coord.system import logs
 from coord.testing import Group
-from coord.testing.participants import Watched
+from coord.testing.participants import HookedParticipant
 from coord.transactions.participants.base import FORMAT_ID
 
 
@@ -38,7 +38,7 @@ def begin(node, markable, step="", act=lose):
     """A transaction with one row in a new database, and `act` at that step."""
     database, tx = Database("db", "1", markable), node.transaction()
     connection = database.connect()
-    tx.enlist(Watched(connection, lambda now: now == step and act()), name="db")
+    tx.enlist(HookedParticipant(connection, lambda now: now == step and act()), name="db")
     connection.rows.add("row")
     return tx, database
 
@@ -191,7 +191,7 @@ def test_after_ctrl_c_every_connection_is_given_back(group, step):
     tx, _ = begin(group["a"], False, step, Mock(side_effect=KeyboardInterrupt))
     mail, steps = Mock(["commit", "rollback"]), []
     tx.enlist(mail, name="mail", mode="best effort")
-    tx.enlist(Watched(Database("last", "2", False).connect(), steps.append), name="last")
+    tx.enlist(HookedParticipant(Database("last", "2", False).connect(), steps.append), name="last")
     with pytest.raises(KeyboardInterrupt):
         tx.commit()
     assert (len(mail.method_calls), steps[-1]) == (1, "after release")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from coord.engine.lock_requests import HELD, Request
 from coord.raft.batch import MEMBERSHIP, Batch
 from coord.raft.membership import Membership, ghost_name, read_membership
-from coord.testing.process import Process, Watcher
+from coord.testing.process import SimProcess, Watcher
 
 if TYPE_CHECKING:
     from elastic.client import Client
@@ -55,18 +55,18 @@ class Checkers(Watcher):
         self.tokens: list[int] = []
         #: Granted requests that were not released. Those of killed pods stay, because `held()` is true in a worker
         #: that outlives its member until the lease ends.
-        self._holds: dict[Process | Client, Request] = {}
+        self._holds: dict[SimProcess | Client, Request] = {}
 
     def require(self, condition: object, message: str) -> None:
         if not condition:
             raise Violation(f"{message}\n{self._world.describe()}")
 
-    def group_of(self, process: Process) -> Group | None:
+    def group_of(self, process: SimProcess) -> Group | None:
         return self.groups.get(process.replica.identity.cluster_id)
 
     # The log.
 
-    def applied(self, process: Process, batch: Batch) -> None:
+    def applied(self, process: SimProcess, batch: Batch) -> None:
         if not process.replica.identity.group_number:
             return
         group = self.groups.setdefault(process.replica.identity.cluster_id, Group(self._world.now))
@@ -78,7 +78,7 @@ class Checkers(Watcher):
         elif term != batch.term:
             self.require(False, f"diverged logs: entry {batch.last} was committed in terms {term} and {batch.term}")
 
-    def _check_one_group(self, process: Process) -> None:
+    def _check_one_group(self, process: SimProcess) -> None:
         """Check the first process of each group, which may be an initial member that has no leader yet."""
         number = process.replica.identity.group_number
         if number in self._numbers:
@@ -92,7 +92,7 @@ class Checkers(Watcher):
 
     def _check_membership(self, group: Group, membership: Membership) -> None:
         world, group.membership = self._world, membership
-        world.say("group", f"voters {list(membership.voters)} of {list(membership.members)}")
+        world.trace_event("group", f"voters {list(membership.voters)} of {list(membership.members)}")
         self.require(len(membership.members) <= world.voters + LEARNERS, f"too many members: {len(membership.members)}")
         if membership.outgoing:
             return
@@ -112,16 +112,16 @@ class Checkers(Watcher):
 
     # Writes.
 
-    def acknowledged(self, process: Process, key: str) -> None:
+    def acknowledged(self, process: SimProcess, key: str) -> None:
         self.groups[process.replica.identity.cluster_id].written.append(key)
 
-    def check_writes(self, leader: Process) -> None:
+    def check_writes(self, leader: SimProcess) -> None:
         """Require that an up-to-date leader has every write that its group has acknowledged."""
         group, store = self.group_of(leader), leader.replica.machine.store
         lost = [key for key in group.written if store.row(key) is None]
         self.require(not lost, f"lost writes: {leader.name} lacks {lost}")
 
-    def after_turn(self, process: Process) -> None:
+    def after_iteration(self, process: SimProcess) -> None:
         core = process.replica.core
         self._check_one_group(process)
         if process in self._holds:
@@ -132,7 +132,7 @@ class Checkers(Watcher):
 
     # The lock.
 
-    def started(self, process: Process) -> None:
+    def started(self, process: SimProcess) -> None:
         # This also resets the disk's record of what is durable. A recovery replaces the log, so that must differ.
         difference = process.disk.compare(process.storage.recovered)
         self.require(not difference or process.replica.machine.locks.gate.recoveries, f"damaged log: {difference}")
@@ -140,15 +140,15 @@ class Checkers(Watcher):
         if not self._world.pods[process.name].rejoining:
             self._holds = {holder: hold for holder, hold in self._holds.items() if holder.name != process.name}
 
-    def granted(self, process: Process | Client, request: Request) -> None:
-        self._world.say(process.name, f"is granted the lock with token {request.token}")
+    def granted(self, process: SimProcess | Client, request: Request) -> None:
+        self._world.trace_event(process.name, f"is granted the lock with token {request.token}")
         self._holds[process] = request
         self._check_holders()
         if self.tokens:
             self.require(request.token > self.tokens[-1], f"falling token: {request.token} after {self.tokens[-1]}")
         self.tokens.append(request.token)
 
-    def holders(self) -> list[Process | Client]:
+    def holders(self) -> list[SimProcess | Client]:
         """Return the processes in which `held()` is true now."""
         self._holds = {process: request for process, request in self._holds.items() if request.state == HELD}
         return [process for process, request in self._holds.items() if request.lease.stands(process.local())]

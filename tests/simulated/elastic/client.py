@@ -9,7 +9,7 @@ from coord.engine.lock_requests import GRANTED, Request
 from coord.options import Options
 from coord.remote.engine import Remote
 from coord.remote.member_selector import MemberSelector
-from coord.testing.chance import stream
+from coord.testing.random_streams import stream
 from coord.transports.base import UP, PeerEvent
 from coord.wire.frame import Identity
 from elastic.workload import LOCK

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from coord.testing.chance import stream
 from coord.testing.network import between
+from coord.testing.random_streams import stream
 from elastic.simulation import Pod, World
 
 
@@ -66,12 +66,12 @@ class Faults:
 
     def _cut(self, links: list[tuple[str, str]]) -> None:
         world, seconds = self._world, self._duration()
-        world.say("net", f"cuts {links} for {seconds:.1f} s")
+        world.trace_event("net", f"cuts {links} for {seconds:.1f} s")
         world.cut(links)
-        world.timeline.after(seconds, world.network.mend, links)
+        world.timeline.after(seconds, world.network.restore, links)
 
     def _fail_dns(self, pod: Pod) -> None:
         world, seconds = self._world, self._duration()
-        world.say("dns", f"fails for {seconds:.1f} s")
+        world.trace_event("dns", f"fails for {seconds:.1f} s")
         world.zone.error = "Temporary failure in name resolution"
         world.timeline.after(seconds, setattr, world.zone, "error", "")

@@ -11,9 +11,9 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 
 from coord.options import Options
-from coord.testing.chance import stream
 from coord.testing.hardware import Hardware
-from coord.testing.network import Conditions
+from coord.testing.network import NetworkConditions
+from coord.testing.random_streams import stream
 from elastic.client import Client
 from elastic.faults import Faults
 from elastic.simulation import OPTIONS, STOP_SECONDS, Pod, World
@@ -426,7 +426,7 @@ def chaos(run: Run) -> Results:
     world = run.world(
         voters=rng.choice((3, 3, 5)),
         options=replace(run.options, snapshot_entries=rng.choice((20, 10_000))),
-        conditions=Conditions(jitter=0.02, loss=loss, duplicate=loss, late=loss / 4, hold=rng.random() < 0.5),
+        conditions=NetworkConditions(jitter=0.02, loss=loss, duplicate=loss, late=loss / 4, hold=rng.random() < 0.5),
         hardware=Hardware(sync_time=rng.choice((0.0, 0.01)), snapshot_time=0.05, segment_bytes=1 << 16),
         notice=rng.choice((0.0, 1.0)),
     )

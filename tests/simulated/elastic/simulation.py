@@ -26,11 +26,11 @@ from coord.member.seeds import Seeds
 from coord.options import Options
 from coord.storage.directory import open_directory
 from coord.storage.seen_group import forget_seen_group, record_seen_group
-from coord.testing.chance import stream
 from coord.testing.disk import DATA, SimDisk
-from coord.testing.hardware import Hardware, Start
-from coord.testing.network import Conditions, between
-from coord.testing.process import Process
+from coord.testing.hardware import Hardware, StartArguments
+from coord.testing.network import NetworkConditions, between
+from coord.testing.process import SimProcess
+from coord.testing.random_streams import stream
 from coord.testing.simulation import Simulation
 from coord.wire.frame import fingerprint
 from elastic.checkers import LEARNERS, Checkers
@@ -74,8 +74,8 @@ class Pod:
         return self.name
 
     @property
-    def process(self) -> Process | None:
-        return self.world.living(self.name)
+    def process(self) -> SimProcess | None:
+        return self.world.live_process(self.name)
 
     @property
     def replica(self) -> Replica:
@@ -105,7 +105,7 @@ class World(Simulation):
         expect: int | None = None,
         recover: bool = False,
         options: Options = OPTIONS,
-        conditions: Conditions | None = None,
+        conditions: NetworkConditions | None = None,
         hardware: Hardware | None = None,
         notice: float = 1.0,
         trace: Callable[[str], None] | None = None,
@@ -115,8 +115,8 @@ class World(Simulation):
             seed,
             (),
             {},
-            conditions=conditions or Conditions(delay=0.001, jitter=0.002),
-            hardware=hardware or Hardware(turn_delay=0.004, segment_bytes=1 << 16),
+            conditions=conditions or NetworkConditions(delay=0.001, jitter=0.002),
+            hardware=hardware or Hardware(iteration_delay=0.004, segment_bytes=1 << 16),
             notice=notice,
             watcher=self.checkers,
             trace=None,
@@ -156,7 +156,7 @@ class World(Simulation):
         self.pods[name] = self._pod_at[address] = pod
         # The random prefix makes the order of names independent of the order of starts.
         member = f"{self.rng.getrandbits(12):03x}-{name}"
-        start = Start({member: address}, seeds=pod.seeds)
+        start = StartArguments({member: address}, seeds=pod.seeds)
         self.add_place(name, member, self.pod_options, start, self.rng.uniform(0.995, 1.005))
         if listed_after < math.inf:
             self.timeline.after(listed_after, self._list, pod)
@@ -186,7 +186,7 @@ class World(Simulation):
         if process is None:
             self._delete(pod)
             return
-        self.say(pod.name, "gets SIGTERM")
+        self.trace_event(pod.name, "gets SIGTERM")
         self.left_cleanly.add(pod.member)
         self.call(process, partial(process.replica.elastic.leave, _LEAVE_SECONDS))
         self.timeline.after(_POLL_SECONDS, self._continue_stop, process, self.now + _LEAVE_SECONDS)
@@ -209,10 +209,10 @@ class World(Simulation):
         """Cut the links between `some` and `others`, by default all other existing pods. `heal` restores them."""
         names = [pod.name for pod in some]
         rest = [pod.name for pod in (self._pod_at.values() if others is None else others) if pod.name not in names]
-        self.say("net", f"partition between {names} and {rest}")
+        self.trace_event("net", f"partition between {names} and {rest}")
         self.cut(between(names, rest))
 
-    def call(self, process: Process, function: Callable[[], object]) -> None:
+    def call(self, process: SimProcess, function: Callable[[], object]) -> None:
         """Run `function` in the next loop iteration of `process`."""
 
         def run() -> None:
@@ -310,7 +310,7 @@ class World(Simulation):
     def wall_time(self, name: str) -> float:
         return self.wall_start + self.now + self.pods[name].skew
 
-    def say(self, who: str, what: str) -> None:
+    def trace_event(self, who: str, what: str) -> None:
         if self._log is not None:
             self._log(f"{self.now:9.3f} {who:<6} {what}")
 
@@ -320,7 +320,7 @@ class World(Simulation):
         else:
             super()._arrived(target, source, frame)
 
-    def stopped(self, process: Process) -> None:
+    def stopped(self, process: SimProcess) -> None:
         pod, failure = self.pods[process.name], process.failure
         super().stopped(process)
         if pod.terminating and (isinstance(failure, ClosedError) or process.replica.core.removed):
@@ -342,7 +342,7 @@ class World(Simulation):
         pod.rejoining = True
         self.start_pod(pod)
 
-    def _continue_stop(self, process: Process, deadline: float) -> None:
+    def _continue_stop(self, process: SimProcess, deadline: float) -> None:
         if process.dead:
             return
         if process.replica.elastic.has_left or self.now >= deadline:

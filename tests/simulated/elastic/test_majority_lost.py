@@ -329,12 +329,12 @@ def decided_survivor() -> tuple[World, Pod]:
 
 def test_crashes_at_every_step_of_the_rewrite_lose_nothing():
     world, survivor = decided_survivor()
-    kept, fuse = keys(survivor), 0
+    kept, crash_countdown = keys(survivor), 0
     while survivor.process is None:
-        assert world.start(survivor.name, fuse=fuse) is None
-        fuse += 1
-    assert fuse > 5
-    survivor.process.fuse = -1
+        assert world.start(survivor.name, crash_countdown=crash_countdown) is None
+        crash_countdown += 1
+    assert crash_countdown > 5
+    survivor.process.crash_countdown = -1
     assert_recovers(world, kept)
 
 

@@ -7,7 +7,7 @@ import pytest
 from coord.member.elastic.roles import Leaving
 from coord.paxos.operations import INCREMENT, OK, Call
 from coord.testing.disk import SimDisk
-from coord.testing.hardware import Start
+from coord.testing.hardware import StartArguments
 from coord.wire.peer_messages import Leave
 from elastic.simulation import World
 
@@ -202,7 +202,7 @@ def test_a_voter_returns_under_its_name_at_another_address_without_data():
     world.kill_pod(old)
     new = world.create_pod()
     world.members[new.name], world.disks[new.name] = old.member, SimDisk()
-    world.starts[new.name] = Start({old.member: new.address}, seeds=new.seeds)
+    world.starts[new.name] = StartArguments({old.member: new.address}, seeds=new.seeds)
     world.start_pod(new)
     assert world.wait_until_settled() > 5
     assert membership(world).members[old.member].address == new.address
@@ -258,7 +258,7 @@ def test_a_group_with_static_seeds_becomes_elastic_by_a_rolling_restart():
     for voters in (0, 3):
         for pod in pods:
             pod.seeds = pod.seeds._replace(addresses=tuple(each.address for each in pods), voters=voters)
-            world.starts[pod.name] = Start({pod.member: pod.address}, seeds=pod.seeds)
+            world.starts[pod.name] = StartArguments({pod.member: pod.address}, seeds=pod.seeds)
             if voters:
                 world.restart(pod)
                 world.run(5)

@@ -8,7 +8,7 @@ import pytest
 from coord.errors import IdentityError, StorageError
 from coord.member.seeds import Answer
 from coord.member.seeking import Seeking
-from coord.testing.network import Conditions
+from coord.testing.network import NetworkConditions
 from coord.transports.base import UNNAMED_PREFIX
 from coord.wire.peer_messages import Founding
 from elastic.simulation import World
@@ -148,7 +148,7 @@ def test_two_processes_of_one_name_prevent_the_bootstrap():
 
 @pytest.mark.parametrize("seed", WORLDS)
 def test_answers_that_share_one_process_lead_to_one_group(seed):
-    world = World(seed, conditions=Conditions(jitter=0.05, loss=0.1, duplicate=0.05, late=0.03))
+    world = World(seed, conditions=NetworkConditions(jitter=0.05, loss=0.1, duplicate=0.05, late=0.03))
     pods = world.deploy(5)
     left, middle, right = pods[:2], pods[2], pods[3:]
     show(left, [*left, middle]), show(right, [*right, middle])
@@ -325,7 +325,7 @@ def test_a_process_stops_if_it_cannot_record_that_it_has_seen_a_group(monkeypatc
 
     world, _ = settled(3)
     monkeypatch.setattr("coord.member.seeds.record_seen_group", fail)
-    world.stopped = lambda process: world.buried(process, power=False)
+    world.stopped = lambda process: world.process_ended(process, power=False)
     pod = world.add_pod()
     world.wait_for(lambda: pod.process is None, "it to stop")
     assert isinstance(pod.replica.failure, StorageError)
@@ -362,7 +362,7 @@ def two_groups(sizes, **arguments):
     world = World(1, expect=1, **arguments)
     world.checkers.allow_second_group = True
     stopped = world.stopped
-    world.stopped = lambda one: stopped(one) if one.replica.core.removed else world.buried(one, power=False)
+    world.stopped = lambda one: stopped(one) if one.replica.core.removed else world.process_ended(one, power=False)
     sides = [world.deploy(size) for size in sizes]
     for side in sides:
         show(side, side)

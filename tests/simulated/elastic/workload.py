@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 from coord.engine.lock_requests import GRANTED, HELD, OVER, Request
 from coord.machine import commands, replies
 from coord.machine.values import encode_value
-from coord.testing.chance import stream
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
+from coord.testing.random_streams import stream
 
 if TYPE_CHECKING:
     from elastic.simulation import World
@@ -33,7 +33,7 @@ class Workload:
         self.longest_write = 0.0
         #: Holds that ended without a release, in processes that were not stopping.
         self.lost_holds: list[str] = []
-        self._requests: dict[Process, Request] = {}
+        self._requests: dict[SimProcess, Request] = {}
         self._writes = 0
         self._running = False
 
@@ -44,14 +44,14 @@ class Workload:
     def stop(self) -> None:
         self._running = False
 
-    def write(self, process: Process) -> str:
+    def write(self, process: SimProcess) -> str:
         """Start a write on `process`, and return its key."""
         self._writes += 1
         key = f"key/{self._writes}"
         process.propose(commands.put, (key, _VALUE), partial(self._written, process, key, self._world.now))
         return key
 
-    def acquire(self, process: Process) -> Request:
+    def acquire(self, process: SimProcess) -> Request:
         """Start to wait for the lock on `process`."""
         request = self._requests[process] = Request(
             LOCK, notify=partial(self._notified, process), lost=partial(self._lost, process)
@@ -77,16 +77,16 @@ class Workload:
             if len(self._requests) < _CONTENDERS and process not in self._requests:
                 self.acquire(process)
 
-    def _written(self, process: Process, key: str, started_at: float, reply: Any) -> None:
+    def _written(self, process: SimProcess, key: str, started_at: float, reply: Any) -> None:
         if isinstance(reply, tuple) and reply[0] == replies.OK:
             self._world.checkers.acknowledged(process, key)
             self.acknowledged.append(self._world.now)
             self.longest_write = max(self.longest_write, self._world.now - started_at)
 
-    def _notified(self, process: Process, request: Request) -> None:
+    def _notified(self, process: SimProcess, request: Request) -> None:
         if request.outcome == GRANTED:
             self._world.checkers.granted(process, request)
 
-    def _lost(self, process: Process, request: Request, reason: str) -> None:
+    def _lost(self, process: SimProcess, request: Request, reason: str) -> None:
         if not self._world.pods[process.name].terminating:
             self.lost_holds.append(f"{process.name}: {reason}")

@@ -29,7 +29,7 @@ def few_segments_loaded(monkeypatch):
 def restart(group: Group, name: str) -> int:
     """Restart a member with a small `snapshot_bytes`, and return the peak of the memory allocated meanwhile."""
     group.kill(name)
-    simulation = group._world.simulation
+    simulation = group._runtime.simulation
     simulation.options = {**simulation.options, name: coord.Options(snapshot_bytes=128 * KIB, history_bytes=0)}
     tracemalloc.start()
     try:

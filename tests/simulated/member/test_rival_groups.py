@@ -12,7 +12,7 @@ from coord.raft.membership import ADD, REMOVE
 from coord.runtime.member_config import check_seeds
 from coord.storage.offline import open_stopped
 from coord.testing.disk import DATA, SimDisk
-from coord.testing.hardware import Hardware, Start, address_of
+from coord.testing.hardware import Hardware, StartArguments, address_of
 from coord.testing.network import between
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import DiskWatcher
@@ -25,7 +25,7 @@ class Overlaps(DiskWatcher):
 
     count = 0
 
-    def after_turn(self, process):
+    def after_iteration(self, process):
         leaders = [each.replica for each in process.simulation.alive() if each.failure is None]
         self.count += len({each.identity.cluster_id for each in leaders if each.core.leads_surely}) > 1
 
@@ -35,23 +35,23 @@ class Machines(Simulation):
         super().__init__(1, (), {}, hardware=Hardware(0.002), watcher=Overlaps())
         self.use_seeds = seeds
         for name in "abcde":
-            self.add_place(name, name, Options(), Start({}))
+            self.add_place(name, name, Options(), StartArguments({}))
 
     def up(self, names, listed, join=False):
         """Start or restart members whose peers or seeds are `listed`."""
         addresses = {name: address_of(name) for name in listed}
         for name in names:
             self.down(name)
-            self.starts[name] = Start(addresses, join=join)
+            self.starts[name] = StartArguments(addresses, join=join)
             if self.use_seeds:
                 seeds = check_seeds([*addresses.values()], address_of(name), len(listed) // 2 + 1, join)
-                self.starts[name] = Start({name: address_of(name)}, seeds=seeds)
+                self.starts[name] = StartArguments({name: address_of(name)}, seeds=seeds)
             assert self.start(name) is None
         return self
 
     def alone(self, name):
         """Start a group of one without an address, as `coord.open(data_dir=...)` does, and stop it."""
-        self.starts[name] = Start({name: ""})
+        self.starts[name] = StartArguments({name: ""})
         assert self.start(name) is None
         return self.expect(name).down(name)
 
@@ -87,7 +87,7 @@ class Machines(Simulation):
 
     def serving(self):
         return "".join(
-            name for name in self.names if self.living(name) and self.processes[name].replica.status.quorum_ok()
+            name for name in self.names if self.live_process(name) and self.processes[name].replica.status.quorum_ok()
         )
 
     def refusing(self):

@@ -20,7 +20,7 @@ from coord.engine.loop import Loop
 from coord.machine import commands
 from coord.raft.batch import Batch
 from coord.system.threads import Waiter
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
 from remote.simulation import NAMES, OPTIONS, SimClient, World
 
 KEYS = ("p/a", "p/b/x", "q/a", "r")
@@ -61,7 +61,7 @@ class _Loop(Loop):
 
     def post(self, function: Callable[[], None]) -> None:
         self._client.calls.append(function)
-        self._client.want_turn()
+        self._client.schedule_iteration()
 
 
 class Reader:
@@ -93,7 +93,7 @@ class ReadWorld(World):
             client.wants = False
         self.readers = [Reader(*pair) for pair in zip(self.clients.values(), caches, strict=True)]
 
-    def _applied(self, process: Process, batch: Batch) -> None:
+    def _applied(self, process: SimProcess, batch: Batch) -> None:
         for change in process.replica.machine.changes_since(self._revision) or ():
             state = {key: revision for key, revision in self.states[-1].items() if key != change.key}
             self.states.append(state if change.record is None else {**state, change.key: change.revision})
@@ -113,7 +113,7 @@ class ReadWorld(World):
     def keep_writing(self) -> None:
         """Write in bursts, with pauses in which clients need no pings."""
         rng = self.rng
-        if (process := self.living(rng.choice(NAMES))) is not None:
+        if (process := self.live_process(rng.choice(NAMES))) is not None:
             if rng.random() < 0.3:
                 process.propose(commands.delete_prefix, (rng.choice(KEYS),), lambda reply: None)
             else:

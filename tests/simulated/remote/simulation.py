@@ -25,7 +25,7 @@ from coord.remote.member_selector import MemberSelector
 from coord.remote.queries import Query
 from coord.remote.subscriptions import BEGINNING, Mirror
 from coord.testing.hardware import Hardware, address_of
-from coord.testing.network import Conditions, between
+from coord.testing.network import NetworkConditions, between
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import DiskWatcher
 from coord.transports.base import DOWN, UP, PeerEvent
@@ -53,7 +53,7 @@ class World(Simulation):
 
     def __init__(self, seed: int, clients: int = 3, *, rough: bool = True) -> None:
         self.rng = random.Random(seed)
-        conditions = Conditions()
+        conditions = NetworkConditions()
         conditions.delay, conditions.jitter = 0.002, 0.01
         if rough:
             conditions.loss, conditions.duplicate, conditions.late, conditions.late_by = 0.02, 0.02, 0.02, 0.3
@@ -102,7 +102,7 @@ class World(Simulation):
             one, other = rng.choice([(client.name, name), (name, client.name), (name, rng.choice(NAMES))])
             if one != other:
                 self.cut([(one, other)])
-                self.timeline.after(rng.uniform(0.1, 3.0), self.network.mend, [(one, other)])
+                self.timeline.after(rng.uniform(0.1, 3.0), self.network.restore, [(one, other)])
         elif what == "heal":
             self.heal()
         elif what == "pause":
@@ -111,12 +111,12 @@ class World(Simulation):
             client.stand_still(rng.choice((0.3, 1.0, 3.0)))
         elif what == "break":
             client.events.append(PeerEvent(DOWN, address_of(name)))
-            client.want_turn()
+            client.schedule_iteration()
         elif what == "reset":
             self.reset(client, name)
         elif what == "leave" and client.remote.connection.selector.home is not None:
             client.remote.connection._lose_home("for the sake of it")
-            client.want_turn()
+            client.schedule_iteration()
         self.timeline.after(rng.uniform(0.02, 0.6), self.disturb, until)
 
     def reset(self, client: SimClient, name: str) -> None:
@@ -128,7 +128,7 @@ class World(Simulation):
             client.later(lambda: client.events.append(PeerEvent(UP, home)), 0.3)
 
     def _start(self, name: str) -> None:
-        if self.living(name) is None:
+        if self.live_process(name) is None:
             self.start(name)
 
 
@@ -185,18 +185,18 @@ class SimClient:
     def _set_peers(self, peers: Any) -> None:
         for address in peers.keys() - self._peers:
             place = self.world.place_at(address)
-            if place is not None and self.world.living(place) is not None:
+            if place is not None and self.world.live_process(place) is not None:
                 self.events.append(PeerEvent(UP, address))
         self._peers = frozenset(peers)
 
     def receive(self, source: str, frame: bytes) -> None:
         self.inbox.append((address_of(source).encode(), frame))
-        self.want_turn()
+        self.schedule_iteration()
 
     def stand_still(self, seconds: float) -> None:
         self.still_until = max(self.still_until, self.world.timeline.now + seconds)
 
-    def want_turn(self, at: float = 0.0) -> None:
+    def schedule_iteration(self, at: float = 0.0) -> None:
         at = max(at, self.world.timeline.now, self.still_until)
         if self._planned is None or at < self._planned:
             self._planned = at
@@ -208,7 +208,7 @@ class SimClient:
         self._planned = None
         now = self.world.timeline.now
         if now < self.still_until:
-            self.want_turn(self.still_until)
+            self.schedule_iteration(self.still_until)
             return
         while self.calls:
             self.calls.pop(0)()
@@ -221,7 +221,7 @@ class SimClient:
         assert frames or not (was_overdue and self._is_overdue), f"{self.name} wants turns without end"
         holders = self.world.holders()
         assert len(holders) <= 1, f"{holders} all rely on one lock"
-        self.want_turn(max(due, now + 1e-4))
+        self.schedule_iteration(max(due, now + 1e-4))
 
     # What it wants.
 
@@ -233,7 +233,7 @@ class SimClient:
         self._add()
         self._acquire()
         self._read()
-        self.want_turn()
+        self.schedule_iteration()
 
     def later(self, function: Callable[[], None], longest: float = 0.05) -> None:
         def act() -> None:
@@ -241,7 +241,7 @@ class SimClient:
                 self.world.timeline.at(self.still_until, act)
                 return
             function()
-            self.want_turn()
+            self.schedule_iteration()
 
         self.world.timeline.after(self.rng.uniform(0.0, longest), act)
 
@@ -278,7 +278,7 @@ class SimClient:
             self.remote.queries.add(call)
         elif side_calls.needs_sending(self.remote, call):
             self.proposals.append(call)
-        self.want_turn()
+        self.schedule_iteration()
 
     # Adding one, again and again, by compare and set.
 

@@ -66,11 +66,11 @@ def test_a_client_of_an_empty_member_waits_too(caches, alone_for):
     world.put("r", True)
     world.kill("c")
     world.start("c")
-    world.network.mend(between([reader.client.name], ["c"]))
+    world.network.restore(between([reader.client.name], ["c"]))
     assert world.run_until(lambda: reader.client.remote.connection.address, world.timeline.now + 10)
     world.run(alone_for)
     # It hears its leader from now on, but its answers do not arrive, so it gets no data.
-    world.network.mend([("a", "c"), ("b", "c")])
+    world.network.restore([("a", "c"), ("b", "c")])
     world.run(0.2)
-    world.timeline.after(2.0, world.network.mend, between(["c"], NAMES))
+    world.timeline.after(2.0, world.network.restore, between(["c"], NAMES))
     assert reader.config.get("r") is True

@@ -18,11 +18,11 @@ def start(clients=1, speaks=NEWEST):
     for client in world.clients.values():
         client.wants = False
         client.remote.connection.identity = client.remote.identity._replace(speaks=speaks)
-        client.want_turn()
+        client.schedule_iteration()
     for client in world.clients.values():
         wait(world, lambda client=client: client.remote.session_open)
         client.remote.connection.go_to("a")
-        client.want_turn()
+        client.schedule_iteration()
         wait(world, lambda client=client: client.remote.can_send)
     replica = world.processes["a"].replica
     wait(world, lambda: replica.core.membership.protocol == NEWEST)
@@ -44,7 +44,7 @@ def wait(world, condition):
 def request_lock(client):
     request = Request("lock", notify=lambda request: None, lost=lambda request, reason: None)
     client.remote.requests.ask(request)
-    client.want_turn()
+    client.schedule_iteration()
     return request
 
 
@@ -52,7 +52,7 @@ def release(world, client, request):
     replies = []
     wait(world, lambda: request.outcome == GRANTED)
     client.remote.requests.release(request, replies.append)
-    client.want_turn()
+    client.schedule_iteration()
     wait(world, lambda: replies)
 
 

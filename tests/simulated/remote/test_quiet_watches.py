@@ -50,7 +50,7 @@ def test_a_watch_continues_at_a_member_whose_history_has_moved_on(monkeypatch, l
     assert all(process.replica.machine.compacted > 20 for process in world.alive())
     remote = world.readers[0].client.remote
     remote.connection.go_to(next(name for name in NAMES if name != remote.connection.home_name))
-    world.readers[0].client.want_turn()
+    world.readers[0].client.schedule_iteration()
     world.put("quiet/key", 2)
     assert next(watch).value == 2
 
@@ -100,7 +100,7 @@ def write(world, client, key):
     proposal = client.remote.numbering.begin(commands.put, put_arguments(key, 0, False, None), replies.append, **limits)
     side_calls.home_for(client.remote, proposal)
     client.proposals.append(proposal)
-    client.want_turn()
+    client.schedule_iteration()
     assert world.run_until(lambda: replies, world.timeline.now + 1)
 
 

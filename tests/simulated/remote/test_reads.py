@@ -156,7 +156,7 @@ def move_to_a_member_that_is_behind():
     leave_home_behind(world, reader, behind)
     world.run(1)
     remote.connection._lose_home("for the test", first=address_of(behind))
-    reader.client.want_turn()
+    reader.client.schedule_iteration()
     world.read(reader, "r")
 
 

@@ -99,7 +99,7 @@ def test_a_client_counts_waiters_that_do_not_fit_into_the_answer(monkeypatch: py
     for _ in range(4):
         request = Request("job", notify=lambda request: None, lost=lambda request, reason: None)
         reader.client.calls.append(partial(reader.client.remote.requests.ask, request))
-    reader.client.want_turn()
+    reader.client.schedule_iteration()
     world.run(3)
     monkeypatch.setattr(client_queries, "ROWS_MAX", 2)
     facts = reader.config._caller.view.lock("job")

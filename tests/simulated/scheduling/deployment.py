@@ -45,7 +45,7 @@ class Deployment:
         self.group = Group(members=members, virtual=True, seed=seed, options=_OPTIONS).start()
         self.names = self.group.names
         self.runs = []
-        self._world = self.group._world
+        self._runtime = self.group._runtime
         self._errors = dict.fromkeys(self.names, 0.0)
         self.group.leader()
         self.group.run(1)
@@ -148,4 +148,4 @@ class Deployment:
 
     def _set_time(self, time):
         self._offset = time - self.group.now
-        self._world.wall_clock_offsets.update({name: self._offset + error for name, error in self._errors.items()})
+        self._runtime.wall_clock_offsets.update({name: self._offset + error for name, error in self._errors.items()})

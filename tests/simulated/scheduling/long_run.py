@@ -20,7 +20,7 @@ from zoneinfo import ZoneInfo
 
 from coord.testing.disk import SimDisk
 from coord.testing.simulation import Simulation
-from coord.testing.virtual import VirtualWorld
+from coord.testing.virtual import VirtualTimeRuntime
 from scheduling.deployment import DAY, HOUR, MINUTE, Deployment, utc
 from support.checkout import ROOT
 
@@ -162,7 +162,7 @@ class _LongRun:
 
 def _memory(node):
     """Return the bytes of all objects that `node` refers to, except code and the simulation around it."""
-    outside = type, types.ModuleType, logging.Logger, Deployment, VirtualWorld, Simulation, SimDisk
+    outside = type, types.ModuleType, logging.Logger, Deployment, VirtualTimeRuntime, Simulation, SimDisk
     seen = {id(getattr(module, "__dict__", None)) for module in list(sys.modules.values())}
     total, pending = 0, [node]
     while pending:

@@ -19,9 +19,9 @@ from coord.api.coordinator import set_backend
 from coord.remote.engine import Remote
 from coord.remote.member_selector import MemberSelector
 from coord.runtime.client import ClientBackend
-from coord.testing.chance import stream
-from coord.testing.hardware import Start, address_of
-from coord.testing.process import Process
+from coord.testing.hardware import StartArguments, address_of
+from coord.testing.process import SimProcess
+from coord.testing.random_streams import stream
 from coord.testing.virtual import VirtualLoop
 from coord.transports.base import DOWN, UP, PeerEvent
 from coord.wire.frame import Identity
@@ -36,19 +36,19 @@ def identify_greenlets_as_threads(stack):
 
 
 class ClientProcess:
-    """Serves as a `Process` for the simulation, and as the world of its own `VirtualLoop`."""
+    """Serves as a `SimProcess` for the simulation, and as the world of its own `VirtualLoop`."""
 
-    propose, read, wake = Process.propose, Process.read, Process.wake
+    propose, read, wake = SimProcess.propose, SimProcess.read, SimProcess.wake
 
-    def __init__(self, simulation, name, options, after_turn):
-        self.simulation, self.name, self._after_turn = simulation, name, after_turn
+    def __init__(self, simulation, name, options, after_iteration):
+        self.simulation, self.name, self._after_iteration = simulation, name, after_iteration
         self.dead, self.busy, self.paused_until, self.failure, self.parked = False, False, 0.0, None, []
         self.calls, self.proposals, self.reads = deque(), [], []
         self._frames, self._events, self._peers, self._due = [], [], set(), 0.0
         #: The condition and the deadline that each blocked thread waits for.
         self._threads = {}
         self._main = getcurrent()
-        simulation.add_place(name, name, options, Start({}))
+        simulation.add_place(name, name, options, StartArguments({}))
         simulation.processes[name] = self
         rng, addresses = stream(simulation.seed, "client", name), list(simulation.addresses.values())
         self.replica = Remote(
@@ -82,10 +82,10 @@ class ClientProcess:
     def _set_peers(self, peers):
         added, self._peers = sorted(peers.keys() - self._peers), set(peers)
         for place in map(self.simulation.place_at, added):
-            if self.simulation.living(place) and self.simulation.network.both_ways(self.name, place):
+            if self.simulation.live_process(place) and self.simulation.network.is_connected(self.name, place):
                 self.told(UP, place)
 
-    def turn(self):
+    def iterate(self):
         now = self.replica.now = self.simulation.local_time(self.name)
         proposals, self.proposals = self.proposals, []
         self.replica.enqueue(proposals)
@@ -95,7 +95,7 @@ class ClientProcess:
         self._frames, self._events, self.proposals, self.reads = [], [], [], []
         self._due = max(self.replica.turn(now, *inputs), now + 1e-4)
         self._run_threads()
-        self._after_turn()
+        self._after_iteration()
 
     def due(self):
         deadlines = [until for _, until in self._threads.values()]
@@ -186,7 +186,7 @@ class _ClientLoop(VirtualLoop):
         self._ready.set()
 
     def wall_clock(self):
-        return self.world.simulation.wall_time(self.name)
+        return self.runtime.simulation.wall_time(self.name)
 
     def executor(self, name):
         return _Executor(self.process)

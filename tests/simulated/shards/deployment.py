@@ -11,9 +11,9 @@ from unittest import mock
 
 import coord
 from coord.system.logs import Log
-from coord.testing.chance import stream
 from coord.testing.hardware import Hardware
-from coord.testing.network import Conditions, between
+from coord.testing.network import NetworkConditions, between
+from coord.testing.random_streams import stream
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import DiskWatcher
 from coord.transports.base import UP
@@ -112,7 +112,7 @@ class Deployment:
             seed,
             self.members,
             dict.fromkeys(self.members, OPTIONS),
-            conditions=Conditions(delay=0.001),
+            conditions=NetworkConditions(delay=0.001),
             hardware=Hardware(sync_time=0.001, snapshot_time=0.005, segment_bytes=1 << 18),
             watcher=DiskWatcher(),
             trace=trace,
@@ -175,26 +175,26 @@ class Deployment:
             worker.client.stop()
 
         worker.is_leaving = True
-        self.simulation.say(worker.name, "stops")
+        self.simulation.trace_event(worker.name, "stops")
         worker.process.spawn(stop)
 
     def kill(self, worker):
         """Kill the worker together with its host: no member learns of it before the session expires."""
-        self.simulation.say(worker.name, "is killed")
+        self.simulation.trace_event(worker.name, "is killed")
         worker.process.dead = True
 
     def isolate(self, names, seconds):
         """Partition the named members and workers from all others for `seconds`."""
         links = between(names, [name for name in self.simulation.names if name not in names])
-        self.simulation.say(names[0], f"is partitioned for {seconds:.2f} seconds, in {names}")
+        self.simulation.trace_event(names[0], f"is partitioned for {seconds:.2f} seconds, in {names}")
         self.simulation.cut(links)
-        self.simulation.timeline.after(seconds, self.simulation.network.mend, links)
+        self.simulation.timeline.after(seconds, self.simulation.network.restore, links)
 
     def restart_member(self, member):
         self.simulation.start(member)
         for process in self.simulation.alive():
             if isinstance(process, ClientProcess):
-                process.told(UP, member)
+                process.queue_peer_event(UP, member)
 
     # Observations.
 

@@ -89,7 +89,7 @@ class _History:
             self._deployment.isolate(names, self._duration())
 
     def _crash_member(self):
-        if self._simulation.living(member := self._rng.choice(self._deployment.members)):
+        if self._simulation.live_process(member := self._rng.choice(self._deployment.members)):
             self._simulation.kill(member)
             self._simulation.timeline.after(self._duration(), self._deployment.restart_member, member)
 

@@ -82,7 +82,9 @@ class Atlas:
         if place is not None and place not in world.members:
             return True  # it is still to be furnished
         # In the end nobody crashes any more, and who runs goes on, whatever its disk would tell the next start.
-        harmed = place is not None and self._harm.get(place) and not (world.calm and world.living(place) is not None)
+        harmed = (
+            place is not None and self._harm.get(place) and not (world.calm and world.live_process(place) is not None)
+        )
         return place is not None and not harmed and place not in world.stay_dead and world.options[place].priority >= 0
 
     def place_of(self, name: str, record: MemberRecord) -> str | None:
@@ -93,7 +95,7 @@ class Atlas:
         # Who speaks up first for a new member is taken for it: perhaps one of that name that was removed, and has not
         # heard of it. In the end, who does not run by then never will.
         for each, member in world.members.items():
-            if member == name and self._harm.get(each) and not (world.calm and world.living(each) is None):
+            if member == name and self._harm.get(each) and not (world.calm and world.live_process(each) is None):
                 return each
         place = world.steward.home_of(name)
         # Somebody may have seen the one before.

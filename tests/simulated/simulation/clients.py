@@ -16,8 +16,8 @@ from coord.errors import Compacted, CoordError, OutcomeUnknown, QuotaExceeded
 from coord.machine import commands
 from coord.machine.records import PUT, Change
 from coord.raft.roles import LEADER
-from coord.testing.chance import stream
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
+from coord.testing.random_streams import stream
 from simulation.history import Histories, Wish
 from simulation.knobs import NEVER
 from simulation.rules import FlooredRead
@@ -49,12 +49,12 @@ class Clients:
         world, name = self._world, self._bursts.choice(self._world.names)
         if world.calm:
             return
-        process = world.living(name)
+        process = world.live_process(name)
         if process is not None and process.replica.unanswered < 2 * world.knobs.burst:
             world.write(process, world.knobs.burst)
         self._burst_later()
 
-    def died(self, process: Process) -> None:
+    def died(self, process: SimProcess) -> None:
         for client in self._clients:
             client.process_died(process)
 
@@ -84,7 +84,7 @@ class Client:
         self._values = 0
         self.name = f"c{number}"
         self.wish: Wish | None = None
-        self._process: Process | None = None
+        self._process: SimProcess | None = None
         self._proposal: Proposal | None = None
         self._read: FlooredRead | None = None
         #: Revisions last seen, for compare-and-set.
@@ -101,7 +101,7 @@ class Client:
         elif not self._world.calm:
             self._world.timeline.after(self._rng.expovariate(1 / self._world.knobs.think), self._want)
 
-    def last_wishes(self, process: Process) -> None:
+    def last_wishes(self, process: SimProcess) -> None:
         self._last = [
             lambda: None if process.dead else self._put(process, "k0"),
             lambda: None if process.dead else self._linearizable(process, "k0"),
@@ -128,14 +128,14 @@ class Client:
             rng.choice(makers if knobs.transactions else makers[:-1])(process, key)
         self.look()
 
-    def _somebody(self) -> Process | None:
+    def _somebody(self) -> SimProcess | None:
         """Mostly the same member; now and then whoever believes that it leads."""
         world, rng = self._world, self._rng
         leaders = [process for process in world.alive() if process.replica.core.role == LEADER]
         stays, asks_leader, other = rng.random() < 0.7, rng.random() < 0.4, rng.choice(world.names)
         process = self._process
         if process is None or process.dead or not stays:
-            process = rng.choice(leaders) if leaders and asks_leader else world.living(other)
+            process = rng.choice(leaders) if leaders and asks_leader else world.live_process(other)
         # A process that stands still asks nothing; it would look like a wish of long ago.
         if process is None or process.paused_until > world.timeline.now or process.failure is not None:
             return None
@@ -150,19 +150,19 @@ class Client:
         self._values += 1
         return f"{self._number}.{self._values}".encode().ljust(self._world.knobs.value_bytes, b".")
 
-    def _put(self, process: Process, key: str) -> None:
+    def _put(self, process: SimProcess, key: str) -> None:
         value = self._value()
         self._write(process, Wish("put", {key: value}), commands.put, (key, value))
 
-    def _compare_and_set(self, process: Process, key: str) -> None:
+    def _compare_and_set(self, process: SimProcess, key: str) -> None:
         value, expected = self._value(), self._seen.get(key, 0)
         wish = Wish("put", {key: value}, required={key: expected})
         self._write(process, wish, commands.put, (key, value, False, 0, expected))
 
-    def _delete(self, process: Process, key: str) -> None:
+    def _delete(self, process: SimProcess, key: str) -> None:
         self._write(process, Wish("delete", {key: None}), commands.delete, (key,))
 
-    def _transaction(self, process: Process, key: str) -> None:
+    def _transaction(self, process: SimProcess, key: str) -> None:
         other = f"k{self._rng.randrange(self._world.knobs.keys)}"
         value, expected = self._value(), self._seen.get(other, 0)
         changes: dict[str, bytes | None] = {key: value}
@@ -178,13 +178,13 @@ class Client:
             process, Wish("transaction", changes, required=required), commands.transaction, (compares, operations)
         )
 
-    def _ephemeral(self, process: Process, key: str) -> None:
+    def _ephemeral(self, process: SimProcess, key: str) -> None:
         """Keys of a kind that end by themselves; only the model judges these."""
         lives = int(self._rng.uniform(0.1, 3) * _NANOSECONDS) if self._rng.random() < 0.5 else 0
         wish = Wish("other", {})
         self._write(process, wish, commands.put, (f"e{self._rng.randrange(3)}", self._value(), not lives, lives))
 
-    def _write(self, process: Process, wish: Wish, maker: Callable[..., bytes], arguments: tuple[Any, ...]) -> None:
+    def _write(self, process: SimProcess, wish: Wish, maker: Callable[..., bytes], arguments: tuple[Any, ...]) -> None:
         self._begin(process, wish)
         timeout = self._world.knobs.client_timeout
         keeps_watch = self._rng.random() < 0.5
@@ -233,7 +233,7 @@ class Client:
     def _doubt(self, proposal: Proposal) -> None:
         self._world.replies.doubtful.add((proposal.session, proposal.sequence))
 
-    def _give_up(self, wish: Wish, proposal: Proposal, process: Process) -> None:
+    def _give_up(self, wish: Wish, proposal: Proposal, process: SimProcess) -> None:
         """As `Loop.give_up`, in the caller's thread."""
         if wish is not self.wish or process.dead:
             return
@@ -252,7 +252,7 @@ class Client:
     # -----------------------------------------------------------------------------------------------------------------
     # Reads.
 
-    def _linearizable(self, process: Process, key: str) -> None:
+    def _linearizable(self, process: SimProcess, key: str) -> None:
         wish = Wish("get", {key: None})
         self._begin(process, wish)
 
@@ -285,7 +285,7 @@ class Client:
             self._read = None
             self._end(wish, "failed")
 
-    def _look_locally(self, process: Process, key: str) -> None:
+    def _look_locally(self, process: SimProcess, key: str) -> None:
         row = process.replica.machine.store.get(key)
         found = None if row is None else (row.value, row.revision)
         self._histories.local(self.name, process, key, found)
@@ -294,24 +294,24 @@ class Client:
     # -----------------------------------------------------------------------------------------------------------------
     # Beginnings and ends.
 
-    def _begin(self, process: Process, wish: Wish) -> None:
+    def _begin(self, process: SimProcess, wish: Wish) -> None:
         self.wish = wish
         self._process = process
         self._histories.begin(self.name, process, wish)
         if self._world.trace is not None:
-            self._world.say(self.name, f"at {process.name}: {wish}")
+            self._world.trace_event(self.name, f"at {process.name}: {wish}")
 
     def _end(self, wish: Wish, outcome: str, **result: Any) -> None:
         self.wish = None
         if self._world.trace is not None:
-            self._world.say(self.name, f"{outcome} {result or ''}")
+            self._world.trace_event(self.name, f"{outcome} {result or ''}")
         self._histories.end(wish, outcome, **result)
         if outcome == "unknown":
             self._names += 1
             self.name = f"c{self._number}'{self._names}"
         self.rest()
 
-    def process_died(self, process: Process) -> None:
+    def process_died(self, process: SimProcess) -> None:
         if self._watch is not None and self._watch.process is process:
             self._watch.process = None
         if self.wish is None or self._process is not process:
@@ -349,7 +349,7 @@ class WatchedChanges:
     def __init__(self, world: World, *, conflate: bool) -> None:
         self._world = world
         self._conflate = conflate
-        self.process: Process | None = None
+        self.process: SimProcess | None = None
         self._watch: Watch | None = None
         #: What it has told so far adds up to this, as of that revision.
         self._map: dict[str, tuple[bytes, int]] = {}
@@ -359,7 +359,7 @@ class WatchedChanges:
         #: Up to here it need not tell every change: what was there when it began, or a snapshot's difference.
         self._skip_to = 0
 
-    def look(self, process: Process, rng: Any) -> None:
+    def look(self, process: SimProcess, rng: Any) -> None:
         if self.process is not process:
             self._begin(process, resume=self._revision > 0 and rng.random() < 0.7)
         assert self._watch is not None
@@ -371,7 +371,7 @@ class WatchedChanges:
             self._begin(process, resume=False)
             self.look(process, rng)
 
-    def _begin(self, process: Process, *, resume: bool) -> None:
+    def _begin(self, process: SimProcess, *, resume: bool) -> None:
         machine = process.replica.machine
         if machine.store.revision < self._revision and not resume:
             # A member that lags; who begins anew there begins in the past, and may.
@@ -393,7 +393,7 @@ class WatchedChanges:
             self._skip_to = machine.store.revision
         self.process, self._watch = process, watch
 
-    def _new(self, process: Process) -> Watch:
+    def _new(self, process: SimProcess) -> Watch:
         return Watch(
             "k",
             conflate=self._conflate,

@@ -14,7 +14,7 @@ from coord.raft.membership import MemberRecord, Membership, membership_in
 
 if TYPE_CHECKING:
     from coord.raft.log import Log
-    from coord.testing.process import Process
+    from coord.testing.process import SimProcess
     from simulation.simulator import World
 
 #: The index that set a membership, and the membership.
@@ -68,7 +68,7 @@ class Configs:
         self._world = world
         self._read: dict[bytes, Membership] = {}
         #: Of each process: its log's epoch, how far it was read, and what it sets.
-        self._logs: dict[Process, tuple[int, int, list[Config]]] = {}
+        self._logs: dict[SimProcess, tuple[int, int, list[Config]]] = {}
         #: Committed, by index; before the first one a group is what its founders were started with.
         self.committed: list[Config] = []
         self._indexes: list[int] = []
@@ -99,7 +99,7 @@ class Configs:
 
     # -- what is in a log
 
-    def in_log(self, process: Process) -> list[Config]:
+    def in_log(self, process: SimProcess) -> list[Config]:
         """All that its log sets, after the one that held where it begins; that one first."""
         log = process.replica.core.log
         if not log.last_index:
@@ -116,18 +116,18 @@ class Configs:
         self._logs[process] = epoch, upto, found
         return found
 
-    def _base_of(self, process: Process, log: Log) -> Config:
+    def _base_of(self, process: SimProcess, log: Log) -> Config:
         known = self.at(log.base)
         return known if known is not None else (0, self._world.started_with(process))
 
-    def forget(self, process: Process) -> None:
+    def forget(self, process: SimProcess) -> None:
         self._logs.pop(process, None)
 
-    def of(self, process: Process) -> Config:
+    def of(self, process: SimProcess) -> Config:
         """In force at `process`: the newest in its log."""
         return self.in_log(process)[-1]
 
-    def may_lead(self, process: Process) -> bool:
+    def may_lead(self, process: SimProcess) -> bool:
         """Has it a vote in the membership in force, or in one that may yet be again: what is not known to be committed
         may be taken back, and then it may be the only one with all that is."""
         configs, commit = self.in_log(process), process.replica.core.commit
@@ -138,21 +138,21 @@ class Configs:
             if at >= sure
         )
 
-    def before(self, process: Process, index: int) -> Config:
+    def before(self, process: SimProcess, index: int) -> Config:
         """In force at `process` when `index` was appended."""
         return max((config for config in self.in_log(process) if config[0] < index), default=self.in_log(process)[0])
 
     def on_disk(self, place: str) -> Iterator[Config]:
         """All that the log on a disk sets, whether a process runs there or not."""
         disk = self._world.disks[place]
-        batches = [*disk.view.batches, *(batch for persist in disk.asked for batch in persist.batches)]
+        batches = [*disk.view.batches, *(batch for persist in disk.pending_writes for batch in persist.batches)]
         for batch in batches:
             if batch.kind == MEMBERSHIP:
                 yield batch.first, self.read(batch)
 
     # -- at the leader of a term
 
-    def leads_with(self, process: Process) -> None:
+    def leads_with(self, process: SimProcess) -> None:
         """Note what is in force at a leader now."""
         term, config = process.replica.core.term, self.of(process)
         history = self.of_terms.setdefault(term, [])
@@ -177,7 +177,7 @@ class Configs:
             return record.incarnation in disks
         return any(self._world.member_of(disk) == name for disk in disks)
 
-    def is_member(self, process: Process, membership: Membership) -> bool:
+    def is_member(self, process: SimProcess, membership: Membership) -> bool:
         """Whether it is the very disk that is meant, or could be, as far as is written."""
         record = membership.members.get(process.member)
         incarnation = process.replica.identity.incarnation

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from coord.raft.roles import LEADER
-from coord.testing.chance import stream
 from coord.testing.network import Link, between
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
+from coord.testing.random_streams import stream
 from simulation.knobs import NEVER
 
 if TYPE_CHECKING:
@@ -97,14 +97,14 @@ class Faults:
         links = self._shape(rng, names, victim)
         if rng.random() < 0.5:
             world.heal()
-        leader = world.living(victim)
+        leader = world.live_process(victim)
         if leader is not None and leader.replica.core.role == LEADER:
             # What it still appends will be in nobody else's way but its own.
             world.write(leader, rng.randrange(1, 4))
             if rng.random() < world.knobs.false_evidence:
                 for name in names:
-                    world.tell_gone(name, victim)
-        world.say("cut", ", ".join(f"{source} to {target}" for source, target in links))
+                    world.notify_gone(name, victim)
+        world.trace_event("cut", ", ".join(f"{source} to {target}" for source, target in links))
         world.cut(links)
         world.timeline.after(rng.uniform(*_CUT_SECONDS), world.heal)
 
@@ -144,14 +144,16 @@ class Faults:
         world, victim, seconds = self._world, self._victim(rng), rng.uniform(*_CLOG_SECONDS)
         others = [name for name in world.names if name != victim]
         links = [pair for pair in between([victim], others) if rng.random() < 0.7]
-        world.say("clog", f"for {seconds:.2f} s: " + ", ".join(f"{source} to {target}" for source, target in links))
+        world.trace_event(
+            "clog", f"for {seconds:.2f} s: " + ", ".join(f"{source} to {target}" for source, target in links)
+        )
         world.network.clog(links, seconds)
 
     def _reset(self, rng: random.Random) -> None:
         """Reset a member's connections right after it has sent a write, so that there are frames to lose."""
         world, victim = self._world, self._victim(rng)
         links = between([victim], [name for name in world.names if rng.random() < 0.7])
-        process = world.living(victim)
+        process = world.live_process(victim)
         if process is not None:
             world.write(process, 1)
         world.timeline.after(rng.uniform(0, 2 * world.knobs.conditions.delay), world.reset, links)
@@ -161,24 +163,24 @@ class Faults:
         world = self._world
         teller, peer = rng.choice(world.names), self._victim(rng)
         if teller != peer and rng.random() < world.knobs.false_evidence:
-            world.tell_gone(teller, peer)
+            world.notify_gone(teller, peer)
 
     # -----------------------------------------------------------------------------------------------------------------
     # Processes and clocks.
 
     def _crash(self, rng: random.Random) -> None:
-        victim, down, fuse = self._victim(rng), rng.uniform(*_DOWN_SECONDS), rng.randrange(_FUSE)
+        victim, down, crash_countdown = self._victim(rng), rng.uniform(*_DOWN_SECONDS), rng.randrange(_FUSE)
         if rng.random() < 0.1:
             # Everybody at once.
             for name in self._world.names:
                 self._world.light(name, 0, down * down / _DOWN_SECONDS[1])
-        self._world.light(victim, fuse if rng.random() < 0.7 else 0, down * down / _DOWN_SECONDS[1])
+        self._world.light(victim, crash_countdown if rng.random() < 0.7 else 0, down * down / _DOWN_SECONDS[1])
 
     def _stop(self, rng: random.Random) -> None:
         """As a user stops it, politely; it comes back."""
-        process, patience = self._world.living(self._victim(rng)), rng.choice([0.0, 0.5, 5.0])
+        process, patience = self._world.live_process(self._victim(rng)), rng.choice([0.0, 0.5, 5.0])
         if process is not None:
-            self._world.say(process.name, f"is asked to stop within {patience:g} seconds")
+            self._world.trace_event(process.name, f"is asked to stop within {patience:g} seconds")
             process.leave(patience)
 
     def _pause(self, rng: random.Random) -> None:
@@ -207,7 +209,7 @@ class Faults:
     def _disk_error(self, rng: random.Random) -> None:
         world, victim = self._world, self._victim(rng)
         kind, nth = rng.choice(_FAILING), rng.randrange(1, 4)
-        world.say(victim, f"its disk will fail at its {nth}. {kind}")
+        world.trace_event(victim, f"its disk will fail at its {nth}. {kind}")
         world.disks[victim].fail(kind, nth, rng.choice([errno.EIO, errno.EIO, errno.ENOSPC]))
         world.failing.add(victim)
 
@@ -215,13 +217,13 @@ class Faults:
         world, victim = self._world, self._victim(rng)
         disk = world.disks[victim]
         if disk.capacity is None:
-            world.say(victim, "its disk is full")
+            world.trace_event(victim, "its disk is full")
             disk.capacity = disk.used() + rng.randrange(4096)
             world.failing.add(victim)
             world.timeline.after(rng.uniform(*_FULL_SECONDS), self._make_room, victim)
 
     def _make_room(self, victim: str) -> None:
-        self._world.say(victim, "there is room again on its disk")
+        self._world.trace_event(victim, "there is room again on its disk")
         self._world.disks[victim].capacity = None
 
     def _rot(self, rng: random.Random) -> None:
@@ -229,14 +231,14 @@ class Faults:
         if world.atlas.may_harm(victim):
             where = world.disks[victim].rot(rng)
             if where:
-                world.say(victim, f"a bit rots in {where}")
+                world.trace_event(victim, f"a bit rots in {where}")
                 world.atlas.harmed(victim, "rot")
                 world.truth.note("rot")
 
     def _misdirect(self, rng: random.Random) -> None:
         world, victim = self._world, self._victim(rng)
-        if world.atlas.may_harm(victim) and world.living(victim) is not None:
-            world.say(victim, "its next write goes elsewhere")
+        if world.atlas.may_harm(victim) and world.live_process(victim) is not None:
+            world.trace_event(victim, "its next write goes elsewhere")
             world.atlas.harmed(victim, "a misdirected write")
             world.disks[victim].misdirect = rng
             world.truth.note("misdirected")
@@ -248,22 +250,27 @@ class Faults:
         if victim in world.stay_dead or not world.atlas.may_harm(victim) or not (early or world.all_know(victim)):
             return
         world.kill(victim)
-        world.say(victim, "loses its disk")
+        world.trace_event(victim, "loses its disk")
         world.replace_disk(victim)
         world.truth.note("wiped")
 
     # -----------------------------------------------------------------------------------------------------------------
     # Trouble that finds a new leader.
 
-    def new_leader(self, process: Process) -> None:
+    def new_leader(self, process: SimProcess) -> None:
         """Elections in quick succession, with entries of many terms left behind here and there."""
         rng, world = self._soon, self._world
-        strikes, when, how, fuse = rng.random(), rng.uniform(0, _SOON_SECONDS), rng.random(), rng.randrange(_FUSE)
+        strikes, when, how, crash_countdown = (
+            rng.random(),
+            rng.uniform(0, _SOON_SECONDS),
+            rng.random(),
+            rng.randrange(_FUSE),
+        )
         term = process.replica.core.term
         if world.calm or strikes >= world.knobs.kill_new_leader or not self.allowed("new leader", term):
             return
         if how < 0.5:
-            world.timeline.after(when, world.light, process.name, fuse, rng.uniform(*_DOWN_SECONDS))
+            world.timeline.after(when, world.light, process.name, crash_countdown, rng.uniform(*_DOWN_SECONDS))
             return
         others = [name for name in world.names if name != process.name]
         friends = rng.randrange(len(others) + 1)
@@ -271,6 +278,6 @@ class Faults:
         world.timeline.after(when, world.cut, between([process.name], others[friends:]))
         world.timeline.after(when + rng.uniform(*_CUT_SECONDS), world.heal)
 
-    def _write_in_vain(self, process: Process, count: int) -> None:
+    def _write_in_vain(self, process: SimProcess, count: int) -> None:
         if not process.dead and process.failure is None:
             self._world.write(process, count)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from coord.testing import history as records
 from coord.testing.history import UNSAID, Change, Found, History, Operation
 from coord.testing.linearizability import check_config
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
 from coord.testing.revisions import check_revisions
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class Histories:
         #: Operations begun.
         self.count = 0
 
-    def begin(self, client: str, process: Process, wish: Wish) -> None:
+    def begin(self, client: str, process: SimProcess, wish: Wish) -> None:
         self.count += 1
         if wish.kind == "other":
             return
@@ -67,7 +67,7 @@ class Histories:
             puts=puts if whole else None,
             deletes=[name for name, value in wish.changes.items() if value is None] if whole else (),
             requires=wish.required,
-            process=f"{process.name}{process.life}",
+            process=f"{process.name}{process.start_number}",
         )
 
     def end(
@@ -96,9 +96,9 @@ class Histories:
         else:
             history.failed(operation)
 
-    def local(self, client: str, process: Process, key: str, found: tuple[bytes, int] | None) -> None:
+    def local(self, client: str, process: SimProcess, key: str, found: tuple[bytes, int] | None) -> None:
         now = self._world.timeline.now
-        owner = f"{process.name}{process.life}"
+        owner = f"{process.name}{process.start_number}"
         operation = self._history.begin(now, client, records.LOOK, key, process=owner)
         self._history.ok(now, operation, found=_found(found), at=process.replica.machine.applied_index)
 

@@ -10,9 +10,9 @@ from dataclasses import dataclass, field, fields
 from typing import Any
 
 from coord.options import Options
-from coord.testing.chance import stream
 from coord.testing.hardware import Hardware
-from coord.testing.network import Conditions
+from coord.testing.network import NetworkConditions
+from coord.testing.random_streams import stream
 
 NEVER = float("inf")
 #: Those that keep to the rules between fields; the others are set past the checks.
@@ -50,7 +50,7 @@ class Knobs:
     #: How fast each member's clock runs.
     rates: tuple[float, ...] = ()
 
-    conditions: Conditions = field(default_factory=Conditions)
+    conditions: NetworkConditions = field(default_factory=NetworkConditions)
     hardware: Hardware = field(default_factory=Hardware)
 
     # Troubles.
@@ -206,7 +206,7 @@ def draw(seed: int) -> Knobs:
         },
         priorities=priorities,
         rates=rates,
-        conditions=Conditions(
+        conditions=NetworkConditions(
             delay=one_of("delay", 0.0005, 0.002, 0.02) * pace,
             jitter=one_of("jitter", 0, 0, 0.01, 0.2, 1.0) * pace,
             in_order=in_order,
@@ -219,7 +219,7 @@ def draw(seed: int) -> Knobs:
         hardware=Hardware(
             sync_time=one_of("sync time", 0, 0.001, 0.01, 0.1, 0.3) * pace,
             snapshot_time=one_of("snapshot time", 0, 0.05, 1),
-            turn_delay=one_of("turn delay", 0, 0, 0.005, 0.05) * pace,
+            iteration_delay=one_of("turn delay", 0, 0, 0.005, 0.05) * pace,
             timer_delay=one_of("timer delay", 0, 0, 0.02) * pace,
             segment_bytes=int(one_of("segment bytes", 2048, 4096, 16384)),
         ),

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from coord.engine.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
 from coord.engine.lock_requests import GRANTED, Request
 from coord.machine import replies
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
 from simulation.truth import Truth
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ class Asked:
     def __init__(
         self,
         leases: Leases,
-        process: Process,
+        process: SimProcess,
         name: str,
         told: Callable[[Asked], None] = lambda asked: None,
         lost: Callable[[Asked, str], None] = lambda asked, reason: None,
@@ -152,7 +152,7 @@ class Leases:
         #: All that callers rely on, if their lease stands.
         self.believers: dict[Asked, None] = {}
         #: What each process was last told of which lease.
-        self._states: dict[Process, tuple[Lease, str]] = {}
+        self._states: dict[SimProcess, tuple[Lease, str]] = {}
         #: Of each process: which session's lease was confirmed, and by a renewal sent when.
         self._confirmed: dict[str, tuple[int, float]] = {}
         drift = max(abs(rate - 1) for rate in world.knobs.rates)
@@ -176,7 +176,7 @@ class Leases:
             2 * options.session_ttl / min(self._world.knobs.rates)
         )
 
-    def _has_successor(self, process: Process) -> bool:
+    def _has_successor(self, process: SimProcess) -> bool:
         """A member that is replaced while it lives: whoever takes its place takes over its session too, and nobody has
         told the old process to stop."""
         world, member = self._world, process.member
@@ -257,15 +257,15 @@ class Leases:
     # -----------------------------------------------------------------------------------------------------------------
     # Sessions, as told to whoever watches.
 
-    def started(self, process: Process) -> None:
+    def started(self, process: SimProcess) -> None:
         process.replica.own.watchers.append(partial(self._state, process))
 
-    def died(self, process: Process) -> None:
+    def died(self, process: SimProcess) -> None:
         self._states.pop(process, None)
         for asked in [asked for asked in self.believers if asked.process is process]:
             del self.believers[asked]
 
-    def _state(self, process: Process, lease: Lease, state: str) -> None:
+    def _state(self, process: SimProcess, lease: Lease, state: str) -> None:
         truth, known = self._truth, self._states.get(process)
         self._states[process] = lease, state
         truth.note(f"session {state}")
@@ -292,7 +292,7 @@ class Leases:
             )
             truth.note("session suspended at once")
 
-    def after_turn(self, process: Process) -> None:
+    def after_iteration(self, process: SimProcess) -> None:
         """A lease that stands again brings beliefs back; by then they must be true."""
         replica = process.replica
         lease = replica.own.lease
@@ -313,14 +313,14 @@ class Leases:
     # -----------------------------------------------------------------------------------------------------------------
     # The end.
 
-    def unfinished(self, process: Process) -> list[str]:
+    def unfinished(self, process: SimProcess) -> list[str]:
         replica, missing = process.replica, []
         state = replica.own.lease.state(process.local())
         if state != VALID or not replica.own.is_open:
             missing.append(f"{process.name}'s session is {state}, {'open' if replica.own.is_open else 'not open'}")
         return missing
 
-    def left_behind(self, process: Process) -> list[str]:
+    def left_behind(self, process: SimProcess) -> list[str]:
         count = len(process.replica.requests)
         return [f"{process.name} has {count} requests for locks that are not over"] if count else []
 

@@ -14,8 +14,8 @@ from coord.errors import QuotaExceeded
 from coord.machine import commands
 from coord.machine.replies import GRANTED as GRANTED_REPLY
 from coord.raft.roles import LEADER
-from coord.testing.chance import stream
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
+from coord.testing.random_streams import stream
 from simulation.leases import Asked
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ class LockClients:
         for client in self._clients:
             client.rest()
 
-    def died(self, process: Process) -> None:
+    def died(self, process: SimProcess) -> None:
         for client in self._clients:
             client.process_died(process)
 
@@ -68,7 +68,7 @@ class LockClient:
     def __init__(self, world: World, number: int) -> None:
         self._world = world
         self._rng = stream(world.seed, "lock client", number)
-        self._process: Process | None = None
+        self._process: SimProcess | None = None
         #: Its one request, until all is done that it leads to.
         self.asked: Asked | None = None
         #: Its last wishes, in peace: the locks that it has still to ask for.
@@ -86,11 +86,11 @@ class LockClient:
         elif not self._world.calm:
             self._world.timeline.after(self._rng.expovariate(1 / self._world.knobs.lock_think), self._want)
 
-    def last_wishes(self, process: Process) -> None:
+    def last_wishes(self, process: SimProcess) -> None:
         self.wishes = [partial(self._acquire_once, process, number) for number in range(self._world.knobs.locks)]
         self.rest()
 
-    def _acquire_once(self, process: Process, number: int) -> None:
+    def _acquire_once(self, process: SimProcess, number: int) -> None:
         if not process.dead and process.failure is None:
             self._ask(Asked(self._world.leases, process, f"l{number}", self._told, self._lost, **_plain(number)))
 
@@ -131,14 +131,14 @@ class LockClient:
         self._say("asks for", asked)
         asked.ask()
 
-    def _somebody(self) -> Process | None:
+    def _somebody(self) -> SimProcess | None:
         """Mostly the same member; often whoever believes that it leads."""
         world, rng = self._world, self._rng
         leaders = [process for process in world.alive() if process.replica.core.role == LEADER]
         stays, asks_leader, other = rng.random() < 0.6, rng.random() < 0.3, rng.choice(world.names)
         process = self._process
         if process is None or process.dead or not stays:
-            process = rng.choice(leaders) if leaders and asks_leader else world.living(other)
+            process = rng.choice(leaders) if leaders and asks_leader else world.live_process(other)
         if process is None or process.paused_until > world.timeline.now or process.failure is not None:
             return None
         return process
@@ -181,7 +181,7 @@ class LockClient:
         self._world.truth.note(f"lock lost: {reason}")
         self._over(f"loses ({reason})", asked)
 
-    def process_died(self, process: Process) -> None:
+    def process_died(self, process: SimProcess) -> None:
         if self.asked is not None and self.asked.process is process:
             asked, self.asked = self.asked, None
             if not process.dead and not asked.ended:
@@ -247,12 +247,12 @@ class LockClient:
         request = asked.request
         self._stale = (request.name, request.session, request.id, request.token)
 
-    def _write_under(self, process: Process, hold: _Stale) -> None:
+    def _write_under(self, process: SimProcess, hold: _Stale) -> None:
         value = self._value()
         compares, operations = [commands.compare_hold(*hold)], [commands.put_operation(f"g{hold[0]}", value)]
         self._propose(process, commands.transaction, (compares, operations))
 
-    def _propose(self, process: Process, maker: Any, arguments: tuple[Any, ...]) -> None:
+    def _propose(self, process: SimProcess, maker: Any, arguments: tuple[Any, ...]) -> None:
         try:
             process.propose(maker, arguments, lambda reply: None)
         except QuotaExceeded:
@@ -273,7 +273,7 @@ class LockClient:
 
     def _say(self, what: str, asked: Asked) -> None:
         if self._world.trace is not None:
-            self._world.say(asked.process.name, f"somebody {what} {asked}")
+            self._world.trace_event(asked.process.name, f"somebody {what} {asked}")
 
 
 def _plain(number: int) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from coord.raft.batch import Batch
 from coord.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, Change, MemberRecord, Membership
 from coord.raft.messages import SnapshotMeta, SnapshotOffer
 from coord.raft.roles import LEADER
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
 from coord.wire.peer_messages import AnyMessage, ChangeRequest
 from simulation.configs import can_miss_each_other, halves
 from simulation.truth import Truth
@@ -86,16 +86,16 @@ class MemberRules:
         #: Of each leader: when its log had become how long, by its clock.
         self._lengths: dict[str, tuple[int, deque[tuple[float, int]]]] = {}
         #: Each process's log and membership when last looked at.
-        self._looked: dict[Process, tuple[int, int, int, Membership]] = {}
+        self._looked: dict[SimProcess, tuple[int, int, int, Membership]] = {}
         #: What each process was last seen to know to be committed; and those that once were members by that.
-        self._knows: dict[Process, int] = {}
-        self._belongs: set[Process] = set()
+        self._knows: dict[SimProcess, int] = {}
+        self._belongs: set[SimProcess] = set()
         truth.on_membership.append(self._committed)
 
     # -----------------------------------------------------------------------------------------------------------------
     # What members take to be in force.
 
-    def started(self, process: Process) -> None:
+    def started(self, process: SimProcess) -> None:
         core = process.replica.core
         if self._world.atlas.harm(process.name):
             return
@@ -103,7 +103,7 @@ class MemberRules:
         if core.snapshot is not None:
             self.as_of_snapshot(process, core.snapshot)
 
-    def after_turn(self, process: Process) -> None:
+    def after_iteration(self, process: SimProcess) -> None:
         """Append time is when a membership comes into force; cutting it off the log takes it back (trap 24)."""
         core = process.replica.core
         now = core.log.epoch, core.log.last_index, core.commit, core.membership
@@ -117,7 +117,7 @@ class MemberRules:
             self._knows[process] = known[0]
             self._must_stop(process, known[1])
 
-    def _must_stop(self, process: Process, membership: Membership) -> None:
+    def _must_stop(self, process: SimProcess, membership: Membership) -> None:
         """C11: who knows that it is no member any more goes on as one no longer than it leads."""
         name, core = process.member, process.replica.core
         record, incarnation = membership.members.get(name), process.replica.identity.incarnation
@@ -127,14 +127,14 @@ class MemberRules:
             stops = process.failure is not None or bool(core.halted) or core.role == LEADER
             self._require(stops, f"C11: knows {membership}, and goes on", process)
 
-    def _in_force(self, process: Process) -> None:
+    def _in_force(self, process: SimProcess) -> None:
         core = process.replica.core
         index, membership = self._configs.of(process)
         if index != core.history.latest_index or membership != core.membership:
             told = f"its log's newest membership is {membership} of {index}"
             self._require(False, f"C1: goes by {core.membership} of {core.history.latest_index}; {told}", process)
 
-    def as_of_snapshot(self, process: Process, meta: SnapshotMeta) -> None:
+    def as_of_snapshot(self, process: SimProcess, meta: SnapshotMeta) -> None:
         """A snapshot carries the membership as of its own index (trap 25)."""
         known = self._configs.at(meta.index)
         self._require(
@@ -143,7 +143,7 @@ class MemberRules:
             process,
         )
 
-    def sending(self, process: Process, message: AnyMessage) -> None:
+    def sending(self, process: SimProcess, message: AnyMessage) -> None:
         if type(message) is SnapshotOffer:
             self.as_of_snapshot(process, message.meta)
         elif type(message) is ChangeRequest:
@@ -155,7 +155,7 @@ class MemberRules:
     # -----------------------------------------------------------------------------------------------------------------
     # What leaders append.
 
-    def appended(self, process: Process, batch: Batch) -> None:
+    def appended(self, process: SimProcess, batch: Batch) -> None:
         core = process.replica.core
         index, before = self._configs.before(process, batch.first)
         after = self._configs.read(batch)
@@ -182,7 +182,7 @@ class MemberRules:
             if record.voter and old is not None and not old.voter:
                 self._may_vote_now(process, name, old)
 
-    def _why(self, process: Process, batch: Batch, index: int, before: Membership, after: Membership) -> None:
+    def _why(self, process: SimProcess, batch: Batch, index: int, before: Membership, after: Membership) -> None:
         """By somebody's order, given for just this membership (trap 29), or a step that leaders take by themselves."""
         if self._is_known_now(process, before, after) or self._is_next_step(before, after):
             return
@@ -192,7 +192,7 @@ class MemberRules:
         self._makes[batch.first, batch.term] = list(dict.fromkeys(orders))
         self._truth.note(f"change begun: {orders[0].kind}")
 
-    def _is_known_now(self, process: Process, before: Membership, after: Membership) -> bool:
+    def _is_known_now(self, process: SimProcess, before: Membership, after: Membership) -> bool:
         """Only what was not known of the members before is written down."""
         if before.members.keys() != after.members.keys():
             return False
@@ -227,7 +227,7 @@ class MemberRules:
     # -----------------------------------------------------------------------------------------------------------------
     # New voters.
 
-    def length(self, process: Process) -> None:
+    def length(self, process: SimProcess) -> None:
         """Note how long a leader's log is now."""
         core = process.replica.core
         term, lengths = self._lengths.get(process.name, (0, None))
@@ -237,7 +237,7 @@ class MemberRules:
         if not lengths or lengths[-1][1] != core.log.last_index:
             lengths.append((process.local(), core.log.last_index))
 
-    def _may_vote_now(self, process: Process, name: str, record: MemberRecord) -> None:
+    def _may_vote_now(self, process: SimProcess, name: str, record: MemberRecord) -> None:
         """It is known which disk it is, and that disk has what the leader had a little while ago (trap 27)."""
         self._require(record.incarnation != 0, f"C7: {name} is to vote, and nobody knows which disk it is", process)
         core, settings = process.replica.core, process.replica.core.settings

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from coord.testing.hardware import Hardware
-from coord.testing.network import Conditions
+from coord.testing.network import NetworkConditions
 from coord.wire import peer_codec
 from simulation.knobs import NEVER, Knobs, draw
 from simulation.rewrite import Edit, rewritten
@@ -171,7 +171,7 @@ def _fast_timers(knobs: Knobs) -> None:
     }
     conditions, hardware = knobs.conditions, knobs.hardware
     conditions.delay, conditions.jitter = min(conditions.delay, 0.005), min(conditions.jitter, 0.02)
-    hardware.sync_time, hardware.turn_delay = min(hardware.sync_time, 0.05), min(hardware.turn_delay, 0.015)
+    hardware.sync_time, hardware.iteration_delay = min(hardware.sync_time, 0.05), min(hardware.iteration_delay, 0.015)
     hardware.timer_delay = min(hardware.timer_delay, 0.005)
 
 
@@ -194,7 +194,7 @@ def narrow_windows(knobs: Knobs) -> None:
 def resets_under_load(knobs: Knobs) -> None:
     """Connection resets are the only fault, and every member keeps writing after them."""
     narrow_windows(knobs)
-    knobs.conditions, knobs.hardware = Conditions(), Hardware()
+    knobs.conditions, knobs.hardware = NetworkConditions(), Hardware()
     knobs.change_every = knobs.stop_every = knobs.jump_every = NEVER
     knobs.reset_every, knobs.steady_load, knobs.chaos = 0.3, True, 3.0
 
@@ -255,7 +255,7 @@ def restarts(knobs: Knobs) -> None:
     knobs.crash_every, knobs.kill_new_leader, knobs.notice = 0.5, 0.0, 0.0
     knobs.clients, knobs.reads, knobs.think = 6, 12, 0.02
     knobs.conditions.late, knobs.conditions.late_by, knobs.conditions.loss = 0.3, 1.5, 0.0
-    knobs.partition_every, knobs.hardware.sync_time, knobs.hardware.turn_delay = NEVER, 0.0, 0.0
+    knobs.partition_every, knobs.hardware.sync_time, knobs.hardware.iteration_delay = NEVER, 0.0, 0.0
 
 
 def power_cuts(knobs: Knobs) -> None:

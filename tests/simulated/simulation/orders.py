@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from coord.member.membership_requests import Wish
 from coord.raft.membership import Change
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
 
 
 @dataclass(eq=False)
@@ -15,7 +15,7 @@ class Order:
 
     kind: str
     name: str
-    process: Process
+    process: SimProcess
     address: str = ""
     learner: bool = False
     force: bool = False

@@ -23,7 +23,7 @@ from coord.raft.messages import (
     VoteResponse,
 )
 from coord.raft.roles import CANDIDATE
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
 from coord.wire.peer_messages import (
     AnyMessage,
     ChangeRequest,
@@ -52,7 +52,7 @@ class Promises:
         #: The highest term that the member of each disk has told anybody.
         self._told: dict[int, int] = {}
 
-    def sending(self, process: Process, to: str, message: AnyMessage) -> None:
+    def sending(self, process: SimProcess, to: str, message: AnyMessage) -> None:
         own = process.replica.identity.incarnation
         kind, view = type(message), self._world.disks[process.name].view
         if kind is VoteRequest or kind is VoteResponse:
@@ -102,7 +102,7 @@ class Promises:
         )
         self._told[own] = message.term
 
-    def _on_vote_message(self, process: Process, to: str, message: Message) -> None:
+    def _on_vote_message(self, process: SimProcess, to: str, message: Message) -> None:
         truth, name, own = self._truth, process.member, process.replica.identity.incarnation
         if isinstance(message, VoteRequest):
             if message.pre:
@@ -131,7 +131,7 @@ class Promises:
             process,
         )
 
-    def _may_stand(self, process: Process, message: VoteRequest) -> None:
+    def _may_stand(self, process: SimProcess, message: VoteRequest) -> None:
         truth, own = self._truth, process.replica.identity.incarnation
         membership = truth.configs.of(process)[1]
         truth.require(
@@ -155,7 +155,7 @@ class Promises:
                 process,
             )
 
-    def _on_acknowledgement(self, process: Process, index: int, term: int) -> None:
+    def _on_acknowledgement(self, process: SimProcess, index: int, term: int) -> None:
         """P2: on disk, and the same as the leader's."""
         truth, view = self._truth, self._world.disks[process.name].view
         on_disk = view.term_at(index)
@@ -179,7 +179,7 @@ class Promises:
             process,
         )
 
-    def _on_verified(self, process: Process, index: int) -> None:
+    def _on_verified(self, process: SimProcess, index: int) -> None:
         """A heartbeat is answered with how far the logs agree: no durability, but the truth."""
         leader = self._world.leader_of(process.replica.core.term)
         if leader is None:
@@ -192,6 +192,6 @@ class Promises:
         )
 
 
-def snapshot_of(process: Process) -> int:
+def snapshot_of(process: SimProcess) -> int:
     snapshot = process.replica.core.snapshot
     return snapshot.index if snapshot is not None else 0

@@ -8,7 +8,7 @@ from itertools import count
 from coord.machine.roster import Roster, is_majority
 from coord.machine.values import pack
 from coord.paxos.operations import ANY, COLLECT, GET, INCREMENT, OK, SET, Call
-from coord.testing.chance import stream
+from coord.testing.random_streams import stream
 from paxos.checker import Noted, check
 
 #: So few calls on each key that all their orders can be searched.

@@ -12,7 +12,7 @@ import msgpack
 from coord.machine.limits import Limits
 from coord.machine.lock_table import LockTable
 from coord.raft.batch import Batch
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
 from machine.reference import Reference
 from simulation.truth import Truth
 
@@ -70,7 +70,7 @@ class Replies:
         """Is the newest reply to it also the first?"""
         return len(self._truth.replies[session, sequence]) == 1
 
-    def settling(self, process: Process, sequence: int, reply: Any) -> None:
+    def settling(self, process: SimProcess, sequence: int, reply: Any) -> None:
         """S2: exactly once, whichever copy, whoever leads."""
         if reply[0] == _SESSION_ENDED:
             # No answer: of a session that was given up in this very batch, perhaps.

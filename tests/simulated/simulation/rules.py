@@ -27,7 +27,7 @@ from coord.raft.messages import (
 )
 from coord.raft.progress import REPLICATE
 from coord.raft.roles import CANDIDATE, LEADER
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
 from coord.wire.peer_messages import AnyMessage, Keepalive, KeepaliveResponse
 from simulation.configs import every_half
 from simulation.member_rules import MemberRules
@@ -100,7 +100,7 @@ class Rules:
     # -----------------------------------------------------------------------------------------------------------------
     # A start.
 
-    def started(self, process: Process) -> None:
+    def started(self, process: SimProcess) -> None:
         core = process.replica.core
         self._require(core.role not in (LEADER, CANDIDATE), "leads or stands from the start (trap 6)", process)
         if not self._world.atlas.harm(process.name):
@@ -117,7 +117,7 @@ class Rules:
         # One that knew no term has answered nobody.
         self._followed[process.name] = process.local() if core.term else float("-inf")
 
-    def _same_state(self, process: Process) -> None:
+    def _same_state(self, process: SimProcess) -> None:
         machine = process.replica.machine
         known = self._truth.hashes.get(machine.applied_index)
         self._require(known == machine.state_hash, f"I7: another state at {machine.applied_index}", process)
@@ -125,7 +125,7 @@ class Rules:
     # -----------------------------------------------------------------------------------------------------------------
     # Steps.
 
-    def before_step(self, process: Process, sender: str, message: AnyMessage) -> None:
+    def before_step(self, process: SimProcess, sender: str, message: AnyMessage) -> None:
         core = process.replica.core
         self._before = core.log.last_term, core.log.last_index, core.term, core.vote, _opinion(core, sender)
         if type(message) is VoteResponse and message.granted and not message.pre:
@@ -135,9 +135,9 @@ class Rules:
             # The first copy counts: what was acknowledged is that its owner lived then.
             self._renewals.setdefault(key, (process.local(), self._world.timeline.now))
 
-    def _counts_vote(self, process: Process, message: VoteResponse) -> None:
+    def _counts_vote(self, process: SimProcess, message: VoteResponse) -> None:
         """P1: a disk has one vote in a term, for one disk; whatever names these go by."""
-        core, voter = process.replica.core, process.hears
+        core, voter = process.replica.core, process.current_sender
         assert voter is not None
         if core.role != CANDIDATE or message.term != core.term:
             return
@@ -149,7 +149,7 @@ class Rules:
             process,
         )
 
-    def after_step(self, process: Process, sender: str, message: AnyMessage) -> None:
+    def after_step(self, process: SimProcess, sender: str, message: AnyMessage) -> None:
         core, kind = process.replica.core, type(message)
         last_term, last_index, term, vote, opinion = self._before
         voted = core.vote.partition(" ")[0] == sender and (core.term, core.vote) != (term, vote)
@@ -178,14 +178,14 @@ class Rules:
             self._followed_in[core.term, process.replica.identity.incarnation] = self._world.timeline.now
         self.after_input(process)
 
-    def _no_promise_broken(self, process: Process) -> None:
+    def _no_promise_broken(self, process: SimProcess) -> None:
         """Trap 32: a lease is a promise of every follower to elect nobody else for the shortest timeout."""
         settings = process.replica.core.settings
         if settings.lease_reads:
             silence = process.local() - self._followed[process.name]
             self._require(silence >= settings.election_timeout[0], f"votes {silence:.3f} after it followed", process)
 
-    def _took(self, process: Process, sender: str, message: Propose, last_index: int) -> None:
+    def _took(self, process: SimProcess, sender: str, message: Propose, last_index: int) -> None:
         """A leader takes a member's entries in order, without a gap, and none twice within a stream it remembers."""
         core = process.replica.core
         streams = self._taken.setdefault((core.term, sender), {})
@@ -207,7 +207,7 @@ class Rules:
     # -----------------------------------------------------------------------------------------------------------------
     # Commands.
 
-    def before_command(self, process: Process, command: Command) -> None:
+    def before_command(self, process: SimProcess, command: Command) -> None:
         self.after_input(process)
         kind = type(command)
         if kind is Persist:
@@ -222,7 +222,7 @@ class Rules:
                 command.batches[-1].last <= self._truth.committed, "I5: applies what is not committed", process
             )
 
-    def _on_persist(self, process: Process, persist: Persist) -> None:
+    def _on_persist(self, process: SimProcess, persist: Persist) -> None:
         core, log = process.replica.core, process.replica.core.log
         view = self._world.disks[process.name].view
         if persist.reset is not None:
@@ -258,7 +258,7 @@ class Rules:
             if core.role == LEADER and batch.term == core.term:
                 self._leader_appends(process, batch)
 
-    def _leader_appends(self, process: Process, batch: Batch) -> None:
+    def _leader_appends(self, process: SimProcess, batch: Batch) -> None:
         if batch.kind == MEMBERSHIP:
             self.members.appended(process, batch)
         elif batch.kind == COMMANDS:
@@ -266,7 +266,7 @@ class Rules:
                 if payload[:2] == _EXPIRE:
                     self._expires(process, payload)
 
-    def _expires(self, process: Process, payload: bytes) -> None:
+    def _expires(self, process: SimProcess, payload: bytes) -> None:
         """S1: a leader ends a session only when it has led, and acknowledged no renewal that reached it, for a whole
         ttl."""
         session = process.replica.machine.sessions.get(self._world.replies.session_in(payload))
@@ -285,7 +285,7 @@ class Rules:
         )
         self._ending.add((process.replica.core.term, session.id))
 
-    def acknowledges(self, process: Process, message: KeepaliveResponse) -> None:
+    def acknowledges(self, process: SimProcess, message: KeepaliveResponse) -> None:
         """S6: what the owner of a session may rely on for a whole ttl. Another leader may have been elected; an end of
         the session may be on its way, this leader's own or one that an older leader left behind."""
         if not message.alive:
@@ -296,12 +296,12 @@ class Rules:
         self._require(core.role == LEADER, f"S6: renews session {session:x}, and does not lead", process)
         self._renewed[process.name, session] = max(local, self._renewed.get((process.name, session), local))
 
-    def lease_confirmed(self, process: Process, session: int, sent: float) -> None:
+    def lease_confirmed(self, process: SimProcess, session: int, sent: float) -> None:
         """S6: a leader's own session is renewed like any other; by what it `sent`, by its clock, while it led."""
         if process.replica.core.role == LEADER and sent > self._leads_since[process.name]:
             self._acknowledged(process, session, self._world.time_of(process.name, sent) - _ROUNDING)
 
-    def _acknowledged(self, process: Process, session: int, since: float) -> None:
+    def _acknowledged(self, process: SimProcess, session: int, since: float) -> None:
         core = process.replica.core
         self._require(core.leads_surely, f"S6: renews session {session:x} before it has committed in its term", process)
         self._require(
@@ -337,7 +337,7 @@ class Rules:
     # -----------------------------------------------------------------------------------------------------------------
     # What changed in a member.
 
-    def after_input(self, process: Process) -> None:
+    def after_input(self, process: SimProcess) -> None:
         core, seen = process.replica.core, self._seen[process.name]
         if (core.term, core.vote, core.role, core.commit) == (seen.term, seen.vote, seen.role, seen.commit):
             return
@@ -352,10 +352,10 @@ class Rules:
             self._committed(process)
         self._seen[process.name] = Seen(core, self._configs.of(process)[0])
 
-    def after_turn(self, process: Process) -> None:
+    def after_iteration(self, process: SimProcess) -> None:
         core, log = process.replica.core, process.replica.core.log
         self.after_input(process)
-        self.members.after_turn(process)
+        self.members.after_iteration(process)
         seen, machine = self._seen[process.name], process.replica.machine
         self._require(core.applied >= seen.applied, f"I6: applied falls from {seen.applied}", process)
         order = core.applied, core.handed, core.commit, log.last_index
@@ -378,7 +378,7 @@ class Rules:
         elif core.leader is not None:
             self._check_verified(process)
 
-    def _check_progress(self, process: Process) -> None:
+    def _check_progress(self, process: SimProcess) -> None:
         core = process.replica.core
         for name, progress in core.leading.progress.items():
             self._require(
@@ -395,7 +395,7 @@ class Rules:
                 self._matches[process.name, name] = known
                 self._check_match(process, name, progress.match)
 
-    def _check_match(self, process: Process, name: str, match: int) -> None:
+    def _check_match(self, process: SimProcess, name: str, match: int) -> None:
         """R2: a leader counts on what the member, the very disk it is known by, has at least once had."""
         core = process.replica.core
         record, term = core.membership.members.get(name), core.log.term_at(match)
@@ -410,7 +410,7 @@ class Rules:
             process,
         )
 
-    def _check_verified(self, process: Process) -> None:
+    def _check_verified(self, process: SimProcess) -> None:
         core = process.replica.core
         assert core.leader is not None
         leader = self._world.leader_of(core.term)
@@ -424,7 +424,7 @@ class Rules:
             process,
         )
 
-    def _elected(self, process: Process) -> None:
+    def _elected(self, process: SimProcess) -> None:
         core, truth = process.replica.core, self._truth
         truth.note("elected")
         self._leads_since[process.name] = process.local()
@@ -453,7 +453,7 @@ class Rules:
                 process,
             )
 
-    def _no_lease_of_another(self, process: Process) -> None:
+    def _no_lease_of_another(self, process: SimProcess) -> None:
         """Lease exclusivity: while a leader may answer reads alone, nobody is elected in a newer term. One that finds
         late votes of an older term leads nobody."""
         for other in self._world.alive():
@@ -468,7 +468,7 @@ class Rules:
     # -----------------------------------------------------------------------------------------------------------------
     # What is committed.
 
-    def _committed(self, process: Process) -> None:
+    def _committed(self, process: SimProcess) -> None:
         core, seen = process.replica.core, self._seen[process.name]
         # A leader that commits its own removal may be none any more.
         if core.role == LEADER or (seen.role == LEADER and seen.term == core.term):
@@ -485,7 +485,7 @@ class Rules:
             )
         self._agrees(process, core.commit)
 
-    def _rule_of_commit(self, process: Process) -> None:
+    def _rule_of_commit(self, process: SimProcess) -> None:
         core = process.replica.core
         term = core.log.term_at(core.commit)
         self._require(term == core.term, f"R2: commits {core.commit} of term {term} (trap 1)", process)
@@ -506,7 +506,7 @@ class Rules:
             process,
         )
 
-    def _rule_of_follower_commit(self, process: Process) -> None:
+    def _rule_of_follower_commit(self, process: SimProcess) -> None:
         """R2 for a follower that commits before its leader. The committed membership counts, even if a newer one has
         been appended since the leader's announcement."""
         core, world = process.replica.core, self._world
@@ -526,7 +526,7 @@ class Rules:
             process,
         )
 
-    def _agrees(self, process: Process, index: int) -> None:
+    def _agrees(self, process: SimProcess, index: int) -> None:
         log = process.replica.core.log
         if index > log.base:
             self._require(
@@ -535,14 +535,14 @@ class Rules:
                 process,
             )
 
-    def applied(self, process: Process, batch: Batch) -> None:
+    def applied(self, process: SimProcess, batch: Batch) -> None:
         """I5, I7: everybody goes through the same states."""
         machine = process.replica.machine
         self._require(
             self._truth.hashes.get(batch.last) == machine.state_hash, f"I7: another state after {batch!r}", process
         )
 
-    def installed(self, process: Process, command: InstallSnapshot) -> None:
+    def installed(self, process: SimProcess, command: InstallSnapshot) -> None:
         """I8."""
         self._truth.note("snapshot installed")
         if process.failure is not None:
@@ -559,14 +559,14 @@ class Rules:
     # -----------------------------------------------------------------------------------------------------------------
     # Reads.
 
-    def _on_read_ok(self, process: Process, command: ReadOk) -> None:
+    def _on_read_ok(self, process: SimProcess, command: ReadOk) -> None:
         asked = process.replica.reads._asked
         for number in command.ids:
             for read in asked.get(number, ()):
                 if isinstance(read, FlooredRead):
                     self._read_answered(process, read, command.index)
 
-    def _read_answered(self, process: Process, read: FlooredRead, index: int) -> None:
+    def _read_answered(self, process: SimProcess, read: FlooredRead, index: int) -> None:
         core, truth = process.replica.core, self._truth
         self._require(
             index >= read.floor, f"R5: read at {index}, {read.floor} was committed before it was asked for", process
@@ -588,7 +588,7 @@ class Rules:
             self._require(confirmed, "a read is answered, and no majority followed its leader since", process)
         truth.note("read answered by its leader" if leads else "read answered to a follower")
 
-    def answered(self, process: Process, read: FlooredRead) -> None:
+    def answered(self, process: SimProcess, read: FlooredRead) -> None:
         """The caller is told that the local state is new enough."""
         index = process.replica.machine.applied_index
         self._require(

@@ -57,7 +57,7 @@ class Totals:
         self.committed += world.truth.committed
         self.operations += world.clients.histories.count
         _add(self.troubles, world.faults.struck)
-        links = {"frame lost": network.lost, "frame doubled": network.doubled, "frame damaged": network.damaged}
+        links = {"frame lost": network.lost, "frame doubled": network.duplicated, "frame damaged": network.damaged}
         _add(self.troubles, links)
         _add(self.seen, world.truth.happened)
 

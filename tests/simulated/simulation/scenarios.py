@@ -31,10 +31,10 @@ from coord.raft.messages import (
 )
 from coord.raft.roles import LEADER
 from coord.raft.settings import Settings
-from coord.testing.disk import View
+from coord.testing.disk import DurableState
 from coord.testing.hardware import Hardware
-from coord.testing.network import Conditions, between
-from coord.testing.process import Process
+from coord.testing.network import NetworkConditions, between
+from coord.testing.process import SimProcess
 from coord.wire.peer_codec import encode
 from simulation.knobs import Knobs
 from simulation.rules import FlooredRead
@@ -50,7 +50,7 @@ def quiet(lease_reads: bool = False, *, hold: bool = False, sync_time: float = 0
         options={"lease_reads": lease_reads},
         clients=0,
         chaos=0.0,
-        conditions=Conditions(hold=hold),
+        conditions=NetworkConditions(hold=hold),
         hardware=Hardware(sync_time=sync_time, segment_bytes=16384),
         **knobs,
     )
@@ -79,10 +79,10 @@ def let_pass(world: World, seconds: float) -> None:
     assert world.timeline.run(world.timeline.now + seconds, _EVENTS_MAX)
 
 
-def leader_of(world: World, *, newer_than: int = 0) -> Process:
+def leader_of(world: World, *, newer_than: int = 0) -> SimProcess:
     """Wait until somebody leads a newer term and has committed in it."""
 
-    def leading() -> list[Process]:
+    def leading() -> list[SimProcess]:
         cores = [(process, process.replica.core) for process in world.alive()]
         return [process for process, core in cores if core.leads_surely and core.term > newer_than]
 
@@ -90,7 +90,7 @@ def leader_of(world: World, *, newer_than: int = 0) -> Process:
     return leading()[0]
 
 
-def read(world: World, process: Process) -> list[Any]:
+def read(world: World, process: SimProcess) -> list[Any]:
     """Where the answer to a linearizable read that begins now will be."""
     answers: list[Any] = []
 
@@ -107,7 +107,7 @@ def read(world: World, process: Process) -> list[Any]:
 def come_and_gone(seed: int) -> None:
     """A leader's entries, and the next leader's, which replace some of them, are found in the inbox together. The disk
     was never asked to keep the first ones, so it must not be asked to drop them: it would take that for corruption."""
-    core, view = follower(), View()
+    core, view = follower(), DurableState()
     core.step(1.0, "a", 1, Append(1, 0, 0, 0, 1, [batch(1, 1), batch(2, 1), batch(3, 1)]))
     core.step(1.0, "b", 2, Append(2, 1, 1, 0, 1, [batch(2, 2)]))
     (persist,) = persists(core.take())
@@ -196,7 +196,7 @@ def late_word_to_take_over(seed: int) -> None:
     assert transfer is not None and transfer.told
     let_pass(world, (transfer.deadline - leader.local()) - 0.02)
     world.network.cut([*between([leader.name], [third]), (target, leader.name)])
-    world.network.mend([(leader.name, target)])
+    world.network.restore([(leader.name, target)])
     other = leader_of(world, newer_than=core.term)
     assert other.name == target and core.role == LEADER
     until(world, lambda: core.leading is None or core.leading.transfer_state is None, "the handing over is given up")

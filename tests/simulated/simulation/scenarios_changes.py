@@ -16,10 +16,9 @@ from coord.raft.messages import Append, AppendResponse, Send, VoteRequest, VoteR
 from coord.raft.roles import FOLLOWER, LEADER
 from coord.raft.sender_check import join
 from coord.raft.settings import Settings
-from coord.testing.hardware import Start as StartOfMember
-from coord.testing.hardware import address_of
+from coord.testing.hardware import StartArguments, address_of
 from coord.testing.network import between
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
 from coord.wire.frame import group_hash
 from coord.wire.peer_codec import encode
 from coord.wire.peer_messages import Introduction
@@ -31,11 +30,11 @@ from simulation.simulator import World
 def furnish(world: World, place: str, name: str, *, known: tuple[str, ...] = ("a", "b", "c")) -> None:
     """A place for somebody new, who is told where `known` are; nothing runs there yet."""
     peers = {each: address_of(each) for each in known if each != name}
-    world.add_place(place, name, world.options["a"], StartOfMember({**peers, name: address_of(place)}, join=True))
+    world.add_place(place, name, world.options["a"], StartArguments({**peers, name: address_of(place)}, join=True))
     world.homes[name] = place
 
 
-def ask(world: World, process: Process, kind: str, name: str, place: str = "", **more: Any) -> Order:
+def ask(world: World, process: SimProcess, kind: str, name: str, place: str = "", **more: Any) -> Order:
     address = address_of(place) if place else ""
     return world.steward.ask(Order(kind, name, process, address, place=place, only=True, **more))
 
@@ -45,12 +44,12 @@ def carried_out(world: World, order: Order) -> None:
     assert not order.refused, f"{order}: {order.refused}"
 
 
-def votes(world: World, name: str, process: Process) -> bool:
+def votes(world: World, name: str, process: SimProcess) -> bool:
     record = process.replica.core.membership.members.get(name)
     return record is not None and record.voter and not process.replica.core.membership.outgoing
 
 
-def add_voter(world: World, process: Process, name: str) -> Process:
+def add_voter(world: World, process: SimProcess, name: str) -> SimProcess:
     furnish(world, name, name)
     world.revive(name)
     carried_out(world, ask(world, process, ADD, name, name))
@@ -64,13 +63,13 @@ def out(world: World, name: str, *, power: bool = False) -> None:
     world.kill(name, power=power)
 
 
-def back(world: World, name: str) -> Process:
+def back(world: World, name: str) -> SimProcess:
     world.stay_dead.discard(name)
     world.revive(name)
     return world.process(name)
 
 
-def has_all(world: World, process: Process) -> bool:
+def has_all(world: World, process: SimProcess) -> bool:
     return process.replica.machine.applied_index == world.truth.committed
 
 
@@ -86,7 +85,7 @@ def a_change_waits_for_the_leaders_first_commit(seed: int) -> None:
     add_voter(world, first, "d")
     out(world, first.name)
 
-    def elected() -> list[Process]:
+    def elected() -> list[SimProcess]:
         return [process for process in world.alive() if process.replica.core.role == LEADER]
 
     until(world, elected, "another leads")
@@ -238,7 +237,7 @@ def a_removed_name_comes_back(seed: int) -> None:
     carried_out(world, ask(world, leader, REMOVE, again))
     out(world, again)
     world.replace_disk(again)
-    world.starts[again] = StartOfMember(dict(world.addresses), join=True)
+    world.starts[again] = StartArguments(dict(world.addresses), join=True)
     carried_out(world, ask(world, leader, ADD, again, again))
     process = back(world, again)
     core = process.replica.core
@@ -306,7 +305,7 @@ def an_old_directory_where_a_new_one_is_awaited(seed: int) -> None:
     assert not leader.replica.core.membership.members[name].incarnation, "an old directory is taken for the new one"
     out(world, name)
     world.replace_disk(name)
-    world.starts[name] = StartOfMember(dict(world.addresses), join=True)
+    world.starts[name] = StartArguments(dict(world.addresses), join=True)
     process = back(world, name)
     until(world, lambda: votes(world, name, leader), "the new one votes")
     until(world, lambda: has_all(world, process), "it has everything")
@@ -411,7 +410,7 @@ def all_are_replaced_one_after_the_other(seed: int) -> None:
         leader = leader_of(world)
         asked = world.process(new) if seed % 2 else leader
         carried_out(world, ask(world, asked, REMOVE, old))
-        until(world, lambda old=old: world.living(old) is None, f"{old} stops itself")
+        until(world, lambda old=old: world.live_process(old) is None, f"{old} stops itself")
     assert sorted(leader_of(world).replica.core.voters) == ["d", "e", "f"]
     world.run()
 
@@ -500,7 +499,7 @@ def replaced_while_it_runs(seed: int) -> None:
     carried_out(world, ask(world, leader, REPLACE, old, old))
     until(world, lambda: process.dead, "it stops itself")
     world.replace_disk(old)
-    world.starts[old] = StartOfMember(dict(world.addresses), join=True)
+    world.starts[old] = StartArguments(dict(world.addresses), join=True)
     back(world, old)
     until(world, lambda: votes(world, old, leader), "the new one votes")
 
@@ -522,7 +521,7 @@ def a_leader_that_followed_the_one_it_replaces(seed: int) -> None:
     # Its heartbeats arrive, and none of its entries.
     world.network.cut(between([old], [third]))
     let_pass(world, 0.01)
-    world.network.mend([(old, first.name)])
+    world.network.restore([(old, first.name)])
     until(world, lambda: core.leader == old and first.peers[old] == address_of(old), "it is listened to")
     out(world, old)
     world.network.heal()

@@ -12,8 +12,8 @@ from coord.machine import commands
 from coord.raft.membership import membership_of
 from coord.raft.messages import Append, SnapshotMeta
 from coord.storage.snapshots import snapshot_name
-from coord.testing.disk import DATA, View
-from coord.testing.process import Crash, Process
+from coord.testing.disk import DATA, DurableState
+from coord.testing.process import Crash, SimProcess
 from simulation.scenarios import NAMES, batch, follower, leader_of, let_pass, persists, quiet, until
 from simulation.simulator import World
 
@@ -74,7 +74,7 @@ def a_snapshot_knows_what_its_index_knew(seed: int) -> None:
 
 def a_snapshot_leaves_what_follows_it(seed: int) -> None:
     """A snapshot has arrived, and meanwhile the log as well, with more. What was acknowledged of it is not dropped."""
-    core, view = follower(), View()
+    core, view = follower(), DurableState()
     core.step(1.0, "a", 1, Append(1, 0, 0, 0, 1, [batch(1, 1), batch(2, 1), batch(3, 1)]))
     core.snapshot_stored(1.1, SnapshotMeta(2, 1, 0, membership_of(NAMES), 0, 1, b"", 0))
     for persist in persists(core.take()):
@@ -146,7 +146,7 @@ def _left_behind(seed: int) -> tuple[World, str, str]:
     return world, leader.name, behind
 
 
-def _comes_back(world: World, behind: str) -> Process:
+def _comes_back(world: World, behind: str) -> SimProcess:
     world.stay_dead.discard(behind)
     world.revive(behind)
     let_pass(world, 20)

@@ -12,7 +12,7 @@ from coord.engine.lock_requests import GRANTED
 from coord.machine import commands, replies
 from coord.raft.batch import encode_entry
 from coord.testing.network import between
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
 from simulation.knobs import Knobs
 from simulation.leases import LOST, Asked
 from simulation.scenarios import leader_of, let_pass, quiet, until
@@ -25,20 +25,20 @@ def _knobs(**knobs: Any) -> Knobs:
     return found
 
 
-def _ask(world: World, process: Process, **arguments: Any) -> Asked:
+def _ask(world: World, process: SimProcess, **arguments: Any) -> Asked:
     asked = Asked(world.leases, process, "l", **arguments)
     asked.ask()
     return asked
 
 
-def _holds(world: World, process: Process, **arguments: Any) -> Asked:
+def _holds(world: World, process: SimProcess, **arguments: Any) -> Asked:
     """Let it ask, and wait until it has."""
     asked = _ask(world, process, **arguments)
     until(world, lambda: asked.outcome == GRANTED, f"{process.name} has the lock")
     return asked
 
 
-def _cast(world: World) -> tuple[Process, list[Process]]:
+def _cast(world: World) -> tuple[SimProcess, list[SimProcess]]:
     """Who leads, once everybody has a session; and the others."""
     leader = leader_of(world)
     until(world, lambda: all(process.replica.session_open for process in world.alive()), "all have sessions")
@@ -46,7 +46,7 @@ def _cast(world: World) -> tuple[Process, list[Process]]:
     return leader, [process for process in world.alive() if process is not leader]
 
 
-def _cut_off(world: World, *some: Process) -> None:
+def _cut_off(world: World, *some: SimProcess) -> None:
     names = [process.name for process in some]
     world.network.cut(between(names, [name for name in world.names if name not in names]))
 
@@ -61,7 +61,7 @@ def _nothing_is_left(world: World, *asked: Asked) -> None:
     world.leases.check_end()
 
 
-def _ends_in_the_log(process: Process, session: int) -> bool:
+def _ends_in_the_log(process: SimProcess, session: int) -> bool:
     """Is the end of that session in its log, committed or not?"""
     log = process.replica.core.log
     wanted = commands.expire_session(session, process.replica.core.term)
@@ -105,7 +105,7 @@ def an_uncommitted_end_is_committed_by_the_next_leader(seed: int) -> None:
     assert world.truth.machine.has_session(session), "its end is committed too early for this story"
     world.stay_dead.add(leader.name)
     world.kill(leader.name)
-    world.network.mend(between([away.name], [heir.name]))
+    world.network.restore(between([away.name], [heir.name]))
     leader_of(world, newer_than=leader.replica.core.term)
     until(world, lambda: waits.outcome == GRANTED, "the next is granted the lock")
     world.network.heal()

@@ -11,8 +11,8 @@ from coord.errors import OutcomeUnknown
 from coord.machine import commands
 from coord.raft.messages import HeartbeatResponse
 from coord.raft.roles import LEADER
-from coord.testing.chance import stream
 from coord.testing.network import between
+from coord.testing.random_streams import stream
 from coord.wire.peer_codec import encode
 from simulation.scenarios import leader_of, let_pass, quiet, until
 from simulation.simulator import World

@@ -12,8 +12,9 @@ from unittest.mock import patch
 
 from coord.raft.roles import LEADER
 from coord.testing.network import between
-from coord.testing.process import Process
-from coord.transports.base import PAUSED, PROCESS_PAUSED
+from coord.testing.process import SimProcess
+from coord.transports.base import PAUSED
+from coord.transports.base import PROCESS_PAUSED
 from simulation.scenarios import leader_of, let_pass, quiet
 from simulation.simulator import World
 
@@ -21,7 +22,7 @@ from simulation.simulator import World
 TIMEOUT = 1.5
 
 
-def led_world(seed: int, **knobs: Any) -> tuple[World, Process, int]:
+def led_world(seed: int, **knobs: Any) -> tuple[World, SimProcess, int]:
     """A quiet world, its leader, and the term that it leads."""
     world = World(seed, quiet(**knobs))
     leader = leader_of(world)
@@ -33,17 +34,17 @@ def led_world(seed: int, **knobs: Any) -> tuple[World, Process, int]:
 def questions(world: World) -> Iterator[list[str]]:
     """Who asks about another's process meanwhile."""
     askers: list[str] = []
-    doubt = world.doubt
+    probe = world.probe
 
-    def note(process: Process, place: str, patience: float) -> None:
+    def note(process: SimProcess, place: str, patience: float) -> None:
         askers.append(process.name)
-        doubt(process, place, patience)
+        probe(process, place, patience)
 
-    with patch.object(world, "doubt", note):
+    with patch.object(world, "probe", note):
         yield askers
 
 
-def check_leads_on(leader: Process, term: int) -> None:
+def check_leads_on(leader: SimProcess, term: int) -> None:
     core = leader.replica.core
     assert core.role == LEADER and core.term == term, f"it led term {term}, and now there is term {core.term}"
 
@@ -97,7 +98,7 @@ def an_answer_that_is_out_of_date(seed: int) -> None:
     world.pause(leader.name, 0.5, busy=True)
     let_pass(world, 0.6)
     for process in world.alive():
-        process.told(PAUSED, leader.name, PROCESS_PAUSED)
+        process.queue_peer_event(PAUSED, leader.name, PROCESS_PAUSED)
         process.wake()
     let_pass(world, 5.0)
     check_leads_on(leader, term)

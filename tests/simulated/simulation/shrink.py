@@ -32,7 +32,7 @@ _SIMPLER: list[tuple[str, float | int | bool]] = [
     ("conditions.jitter", 0.0),
     ("conditions.hold", False),
     ("hardware.timer_delay", 0.0),
-    ("hardware.turn_delay", 0.0),
+    ("hardware.iteration_delay", 0.0),
     ("hardware.snapshot_time", 0.0),
     ("hardware.sync_time", 0.0),
 ]

@@ -17,12 +17,12 @@ from coord.raft.core import Core
 from coord.raft.membership import Membership, membership_of
 from coord.raft.messages import Command, InstallSnapshot, RoleChange, Unknown
 from coord.raft.roles import LEADER
-from coord.testing.chance import stream
 from coord.testing.describe import describe_core, describe_log, describe_progress
 from coord.testing.disk import SimDisk
-from coord.testing.hardware import Start, address_of
+from coord.testing.hardware import StartArguments, address_of
 from coord.testing.network import Link
-from coord.testing.process import Process, Watcher
+from coord.testing.process import SimProcess, Watcher
+from coord.testing.random_streams import stream
 from coord.testing.simulation import Simulation
 from coord.wire.frame import group_hash, same_cluster
 from coord.wire.peer_messages import AnyMessage, KeepaliveResponse
@@ -66,48 +66,48 @@ class _Oracles(Watcher):
     def __init__(self, world: World) -> None:
         self._world = world
 
-    def started(self, process: Process) -> None:
+    def started(self, process: SimProcess) -> None:
         self._world.know(process)
         self._world.rules.started(process)
         self._world.leases.started(process)
 
-    def before_step(self, process: Process, sender: str, message: AnyMessage) -> None:
+    def before_step(self, process: SimProcess, sender: str, message: AnyMessage) -> None:
         if type(message) is Unknown:
             self._world.refused(process)
         self._world.rules.before_step(process, sender, message)
 
-    def after_step(self, process: Process, sender: str, message: AnyMessage) -> None:
+    def after_step(self, process: SimProcess, sender: str, message: AnyMessage) -> None:
         self._world.rules.after_step(process, sender, message)
 
-    def after_disk(self, process: Process) -> None:
+    def after_disk(self, process: SimProcess) -> None:
         self._world.rules.after_input(process)
 
-    def before_command(self, process: Process, command: Command) -> None:
+    def before_command(self, process: SimProcess, command: Command) -> None:
         self._world.rules.before_command(process, command)
         if type(command) is RoleChange and command.role == LEADER:
             self._world.faults.new_leader(process)
 
-    def sending(self, process: Process, to: str, message: AnyMessage) -> None:
+    def sending(self, process: SimProcess, to: str, message: AnyMessage) -> None:
         if isinstance(message, KeepaliveResponse):
             self._world.rules.acknowledges(process, message)
             self._world.acknowledgement_leaves = True
         self._world.promises.sending(process, to, message)
         self._world.rules.members.sending(process, message)
 
-    def applied(self, process: Process, batch: Batch) -> None:
+    def applied(self, process: SimProcess, batch: Batch) -> None:
         self._world.rules.applied(process, batch)
 
-    def installed(self, process: Process, command: InstallSnapshot) -> None:
+    def installed(self, process: SimProcess, command: InstallSnapshot) -> None:
         self._world.installed[process.name] = command.meta.index
         self._world.rules.installed(process, command)
 
-    def settling(self, process: Process, sequence: int, reply: Any) -> None:
+    def settling(self, process: SimProcess, sequence: int, reply: Any) -> None:
         self._world.replies.settling(process, sequence, reply)
 
-    def after_turn(self, process: Process) -> None:
+    def after_iteration(self, process: SimProcess) -> None:
         if process.failure is None:
-            self._world.rules.after_turn(process)
-            self._world.leases.after_turn(process)
+            self._world.rules.after_iteration(process)
+            self._world.leases.after_iteration(process)
             self._world.truth.check_age(process)
 
 
@@ -143,7 +143,7 @@ class World(Simulation):
         #: Where each member is at home, the newest place of each name; and who was there from the start.
         self.homes = {name: name for name in self.names}
         #: See `refused`.
-        self.outsiders: set[Process] = set()
+        self.outsiders: set[SimProcess] = set()
         self.founders = self.names
         #: The incarnation of the disk at each place, once a process has read it; each one's place and member; and disks
         #: that are no more.
@@ -151,12 +151,12 @@ class World(Simulation):
         self._places: dict[int, str] = {}
         self._members: dict[int, str] = {}
         #: What was first started at places that are now started with something else.
-        self.first_starts: dict[str, Start] = {}
+        self.first_starts: dict[str, StartArguments] = {}
         #: When the process on each disk ended, if none runs on it.
         self._ended_at: dict[int, float] = {}
         self._gone_disks: dict[int, tuple[SimDisk, str]] = {}
         for name in self.names:
-            self.starts[name] = Start(self.addresses, expect=self.knobs.expect)
+            self.starts[name] = StartArguments(self.addresses, expect=self.knobs.expect)
         self.atlas = Atlas(self, self.knobs.stay_dead)
         self.truth = Truth(self)
         self.replies = Replies(self, self.truth)
@@ -240,7 +240,7 @@ class World(Simulation):
     def commit_time(self) -> float:
         """An upper estimate of the seconds that a healthy group takes to commit one entry."""
         hardware = self.knobs.hardware
-        turn = hardware.turn_delay + hardware.timer_delay
+        turn = hardware.iteration_delay + hardware.timer_delay
         return 2 * (2 * hardware.sync_time + 3 * self.knobs.conditions.delay + turn) + 0.02
 
     def _locks_left(self) -> float:
@@ -257,7 +257,7 @@ class World(Simulation):
 
     def _make_peace(self) -> None:
         self.calm = self.network.calm = True
-        self.say("peace", "")
+        self.trace_event("peace", "")
         self.heal()
         self._bury_some()
         # What has failed by now may not have been noticed yet.
@@ -266,9 +266,9 @@ class World(Simulation):
             self.unstall(name)
             self.disks[name].capacity = None
             self.disks[name].clear_failures()
-            process = self.living(name)
+            process = self.live_process(name)
             if process is not None:
-                process.fuse = -1
+                process.crash_countdown = -1
                 self.resume(name)
             if name in self.stay_dead:
                 self.kill(name)
@@ -290,7 +290,7 @@ class World(Simulation):
                 self.stay_dead.add(name)
                 self.buried_for_good.add(name)
 
-    def is_healthy(self, process: Process) -> bool:
+    def is_healthy(self, process: SimProcess) -> bool:
         """It is expected to serve: it is a member, by what is committed."""
         newest = self.truth.configs.newest
         membership = newest[1] if newest is not None else membership_of(self.addresses)
@@ -300,7 +300,7 @@ class World(Simulation):
         known = membership.members[process.member].incarnation
         return bool(known) or self.homes.get(process.member) == process.name
 
-    def healthy(self) -> list[Process]:
+    def healthy(self) -> list[SimProcess]:
         """Those of whom it is expected that they serve."""
         return [process for process in self.alive() if self.is_healthy(process)]
 
@@ -328,7 +328,7 @@ class World(Simulation):
             missing += [left for process in healthy for left in self.leases.left_behind(process)]
         return [*missing, *self.steward.unfinished()]
 
-    def _abandon(self, process: Process) -> None:
+    def _abandon(self, process: SimProcess) -> None:
         self.clients.died(process)
         self.lock_clients.died(process)
 
@@ -348,7 +348,9 @@ class World(Simulation):
             if process.replica.core.role != LEADER:
                 self._cut_off_since.pop(name, None)
                 continue
-            reached = {self.incarnations.get(other, 0) for other in self.names if self.network.both_ways(name, other)}
+            reached = {
+                self.incarnations.get(other, 0) for other in self.names if self.network.is_connected(name, other)
+            }
             membership = self.truth.configs.of(process)[1]
             cut_off = not self.truth.configs.is_quorum(membership, reached)
             if process.replica.core.role != LEADER or not cut_off or process.paused_until > now:
@@ -361,7 +363,7 @@ class World(Simulation):
     # -----------------------------------------------------------------------------------------------------------------
     # Members' lives.
 
-    def know(self, process: Process) -> None:
+    def know(self, process: SimProcess) -> None:
         """A process has begun on the disk at its place."""
         incarnation = process.replica.identity.incarnation
         self.incarnations[process.name] = incarnation
@@ -393,15 +395,15 @@ class World(Simulation):
         disk, harm = self._gone_disks.get(incarnation, (None, ""))
         return bool(harm) or (disk is not None and disk.view.holds(index, term))
 
-    def leader_of(self, term: int) -> Process | None:
+    def leader_of(self, term: int) -> SimProcess | None:
         """The process that leads that term now."""
         place = self.place_of(self.truth.leaders.get(term, 0))
-        process = self.living(place) if place is not None else None
+        process = self.live_process(place) if place is not None else None
         if process is None or process.replica.core.role != LEADER or process.replica.core.term != term:
             return None
         return process
 
-    def started_with(self, process: Process) -> Membership:
+    def started_with(self, process: SimProcess) -> Membership:
         """What its group is to it as long as its log is empty."""
         start, identity = process.start, process.replica.identity
         peers = dict(start.peers)
@@ -431,9 +433,9 @@ class World(Simulation):
                 return False
         return True
 
-    def refused(self, process: Process) -> None:
+    def refused(self, process: SimProcess) -> None:
         """Who has no log yet, and is told by a group that is founded already that it is none of it, founds no other."""
-        replica, by = process.replica, process.hears
+        replica, by = process.replica, process.current_sender
         ours = by is not None and (same_cluster(by, replica.identity) or by.fingerprint == group_hash(self.group))
         told = by is not None and by.group_number and ours
         if told and not replica.core.log.last_index:
@@ -447,20 +449,20 @@ class World(Simulation):
         core = process.replica.core
         return core.log.last_index == 0 and process.member in core.membership.members and place not in self.stay_dead
 
-    def process(self, name: str) -> Process:
+    def process(self, name: str) -> SimProcess:
         """The newest process of that name, dead or alive."""
         return self.processes[name]
 
     def revive(self, name: str) -> None:
         """Start it, unless it lives or is out for good. A disk that lies stays out, whoever asks for it."""
-        if self.living(name) is not None or name in self.stay_dead or self.disks[name].lying:
+        if self.live_process(name) is not None or name in self.stay_dead or self.disks[name].has_hidden_corruption:
             return
-        fuse = -1
+        crash_countdown = -1
         if not self.calm and self._starting.random() < self.knobs.crash_at_start:
-            fuse = self._starting.randrange(40)
+            crash_countdown = self._starting.randrange(40)
         harm = self.atlas.harm(name)
         self._change_peers(name)
-        error = self.start(name, fuse=fuse)
+        error = self.start(name, crash_countdown=crash_countdown)
         if error is None:
             self._check_recovery(name, harm)
         elif harm:
@@ -498,16 +500,16 @@ class World(Simulation):
     def _disk_fails(self, name: str) -> bool:
         return name in self.failing or self.disks[name].capacity is not None
 
-    def start(self, name: str, *, fuse: int = -1) -> CoordError | None:
-        error = super().start(name, fuse=fuse)
-        if error is None and self.living(name) is None:
+    def start(self, name: str, *, crash_countdown: int = -1) -> CoordError | None:
+        error = super().start(name, crash_countdown=crash_countdown)
+        if error is None and self.live_process(name) is None:
             self.truth.note("crashed while starting")
             self._later(name)
         return error
 
     def _check_recovery(self, name: str, harm: str) -> None:
         """It found what its disk had kept; or it says that the disk is damaged, which only a harmed one may be."""
-        process = self.living(name)
+        process = self.live_process(name)
         if process is None:
             return
         recovered = process.storage.recovered
@@ -523,28 +525,28 @@ class World(Simulation):
             self.truth.require(False, f"lost what its disk had kept ({harm or 'unharmed'}): {problem}", process)
 
     def _out(self, name: str, why: str) -> None:
-        self.say(name, why)
+        self.trace_event(name, why)
         self.truth.note("out for good")
         self.stay_dead.add(name)
 
-    def buried(self, process: Process, *, power: bool) -> None:
-        super().buried(process, power=power)
+    def process_ended(self, process: SimProcess, *, power: bool) -> None:
+        super().process_ended(process, power=power)
         name = process.name
         self._ended_at[process.replica.identity.incarnation] = self.timeline.now
         self.clients.died(process)
         self.leases.died(process)
         self.lock_clients.died(process)
         self.failing.discard(name)
-        if self.disks[name].lying:
+        if self.disks[name].has_hidden_corruption:
             # It would be believed, and nobody could know better: such a machine is replaced.
             self._out(name, "its disk lies, and no later record says so")
         elif not self.calm or name not in self.stay_dead:
             self._later(name)
 
     def _later(self, name: str) -> None:
-        self.timeline.after(self._crash_chance.uniform(0.05, 3) if not self.calm else 0.1, self.revive, name)
+        self.timeline.after(self._crash_rng.uniform(0.05, 3) if not self.calm else 0.1, self.revive, name)
 
-    def stopped(self, process: Process) -> None:
+    def stopped(self, process: SimProcess) -> None:
         failure, name = process.failure, process.name
         if process.leaving_until is not None and isinstance(failure, ClosedError):
             self.truth.note("stopped by its user")
@@ -563,14 +565,15 @@ class World(Simulation):
             self.truth.note("out for good")
         super().stopped(process)
 
-    def light(self, name: str, fuse: int, down: float) -> None:
-        """Crash it after `fuse` more commands and file operations, and start it again `down` seconds later."""
-        process = self.living(name)
+    def light(self, name: str, crash_countdown: int, down: float) -> None:
+        """Crash it after `crash_countdown` more commands and file operations, and start it again `down` seconds
+        later."""
+        process = self.live_process(name)
         if self.calm or process is None:
             return
-        self.say(name, f"will crash after {fuse} more steps, for {down:.2f} seconds")
-        if fuse:
-            process.fuse = fuse
+        self.trace_event(name, f"will crash after {crash_countdown} more steps, for {down:.2f} seconds")
+        if crash_countdown:
+            process.crash_countdown = crash_countdown
         else:
             self.kill(name)
         self.timeline.after(down, self.revive, name)
@@ -587,16 +590,16 @@ class World(Simulation):
         alone = len(first.peers) == 1 and self.truth.configs.newest is not None
         self.starts[name] = replace(first, join=first.join or alone)
 
-    def transfer(self, process: Process, to: str | None) -> bool:
+    def transfer(self, process: SimProcess, to: str | None) -> bool:
         """Whether it began."""
         if process.paused_until > self.timeline.now:
             return False
         process.replica.now = process.local()
         problem = process.replica.transfer(to)
-        self.say(process.name, f"is to hand over to {to or 'anybody'}: {problem or 'begun'}")
+        self.trace_event(process.name, f"is to hand over to {to or 'anybody'}: {problem or 'begun'}")
         if not problem:
             self.truth.note("transfer begun")
-        self.want_turn(process, self.timeline.now)
+        self.schedule_iteration(process, self.timeline.now)
         return not problem
 
     def jump(self, name: str, seconds: float) -> None:
@@ -619,16 +622,16 @@ class World(Simulation):
 
     def reset(self, links: list[Link]) -> None:
         if not self.calm:
-            self.say("reset", ", ".join(f"{source} to {target}" for source, target in links))
+            self.trace_event("reset", ", ".join(f"{source} to {target}" for source, target in links))
             self.network.reset(links)
 
     def heal(self) -> None:
-        if not self.network.whole:
+        if not self.network.is_intact:
             super().heal()
             # What was held may bring round trips of old.
             self._cut_off_since.clear()
 
-    def write(self, process: Process, count: int) -> None:
+    def write(self, process: SimProcess, count: int) -> None:
         """Plain writes that nobody in particular waits for."""
         for _ in range(count):
             self.writes += 1
@@ -640,7 +643,7 @@ class World(Simulation):
     # -----------------------------------------------------------------------------------------------------------------
     # The story.
 
-    def describe(self, process: Process) -> str:
+    def describe(self, process: SimProcess) -> str:
         core: Core = process.replica.core
         lines = [describe_core(core), f"log {describe_log(core.log)}"]
         if core.role == LEADER:

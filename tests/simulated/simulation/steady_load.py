@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord.machine import commands, replies
-from coord.testing.process import Process
+from coord.testing.process import SimProcess
 
 if TYPE_CHECKING:
     from simulation.simulator import World
@@ -25,7 +25,7 @@ class SteadyLoad:
         self._world = world
         self.running = world.knobs.steady_load
         #: Processes with an acknowledged write that was started after the faults had healed.
-        self._progressed: set[Process] = set()
+        self._progressed: set[SimProcess] = set()
         if self.running:
             world.timeline.after(max(0.0, world.knobs.chaos - _LEAD_SECONDS), self._write)
 
@@ -40,7 +40,7 @@ class SteadyLoad:
         heartbeat = world.options[world.names[0]].heartbeat
         world.timeline.after(max(2 * heartbeat, len(world.healthy()) * world.commit_time), self._write)
 
-    def _replied(self, process: Process, healed: bool, reply: Any) -> None:
+    def _replied(self, process: SimProcess, healed: bool, reply: Any) -> None:
         if healed and isinstance(reply, tuple) and reply[0] == replies.OK:
             self._progressed.add(process)
 

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 from coord.errors import CoordError, MembershipError
 from coord.member.membership_requests import Wish
 from coord.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, Change, MemberRecord, Membership
-from coord.testing.chance import stream
-from coord.testing.hardware import Start, address_of
-from coord.testing.process import Process
+from coord.testing.hardware import StartArguments, address_of
+from coord.testing.process import SimProcess
+from coord.testing.random_streams import stream
 from simulation.knobs import NEVER
 from simulation.member_rules import asked_for
 from simulation.orders import Order
@@ -54,7 +54,7 @@ class Steward:
     # -----------------------------------------------------------------------------------------------------------------
     # Orders, for those who judge.
 
-    def order_of(self, process: Process, number: int) -> Order | None:
+    def order_of(self, process: SimProcess, number: int) -> Order | None:
         """By the number under which its member asks."""
         for order in self.orders:
             if order.process is process and order.wish is not None and order.wish.number == number:
@@ -62,7 +62,7 @@ class Steward:
                 return order
         return None
 
-    def given_at(self, process: Process, makes: Callable[[Change], bool]) -> list[Order]:
+    def given_at(self, process: SimProcess, makes: Callable[[Change], bool]) -> list[Order]:
         """Those of that member, which leads, that it may carry out by itself."""
         return [
             order for order in self.orders if order.process is process and not order.made_at and makes(order.change())
@@ -143,7 +143,7 @@ class Steward:
             return [name for name in members if len(members) > 1]
         return list(members)
 
-    def _prepare(self, rng: random.Random, kind: str, name: str, asked: Process, membership: Membership) -> Order:
+    def _prepare(self, rng: random.Random, kind: str, name: str, asked: SimProcess, membership: Membership) -> Order:
         order = Order(kind, name, asked, force=rng.random() < 0.2)
         if kind == ADD:
             order.learner = rng.random() < 0.3
@@ -168,7 +168,7 @@ class Steward:
             order.place = place
             lost = record.incarnation and world.atlas.may_harm(place) and world.all_know(place)
             if lost and how < 0.7:
-                world.say(place, "loses its disk, and is to be replaced")
+                world.trace_event(place, "loses its disk, and is to be replaced")
                 world.kill(place)
                 world.replace_disk(place)
                 if rng.random() < 0.5:
@@ -204,7 +204,7 @@ class Steward:
             options = world.knobs.options_of(len(world.knobs.priorities))
             start = self._how_to_start(order.name, order.place)
             world.add_place(order.place, order.name, options, start, rate)
-        if order.kind in (ADD, REPLACE) and world.living(order.place) is None and self._rng.random() < 0.5:
+        if order.kind in (ADD, REPLACE) and world.live_process(order.place) is None and self._rng.random() < 0.5:
             # Started before it is added, or after.
             self._start(order.place, self._rng.uniform(*_SOON))
         self.ask(order)
@@ -226,7 +226,9 @@ class Steward:
         )
         core = process.replica.core
         order.wish, order.since = wish, core.history.at(core.commit)[0]
-        world.say(process.name, f"is asked to {order.kind} {order.name} at {order.place or 'home'}, {order.address}")
+        world.trace_event(
+            process.name, f"is asked to {order.kind} {order.name} at {order.place or 'home'}, {order.address}"
+        )
         world.truth.note(f"order: {order.kind}")
         process.calls.append(lambda: process.replica.membership_requests.begin(wish))
         process.wake()
@@ -250,7 +252,7 @@ class Steward:
     def _answered(self, order: Order, error: CoordError | None) -> None:
         world = self._world
         order.answered = True
-        world.say(order.process.name, f"{order.kind} {order.name}: {error or 'done'}")
+        world.trace_event(order.process.name, f"{order.kind} {order.name}: {error or 'done'}")
         if error is None and not order.process.replica.core.removed:
             self._is_true(order)
         elif isinstance(error, MembershipError):
@@ -303,7 +305,7 @@ class Steward:
             moved = order.kind == REPLACE and before != order.place
             world.homes[name] = order.place
             if order.kind == REPLACE and not moved and self._is_old_disk(order):
-                world.say(order.place, "loses its disk, being replaced")
+                world.trace_event(order.place, "loses its disk, being replaced")
                 world.kill(order.place)
                 world.replace_disk(order.place)
             world.atlas.swapped.discard(order.place)
@@ -346,13 +348,13 @@ class Steward:
 
     def _come_back(self, place: str) -> None:
         world = self._world
-        if not world.calm and world.living(place) is None:
+        if not world.calm and world.live_process(place) is None:
             world.truth.note("a former member comes back")
             world.stay_dead.discard(place)
             world.revive(place)
             self._retire(place)
 
-    def removed(self, process: Process) -> None:
+    def removed(self, process: SimProcess) -> None:
         """It has stopped itself, for the group has removed it."""
         world, incarnation = self._world, process.replica.identity.incarnation
         records = [membership.members.get(process.member) for _, membership in world.truth.configs.committed]
@@ -397,7 +399,7 @@ class Steward:
         """For a member that is added: a new place, or where it once was, with a new disk; by mistake with the old."""
         world, name = self._world, order.name
         place = world.homes.get(name)
-        if place is None or rng.random() < 0.4 or world.living(place) is not None or world.atlas.harm(place):
+        if place is None or rng.random() < 0.4 or world.live_process(place) is not None or world.atlas.harm(place):
             order.place = self._new_place(name)
         else:
             order.place = place
@@ -410,20 +412,20 @@ class Steward:
         taken = sum(member == name for member in self._world.members.values())
         return f"{name}{taken + 1}" if taken else name
 
-    def _how_to_start(self, name: str, place: str) -> Start:
+    def _how_to_start(self, name: str, place: str) -> StartArguments:
         """What somebody new is told of the members: all, or one, or none."""
         newest, rng = self._world.truth.configs.newest, self._rng
         assert newest is not None
         known = {each: record.address for each, record in newest[1].members.items() if each != name}
         own, how, one = {name: address_of(place)}, rng.random(), rng.choice([*known] or [name])
         if how < 0.4:
-            return Start({**known, **own}, join=True)
+            return StartArguments({**known, **own}, join=True)
         if how < 0.6:
             # Two that are new must not be enough to found a group of their own.
-            return Start({**known, **own}, join=len(known) < 3)
+            return StartArguments({**known, **own}, join=len(known) < 3)
         if how < 0.8:
-            return Start({one: known.get(one, ""), **own}, join=True)
-        return Start(own, join=True)
+            return StartArguments({one: known.get(one, ""), **own}, join=True)
+        return StartArguments(own, join=True)
 
     def _start(self, place: str, delay: float) -> None:
         self._world.stay_dead.discard(place)
@@ -528,7 +530,7 @@ class Steward:
         for name, record in newest[1].members.items() if newest is not None else ():
             home = world.homes.get(name)
             if not record.incarnation and home is not None and self._was_member(home):
-                world.say(home, "loses its disk, having been a member before")
+                world.trace_event(home, "loses its disk, having been a member before")
                 world.kill(home)
                 world.replace_disk(home)
                 self._start(home, 0.0)
@@ -549,7 +551,7 @@ class Steward:
             place = world.place_of(record.incarnation) if record.incarnation else world.homes.get(name)
             if place is None or place in world.stay_dead or world.atlas.harm(place):
                 continue
-            if world.living(place) is None:
+            if world.live_process(place) is None:
                 missing.append(f"{name} does not run")
             if not record.incarnation:
                 missing.append(f"{name} was never heard")

@@ -16,8 +16,8 @@ from coord.raft.roles import LEADER
 from coord.runtime.member_config import check_seeds
 from coord.testing import Group
 from coord.testing.disk import DATA, SimDisk
-from coord.testing.hardware import Hardware, Start, address_of
-from coord.testing.network import Conditions, between
+from coord.testing.hardware import Hardware, StartArguments, address_of
+from coord.testing.network import NetworkConditions, between
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import DiskWatcher
 
@@ -28,7 +28,7 @@ class Judge(DiskWatcher):
     def __init__(self):
         self.groups, self.leaders, self.log, self.fewest = set(), {}, {}, 0
 
-    def after_turn(self, process):
+    def after_iteration(self, process):
         core = process.replica.core
         self.groups |= {process.replica.identity.group_number} - {0}
         assert len(self.groups) <= 1, "two groups"
@@ -43,18 +43,20 @@ class Judge(DiskWatcher):
 class Hosts(Simulation):
     def __init__(self, places, seeds="abc", expect=None, seed=1, rough=False):
         faults = {"loss": 0.1, "duplicate": 0.05, "late": 0.03, "jitter": 0.05, "hold": seed % 2 == 0} if rough else {}
-        super().__init__(seed, (), {}, conditions=Conditions(**faults), hardware=Hardware(0.002), watcher=Judge())
+        super().__init__(
+            seed, (), {}, conditions=NetworkConditions(**faults), hardware=Hardware(0.002), watcher=Judge()
+        )
         for place in places:
             self.furnish(place, place, seeds, expect)
 
     def furnish(self, place, name, seeds="abc", expect=None, says=None, join=False):
         own = address_of(says or place)
-        start = Start({name: own}, seeds=check_seeds([*map(address_of, seeds)], own, expect, join))
+        start = StartArguments({name: own}, seeds=check_seeds([*map(address_of, seeds)], own, expect, join))
         self.add_place(place, name, Options(), start)
 
     def up(self, places):
         for place in places:
-            assert self.living(place) or self.start(place) is None
+            assert self.live_process(place) or self.start(place) is None
         return self
 
     def wipe(self, place):
@@ -114,10 +116,10 @@ class Hosts(Simulation):
         for _ in range(steps):
             place, chance = rng.choice(self.names), rng.random()
             for down in self.names:
-                if not self.living(down) and rng.random() < 0.4:
-                    assert self.start(down, fuse=rng.choice([-1, -1, rng.randrange(50)])) is None
-            if chance < 0.15 and self.living(place):
-                self.processes[place].fuse = rng.randrange(12)
+                if not self.live_process(down) and rng.random() < 0.4:
+                    assert self.start(down, crash_countdown=rng.choice([-1, -1, rng.randrange(50)])) is None
+            if chance < 0.15 and self.live_process(place):
+                self.processes[place].crash_countdown = rng.randrange(12)
             elif chance < 0.35:
                 side = rng.sample(self.names, len(self.names) // 2)
                 self.heal()
@@ -126,13 +128,13 @@ class Hosts(Simulation):
                 self.cut([tuple(rng.sample(self.names, 2))])
             elif chance < 0.75:
                 self.heal()
-            elif self.living(place):
+            elif self.live_process(place):
                 other(place)
             self.wait(rng.uniform(0, pause))
         self.heal()
         self.network.calm = True
         for process in self.alive():
-            process.fuse = -1
+            process.crash_countdown = -1
         self.wait(6)
         return self.up(self.names)
 
@@ -289,7 +291,7 @@ def test_of_five_voters_three_may_stop_at_once(seed):
 def left():
     hosts = Hosts("abcd").up("abcd").vote("abcd")
     hosts.stop("d")
-    hosts.until(lambda: not hosts.living("d"))
+    hosts.until(lambda: not hosts.live_process("d"))
     return hosts.vote("abc")
 
 
@@ -304,7 +306,7 @@ def test_one_that_was_demoted_while_away_stays_a_learner():
     assert hosts.change("a", DEMOTE, "d") is None
     hosts.up("d").wait(20)
     hosts.stop("d")
-    hosts.until(lambda: not hosts.living("d"))
+    hosts.until(lambda: not hosts.live_process("d"))
     hosts.up("d").wait(20)
     hosts.vote("abc")
 

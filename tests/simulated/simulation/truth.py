@@ -16,7 +16,7 @@ from simulation.configs import Configs
 
 if TYPE_CHECKING:
     from coord.raft.core import Core
-    from coord.testing.process import Process
+    from coord.testing.process import SimProcess
     from simulation.simulator import World
 
 #: Seconds by which two floating-point computations of one duration may differ.
@@ -63,7 +63,7 @@ class Truth:
     def fail(self, what: str) -> NoReturn:
         raise Violation(f"at {self.world.timeline.now:.4f}: {what}")
 
-    def require(self, holds: bool, what: str, process: Process) -> None:
+    def require(self, holds: bool, what: str, process: SimProcess) -> None:
         if not holds:
             self.fail(f"{process.name}: {what}\n  {self.world.describe(process)}")
 
@@ -115,7 +115,7 @@ class Truth:
             return 0.0
         return self.world.timeline.now - self._committed_at[bisect_right(self._firsts, applied + 1) - 1]
 
-    def check_age(self, process: Process) -> None:
+    def check_age(self, process: SimProcess) -> None:
         """A1: `age()` is an upper bound on the staleness of the member's copy, measured by the member's own clock."""
         replica = process.replica
         stale = self.staleness(replica.machine.applied_index) * self.world.clocks[process.name].rate

@@ -1,4 +1,4 @@
-"""Groups of members in this process, over real sockets, that can be cut off from each other."""
+"""Groups of members in this process, on real sockets, that a test can partition."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from coord.transports.zeromq import ZeroMQTransport
 from support.safety import check_states
 from support.waiting import MAX_WAIT, until
 
-#: Who falls silent is soon missed. What a busy machine makes of that are more elections and lost sessions, never wrong
+#: Detects failures quickly. On a busy machine this causes more elections and lost sessions, but never wrong
 #: answers.
 QUICK = coord.Options(heartbeat=0.05, election_timeout=(0.3, 0.6), session_ttl=2.0, default_timeout=MAX_WAIT)
 #: No leader is deposed and no session lost because the machine is busy.
@@ -24,15 +24,15 @@ STEADY = replace(QUICK, election_timeout=(5.0, 10.0), session_ttl=60.0)
 
 
 def await_renewal(hold: coord.Hold) -> None:
-    """Until its session has been renewed once more. Its end is compared, not how long it is until then: a renewal that
-    takes longer than the one before never makes that longer. What comes between two looks at the clock makes it seem
-    later here, and sooner below."""
+    """Wait until the session of `hold` has been renewed once more. This compares expiry times, because a slow renewal
+    may not increase `remaining()`. The order of the clock reads ensures that a delay between them is not mistaken for a
+    renewal."""
     ends_at = hold.remaining() + clock()
     until(lambda: clock() + hold.remaining() > ends_at, "a renewal")
 
 
-class CuttableTransport(ZeroMQTransport):
-    """Loses what it is told to lose, without a word, like a network."""
+class PartitionableTransport(ZeroMQTransport):
+    """Silently drops incoming frames while `deaf` is set, and outgoing frames while `mute` is set."""
 
     deaf = False
     mute = False
@@ -45,21 +45,23 @@ class CuttableTransport(ZeroMQTransport):
         return [] if self.deaf else frames
 
 
-class CuttableMember(MemberBackend):
-    def _transport(self) -> CuttableTransport:
-        self.network = CuttableTransport(self.config.bind, max_frame_bytes=self.options.max_frame_bytes, clock=clock)
+class PartitionableMember(MemberBackend):
+    def _transport(self) -> PartitionableTransport:
+        self.network = PartitionableTransport(
+            self.config.bind, max_frame_bytes=self.options.max_frame_bytes, clock=clock
+        )
         return self.network
 
 
-class LabNode(coord.Node):
-    """A node one can cut off."""
+class PartitionableNode(coord.Node):
+    """A node that can be partitioned from its group."""
 
     def __init__(self, *arguments, **settings):
         super().__init__(*arguments, **settings)
-        self._backend = CuttableMember(self, self._backend.config, settings.get("healthcheck"))
+        self._backend = PartitionableMember(self, self._backend.config, settings.get("healthcheck"))
 
     @property
-    def network(self) -> CuttableTransport:
+    def network(self) -> PartitionableTransport:
         return self._backend.network
 
     def cut_off(self) -> None:
@@ -71,13 +73,13 @@ class LabNode(coord.Node):
 
     @property
     def session_id(self) -> int:
-        """The id of its present session, 0 while none is open."""
+        """The id of the current session, or 0 if none is open."""
         replica = self._caller.running_loop().engine
         return replica.numbering.session if replica.session_open else 0
 
 
-def stand_now(node: coord.Node) -> None:
-    """If it knows no leader, have it stand now, and soon again, rather than wait for an election timeout."""
+def campaign_now(node: coord.Node) -> None:
+    """Make a node that has no leader campaign now and retry soon, without waiting for an election timeout."""
     loop = node._caller.running_loop()
 
     def stand() -> None:
@@ -99,11 +101,11 @@ class Group:
         self._durable = durable
         self.options = replace(options, **changes)
         self.peers = {name: f"ipc://{directory}/{name}" for name in "abc"}
-        #: Those that run.
-        self.nodes: dict[str, LabNode] = {}
+        #: The running members.
+        self.nodes: dict[str, PartitionableNode] = {}
 
-    def make(self, name: str) -> LabNode:
-        return LabNode(
+    def make(self, name: str) -> PartitionableNode:
+        return PartitionableNode(
             name,
             bind=self.peers[name],
             peers=self.peers,
@@ -116,16 +118,16 @@ class Group:
         for name in names or self.peers:
             self.nodes[name] = self.make(name)
             self.nodes[name].start()
-        stand_now(next(iter(self.nodes.values())))
+        campaign_now(next(iter(self.nodes.values())))
 
     def stop(self, *names: str) -> None:
         for name in names or tuple(self.nodes):
             self.nodes.pop(name).stop()
 
-    def leader(self, among: Iterable[str] = ()) -> LabNode:
+    def leader(self, among: Iterable[str] = ()) -> PartitionableNode:
         """The leader, once it is ready to serve and the other running members, or those given, follow it."""
 
-        def agreed() -> LabNode | None:
+        def agreed() -> PartitionableNode | None:
             found = [self.nodes[name].status() for name in (among or self.nodes)]
             names = {status.leader for status in found}
             if len(names) != 1 or len({status.term for status in found}) != 1:
@@ -133,10 +135,10 @@ class Group:
             leader = self.nodes.get(names.pop() or "")
             return leader if leader is not None and leader.status().quorum_ok else None
 
-        node: LabNode = until(agreed, "a leader all agree on")
+        node: PartitionableNode = until(agreed, "agreement on a leader")
         return node
 
-    def followers(self) -> list[LabNode]:
+    def followers(self) -> list[PartitionableNode]:
         leader = self.leader()
         return [node for node in self.nodes.values() if node is not leader]
 
@@ -144,7 +146,7 @@ class Group:
         for node in self.nodes.values():
             if hasattr(node, "network"):
                 node.reconnect()
-        # At once: to hand leadership over they would wait for each other.
+        # Stop them concurrently and without a timeout, or each would wait to transfer the leadership.
         threads = [threading.Thread(target=_end, args=(node,)) for node in self.nodes.values()]
         for thread in threads:
             thread.start()
@@ -153,14 +155,14 @@ class Group:
         self.nodes = {}
 
 
-def _end(node: LabNode) -> None:
+def _end(node: PartitionableNode) -> None:
     node.stop(0.0)
     if node._caller.loop is not None:
         node._caller.loop._thread.join(MAX_WAIT)
 
 
 def converged(*nodes: coord.Node) -> str:
-    """The state hash all these share, once they do at one index."""
+    """Wait until the nodes have applied the same index, and return their common state hash."""
 
     def shared() -> str:
         found = [node.status() for node in nodes]

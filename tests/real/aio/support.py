@@ -20,7 +20,7 @@ def run(main: Coroutine[Any, Any, None]) -> None:
 
 
 async def soon(condition: Callable[[], Any]) -> Any:
-    """As `until`, while the event loop goes on."""
+    """Like `until`, without blocking the event loop."""
     return await asyncio.get_running_loop().run_in_executor(None, until, condition)
 
 
@@ -31,7 +31,7 @@ async def one() -> AsyncIterator[coord.aio.Coordinator]:
 
 
 def lose_session(node: coord.aio.Coordinator) -> None:
-    """As if the group had not heard of it for too long."""
+    """Expire the session, as if its renewals had not reached the group."""
     loop = node.sync._caller.loop
     assert loop is not None
     replica = loop.engine

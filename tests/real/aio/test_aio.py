@@ -1,4 +1,5 @@
-"""`coord.aio`: what its calls do is tested elsewhere; here is the waiting, the cancelling, what that leaves."""
+"""Waiting and cancellation in `coord.aio`, on a member and on etcd. The conformance suite tests the results of
+calls."""
 
 from __future__ import annotations
 
@@ -81,7 +82,7 @@ def test_a_client_has_the_same_interface() -> None:
     run(main())
 
 
-def test_a_watch_tells_what_comes_and_ends_when_it_is_closed(one) -> None:
+def test_a_watch_yields_events_until_it_is_closed(one) -> None:
     async def main() -> None:
         async with one() as node:
             await node.config.put("a/1", 1)
@@ -105,20 +106,20 @@ def test_a_watch_tells_what_comes_and_ends_when_it_is_closed(one) -> None:
     run(main())
 
 
-def test_a_watch_goes_on_after_its_reader_was_cancelled(one) -> None:
+def test_a_watch_continues_after_its_reader_is_cancelled(one) -> None:
     async def main() -> None:
         async with one() as node:
             watch = node.config.watch("k")
-            for patience in (0.0, 0.001, 0.05):
+            for timeout in (0.0, 0.001, 0.05):
                 with pytest.raises(asyncio.TimeoutError):
-                    await asyncio.wait_for(anext(watch), patience)
+                    await asyncio.wait_for(anext(watch), timeout)
             await node.config.put("k", 1)
             assert (await anext(watch)).value == 1
 
     run(main())
 
 
-def test_a_watch_that_nobody_reads_any_more_is_gone(one) -> None:
+def test_an_abandoned_watch_is_closed(one) -> None:
     async def main() -> None:
         async with one() as node:
             await node.config.put("k", 1)
@@ -204,7 +205,7 @@ def test_a_cancelled_acquire_leaves_nothing_in_the_queue(one) -> None:
     run(main())
 
 
-def test_a_job_of_a_coroutine_function_is_done_once(one) -> None:
+def test_an_async_job_runs_once(one) -> None:
     async def main() -> None:
         async with one() as node:
 
@@ -250,7 +251,7 @@ def test_the_block_of_a_lost_lock_is_cancelled(one, lose_session) -> None:
 
             with pytest.raises(coord.LockLost):
                 await work()
-            # And the task goes on as if nothing had been cancelled.
+            # The task continues, with no cancellation pending.
             await asyncio.sleep(0)
             async with node.lock("x", fenced=True, reclaim=True):
                 await node.config.put("after", 1)
@@ -258,7 +259,7 @@ def test_the_block_of_a_lost_lock_is_cancelled(one, lose_session) -> None:
     run(main())
 
 
-def test_an_error_of_the_block_counts_more_than_the_loss(one, lose_session) -> None:
+def test_an_error_in_the_block_takes_precedence_over_the_loss(one, lose_session) -> None:
     async def main() -> None:
         async with one() as node:
 
@@ -276,7 +277,7 @@ def test_an_error_of_the_block_counts_more_than_the_loss(one, lose_session) -> N
     run(main())
 
 
-def test_a_block_that_somebody_else_cancels_is_cancelled(one) -> None:
+def test_cancelling_a_block_releases_the_lock(one) -> None:
     async def main() -> None:
         async with one() as node:
             entered = asyncio.Event()
@@ -296,7 +297,7 @@ def test_a_block_that_somebody_else_cancels_is_cancelled(one) -> None:
     run(main())
 
 
-def test_leading(one) -> None:
+def test_lead_and_run(one) -> None:
     async def main() -> None:
         async with one() as node:
             election = node.election("scheduler", value="here")
@@ -317,7 +318,7 @@ def test_leading(one) -> None:
     run(main())
 
 
-def test_who_is_no_leader_any_more_is_cancelled_and_stands_again(one, lose_session) -> None:
+def test_a_deposed_leader_is_cancelled_and_campaigns_again(one, lose_session) -> None:
     async def main() -> None:
         async with one() as node:
             tokens: list[int] = []
@@ -334,7 +335,7 @@ def test_who_is_no_leader_any_more_is_cancelled_and_stands_again(one, lose_sessi
     run(main())
 
 
-def test_cancelled_while_it_stands(one) -> None:
+def test_a_cancelled_candidate_withdraws(one) -> None:
     async def main() -> None:
         async with one() as node, node.election("scheduler").lead():
             other = node.election("scheduler")
@@ -349,8 +350,8 @@ def test_cancelled_while_it_stands(one) -> None:
 
 
 @pytest.mark.parametrize("begin", ["acquire", "put", "get", "lead", "watch"])
-def test_cancelled_at_any_moment_nothing_is_left(begin: str, one) -> None:
-    """After as many steps of the event loop as it takes until it is done before it is cancelled."""
+def test_cancellation_at_any_step_leaks_nothing(begin: str, one) -> None:
+    """Cancel the call after more and more event loop iterations, until it completes first."""
 
     async def main() -> None:
         async with one() as node:
@@ -371,7 +372,7 @@ def test_cancelled_at_any_moment_nothing_is_left(begin: str, one) -> None:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
                 if begin == "acquire":
-                    # Each was given up, or else the next would wait for ever.
+                    # A request that was not withdrawn would block the next one forever.
                     await soon(lambda: not node.sync.lock("x").describe().holders)
             loop = node.sync._caller.loop
             assert loop is not None
@@ -383,7 +384,7 @@ def test_cancelled_at_any_moment_nothing_is_left(begin: str, one) -> None:
     run(main())
 
 
-def test_a_lead_that_is_cancelled_before_its_thread_stands_keeps_no_leadership(
+def test_lead_that_is_cancelled_before_its_thread_campaigns_keeps_no_leadership(
     monkeypatch: pytest.MonkeyPatch, one
 ) -> None:
     cancelled, served = threading.Event(), threading.Event()

@@ -217,14 +217,14 @@ def create(entry, deployment, adapt, started):
 
     def make(options=deployments.OPTIONS, *, same_group=False, registry=None, **settings):
         if not same_group:
-            directories.append(started.enter_context(tempfile.TemporaryDirectory(dir=deployment.folder)))
-        folder = directories[-1]
-        address = f"ipc://{folder}/c"
+            directories.append(started.enter_context(tempfile.TemporaryDirectory(dir=deployment.directory)))
+        directory = directories[-1]
+        address = f"ipc://{directory}/c"
         member = {"name": "c", "bind": address, "peers": {"c": address}, "options": options}
-        member["data_dir"] = None if entry.backend in ("single", "connect", "cache") else f"{folder}/data"
+        member["data_dir"] = None if entry.backend in ("single", "connect", "cache") else f"{directory}/data"
         settings["registry"] = registry
         if entry.is_etcd:
-            made = coord.Client(deployment.etcd.address, group=Path(folder).name, options=options, **settings)
+            made = coord.Client(deployment.etcd.address, group=Path(directory).name, options=options, **settings)
         elif entry.backend in ("connect", "cache"):
             if not same_group:
                 started.enter_context(coord.Node(**member, registry=None))

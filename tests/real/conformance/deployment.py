@@ -21,7 +21,7 @@ from coord.machine import commands
 from coord.raft.batch import encode_entry
 from coord.security.keys import generate
 from support.etcd_servers import Etcd, soon
-from support.node_group import STEADY, stand_now
+from support.node_group import STEADY, campaign_now
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
@@ -67,7 +67,7 @@ class Deployment(ExitStack):
     def __init__(self, entry: EntryPoint) -> None:
         super().__init__()
         self.entry = entry
-        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="coord")))
+        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="coord")))
 
     def start(self) -> None:
         """Start what all tests share."""
@@ -94,7 +94,7 @@ class SingleMember(Deployment):
     members = ("c",)
 
     def begin_test(self):
-        self.address = f"ipc://{self.folder}/c"
+        self.address = f"ipc://{self.directory}/c"
         self.node = coord.Node("c", bind=self.address, peers={"c": self.address}, options=OPTIONS, registry=None)
         return self.node.start(MAX_WAIT)
 
@@ -111,11 +111,11 @@ class ThreeMembers(Deployment):
     members = ("a", "b", "c")
 
     def start(self):
-        self.data_dir = self.folder / "c"
+        self.data_dir = self.directory / "c"
         self.peers = {name: f"tcp://127.0.0.1:{free_port()}" for name in self.members}
-        lines = [f"member {name} {generate(str(self.folder / f'{name}.key'))}" for name in self.members]
-        lines.append(f"client * {generate(str(self.folder / 'client.key'))} admin")
-        (self.folder / "allowed").write_text("\n".join(lines) + "\n")
+        lines = [f"member {name} {generate(str(self.directory / f'{name}.key'))}" for name in self.members]
+        lines.append(f"client * {generate(str(self.directory / 'client.key'))} admin")
+        (self.directory / "allowed").write_text("\n".join(lines) + "\n")
         self.nodes = [self.enter_context(coord.Node(**self.arguments(name))) for name in "ab"]
         # Starting a member takes too long to do it for each test, so its coordinator is reused.
         self._kept = None
@@ -161,7 +161,7 @@ class ThreeMembers(Deployment):
         _expire(until(self._elect, "a leader"), session)
 
     def _keys(self, name):
-        return coord.Keys.load(self.folder / f"{name}.key", self.folder / "allowed")
+        return coord.Keys.load(self.directory / f"{name}.key", self.directory / "allowed")
 
     def _client(self, name, address, cache=(), options=OPTIONS):
         return coord.Client(address, name=name, keys=self._keys("client"), options=options, cache=cache)
@@ -174,14 +174,14 @@ class ThreeMembers(Deployment):
 
     def _start_first_worker(self):
         arguments = {key: value for key, value in self.arguments("c").items() if key not in ("keys", "options")}
-        files = {"key": str(self.folder / "c.key"), "allowed": str(self.folder / "allowed")}
+        files = {"key": str(self.directory / "c.key"), "allowed": str(self.directory / "allowed")}
         program = _RUN_MEMBER.format(arguments=arguments, options=OPTIONS, **files)
         worker = subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert self.enter_context(worker).stdout.readline(), "the first worker did not start"
 
     def _elect(self):
         """Make a or b the leader, so that the restarts of c cause no elections."""
-        stand_now(self.nodes[0])
+        campaign_now(self.nodes[0])
         if self.nodes[0].cluster.leader() == "c":
             with self._client("admin", self.peers["a"]) as client, suppress(coord.Unavailable):
                 client.cluster.transfer_leadership("a")

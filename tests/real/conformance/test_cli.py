@@ -32,8 +32,8 @@ _PROGRAM = 'env | grep ^COORD_ > "$0.new"; mv "$0.new" "$0"; while [ -e "$0" ]; 
 class Command:
     """Runs `coord` in this process, against one group."""
 
-    def __init__(self, target, folder):
-        self._target, self._file = target, folder / "environment"
+    def __init__(self, target, directory):
+        self._target, self._file = target, directory / "environment"
 
     def __call__(self, *arguments, program=(), code=0, stdin=""):
         """Return the standard output, or the standard error if `code` is not 0."""
@@ -63,7 +63,7 @@ class Command:
 def cli(entry, deployment, here, tmp_path):
     if entry.name != "connect":
         return Command(("-d", deployment.data_dir), tmp_path)
-    keys = ("--key", deployment.folder / "client.key", "--allowed", deployment.folder / "allowed")
+    keys = ("--key", deployment.directory / "client.key", "--allowed", deployment.directory / "allowed")
     return Command(("--endpoints", deployment.peers["c"], *keys), tmp_path)
 
 

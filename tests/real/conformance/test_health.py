@@ -1,4 +1,4 @@
-"""`health()` and `wait_ready()`: what probes are told."""
+"""`health()` and `wait_ready()`: the results of health probes."""
 
 from __future__ import annotations
 

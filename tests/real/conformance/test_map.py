@@ -41,7 +41,7 @@ VALUES = [
 ]
 
 
-def test_a_value_comes_back_exactly(cfg):
+def test_values_round_trip_exactly(cfg):
     for value in VALUES:
         cfg["k"] = value
         assert repr(cfg["k"]) == repr(value)
@@ -59,7 +59,7 @@ NOT_STORED = [
 ]
 
 
-def test_what_cannot_be_stored_is_refused_with_its_place(cfg):
+def test_an_unstorable_value_is_rejected_with_its_path(cfg):
     for value, path in NOT_STORED:
         with pytest.raises(ValueError, match="k") as caught:
             cfg["k"] = value
@@ -71,7 +71,7 @@ def test_what_cannot_be_stored_is_refused_with_its_place(cfg):
 NO_KEYS = [("", ValueError), ("k" * 513, ValueError), ("\ud800", ValueError), (5, TypeError), (None, TypeError)]
 
 
-def test_what_cannot_be_a_key_is_refused(entry, cfg):
+def test_invalid_keys_are_rejected(entry, cfg):
     calls = [
         lambda key: cfg.put(key, 1),
         cfg.delete,
@@ -259,7 +259,7 @@ def test_a_snapshot_never_changes(cfg):
         snapshot["a"] = 5
 
 
-def test_an_entry_tells_how_long_it_lives(cfg):
+def test_an_entry_reports_its_remaining_ttl(cfg):
     cfg["stays"] = 1
     cfg.put("passes", 1, ttl=2 * MAX_WAIT)
     until(lambda: cfg.entry("passes").expires, "the group's time is known")
@@ -379,7 +379,7 @@ def test_futures(entry, cfg):
     assert isinstance(cfg.compare_and_set_async("k", 1, revision=coord.ABSENT).exception(MAX_WAIT), coord.Conflict)
     assert cfg.delete_async("k").result(MAX_WAIT) is True
     assert cfg.delete_async("k").result(MAX_WAIT) is False
-    assert not cfg.put_async("k", 1).cancel(), "on its way is on its way"
+    assert not cfg.put_async("k", 1).cancel(), "a write in flight cannot be cancelled"
 
 
 @pytest.mark.not_on("aio")
@@ -476,7 +476,7 @@ def test_bad_arguments(cfg):
 
 @pytest.mark.only_on("cache")
 @pytest.mark.parametrize("deleted", ["p/", "p/a/"])
-def test_a_cache_that_hears_nothing_is_not_read_after_delete_prefix(here, deleted, monkeypatch):
+def test_a_stale_cache_is_not_read_after_delete_prefix(here, deleted, monkeypatch):
     revision, view = here.config.put("p/a/1", 1), caller_of(here).view
     until(lambda: view.caches.copy_of("p/a", revision), "the cache has the key")
     monkeypatch.setattr(view.remote.subscriptions, "on_changes", lambda message: None)
@@ -485,7 +485,7 @@ def test_a_cache_that_hears_nothing_is_not_read_after_delete_prefix(here, delete
 
 
 @pytest.mark.needs("renewal with another ttl")
-def test_renew_changes_the_end_alone(here):
+def test_renew_changes_only_the_expiry(here):
     config = here.config
     with pytest.raises(coord.Conflict, match="absent"):
         config.renew("k", 1)
@@ -581,7 +581,7 @@ def test_keys_are_ordered_and_matched_by_code_point(cfg):
     assert cfg.keys() == keys[:-2]
 
 
-def test_what_cannot_be_a_key_is_absent(cfg):
+def test_invalid_keys_are_absent(cfg):
     cfg["k"] = 1
     for key in ("", "k" * 513, "\ud800", 5, None, b"k"):
         assert (cfg.get(key), cfg.get(key, 7, linearizable=True), cfg.entry(key)) == (None, 7, None)

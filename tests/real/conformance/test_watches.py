@@ -30,7 +30,7 @@ def open_watches(here):
     return len(loop_of(here).engine.watches)
 
 
-def test_first_what_is_there_then_what_happens(entry, cfg):
+def test_initial_state_is_followed_by_updates(entry, cfg):
     b, a = cfg.put("db/b", 1), cfg.put("db/a", 2)
     cfg["other"] = 0
     with cfg.watch("db/") as watch:
@@ -45,16 +45,16 @@ def test_first_what_is_there_then_what_happens(entry, cfg):
 
 
 @pytest.mark.only_on("single", "node")
-def test_the_same_if_there_are_too_many_keys_to_list_at_once(entry, cfg, monkeypatch):
+def test_initial_state_with_too_many_keys_to_list_in_one_step(entry, cfg, monkeypatch):
     monkeypatch.setattr(local_view, "_MANY", 0)
-    test_first_what_is_there_then_what_happens(entry, cfg)
+    test_initial_state_is_followed_by_updates(entry, cfg)
     test_there_is_no_gap_between_initial_state_and_updates(entry, cfg)
     told = threading.Event()
     with cfg.watch("db/", callback=lambda event: told.set() if event.key == "db/c" else None):
         assert told.wait(MAX_WAIT)
 
 
-def test_without_initial_only_what_happens(cfg):
+def test_initial_false_reports_only_updates(cfg):
     cfg["a"] = 1
     with cfg.watch(initial=False) as watch:
         cfg["a"] = 2
@@ -100,7 +100,7 @@ def test_conflating_keeps_the_newest_of_each_key(entry, cfg):
         assert all(event in events for event in newest)
 
 
-def test_a_transaction_is_told_with_one_revision(cfg):
+def test_the_events_of_a_transaction_share_one_revision(cfg):
     with cfg.watch(conflate=False) as watch:
         with cfg.transaction() as t:
             t.put("a", 1)
@@ -127,7 +127,7 @@ def test_a_future_revision_is_waited_for(cfg):
 NO_REVISIONS = [0, -1, "1", 1.0, True, 2**70]
 
 
-def test_what_is_no_revision(cfg):
+def test_invalid_revisions(cfg):
     for revision in NO_REVISIONS:
         with pytest.raises(ValueError, match="from_revision"):
             cfg.watch(from_revision=revision)
@@ -156,7 +156,7 @@ def backlog(entry, monkeypatch):
     return entry.size(BACKLOG)
 
 
-def test_falling_behind_is_told(cfg, backlog):
+def test_a_reader_that_falls_behind_gets_compacted(cfg, backlog):
     ends = SimpleQueue()
     with cfg.watch(conflate=False, on_end=ends.put) as watch:
         for number in range(0, backlog + 128, 128):
@@ -169,7 +169,7 @@ def test_falling_behind_is_told(cfg, backlog):
             next(watch)
 
 
-def test_a_timeout_ends_the_iteration_and_another_goes_on(cfg):
+def test_iteration_can_resume_after_a_timeout(cfg):
     with cfg.watch(timeout=0.05) as watch:
         assert list(watch) == []
         cfg["k"] = 1
@@ -213,8 +213,8 @@ def test_stop_ends_watches_with_closed_error(here):
         here.config.watch()
 
 
-def test_an_abandoned_watch_is_let_go(here, cfg):
-    """`for event in cfg.watch(): break` is the common way to wait for something; nobody closes it."""
+def test_an_abandoned_watch_is_closed(here, cfg):
+    """`for event in cfg.watch(): break` is a common way to wait for a key, and does not close the watch."""
     cfg["k"] = 1
     before = open_watches(here)
     for _ in range(20):
@@ -313,7 +313,7 @@ def test_a_callback_may_block_in_any_call(entry, cfg):
 
 
 def test_no_busy_watch_starves_another(cfg):
-    """One whose callback makes its own next event, for ever, beside one that waits for a single event."""
+    """One callback keeps triggering itself, while another watch waits for a single event."""
     done = threading.Event()
 
     def busy(event):
@@ -326,7 +326,7 @@ def test_no_busy_watch_starves_another(cfg):
         assert done.wait(MAX_WAIT)
 
 
-def test_a_callbacks_watch_that_falls_behind_says_so(cfg, backlog, caplog):
+def test_a_callback_that_falls_behind_is_logged(cfg, backlog, caplog):
     gate = threading.Event()
     with caplog.at_level(logging.WARNING, "coord.config"):
         watch = cfg.watch(callback=lambda _: gate.wait(MAX_WAIT), conflate=False)
@@ -361,7 +361,7 @@ def test_a_watch_of_one_key(here, replay):
 
 
 @pytest.mark.parametrize("callback", [None, repr])
-def test_the_end_of_a_watch_is_told_once(here, callback):
+def test_on_end_is_called_once(here, callback):
     ends = SimpleQueue()
     closed, stopped = (here.config.watch(callback=callback, on_end=ends.put) for _ in range(2))
     closed.close()
@@ -373,7 +373,7 @@ def test_the_end_of_a_watch_is_told_once(here, callback):
     assert ends.empty()
 
 
-def test_the_end_of_a_watch_that_nobody_keeps_is_told(here):
+def test_on_end_is_called_for_an_unreferenced_watch(here):
     ends = SimpleQueue()
     assert list(here.config.watch("none/", timeout=0.01, on_end=ends.put)) == []
 
@@ -439,7 +439,7 @@ def test_the_arguments_of_a_watch_are_checked(cfg):
             cfg.watch(timeout=timeout)
 
 
-def test_a_watch_of_what_cannot_be_a_key_is_empty(cfg):
+def test_a_watch_of_an_invalid_prefix_is_empty(cfg):
     cfg["k"] = 1
     for start in ("k" * 513, "\ud800"):
         with cfg.watch(start, timeout=0) as watch:

@@ -1,4 +1,4 @@
-"""Groups of nodes within the test's own process, quick to elect, stopped at the end whatever happens."""
+"""Fixtures that create nodes in this process, with short election timeouts, and stop them after the test."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import coord
 from support.ports import free_addresses
 
 QUICK = coord.Options(heartbeat=0.05, election_timeout=(0.3, 0.6), session_ttl=5.0, wal_segment_bytes=1 << 20)
-#: Nobody else leads because the machine is busy.
+#: A busy machine causes no elections.
 STEADY = replace(QUICK, election_timeout=(5.0, 10.0), session_ttl=60.0)
 
 

@@ -1,4 +1,4 @@
-"""Disks that are full, read-only, wiped or somebody else's: a clear error there, and the group goes on."""
+"""A member whose disk is full, read-only or wiped raises a clear error, and the rest of the group continues."""
 
 from __future__ import annotations
 
@@ -58,13 +58,13 @@ def test_a_directory_without_permission(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("which", ["leader", "follower"])
 def test_a_disk_that_fills_up(tmp_path: Path, which: str) -> None:
-    """The member says so and stops; its process lives; the others go on; with room again it comes back, with all."""
+    """The member stops with an error, and its process and the group continue. After a restart, it catches up."""
     with Group(tmp_path, wal_segment_bytes=1 << 20) as group:
         group["a"].call("put", key="before", value=1)
         leader, follower = group.leader(), group.followers()[0]
         full, other = (leader, follower) if which == "leader" else (follower, leader)
         full.call("fill_disk")
-        # Whoever leads, it must write this, and finds that it cannot.
+        # Both a leader and a follower must append this entry, which fails.
         revision = other.call("put", key="meanwhile", value=2, timeout=MAX_WAIT)
         with pytest.raises(coord.StorageError, match="this member stopped because the disk failed"):
             until(lambda: full.call("status") is None, "the member has stopped")
@@ -79,7 +79,7 @@ def test_a_disk_that_fills_up(tmp_path: Path, which: str) -> None:
 
 
 def refused(node: coord.Node) -> str:
-    """The text of what `node` says about being refused by its group."""
+    """Wait until the group refuses `node`, and return the error message."""
 
     def ask() -> str:
         try:
@@ -115,7 +115,7 @@ def test_a_member_with_a_wiped_disk(nodes: Nodes) -> None:
 
 
 def test_a_volatile_voter_that_restarts_is_another_member(nodes: Nodes) -> None:
-    """It takes its own place, as the successor of a lost disk does, once its predecessor has been silent for long."""
+    """It replaces its previous incarnation, once that has been unresponsive for long enough."""
     a, b = nodes.start("a", "b")
     c = nodes.make("c", data_dir=None).start()
     c.config.put("k", 1, timeout=MAX_WAIT)
@@ -141,7 +141,7 @@ def test_two_with_one_name(nodes: Nodes) -> None:
     second = nodes.make("c", bind=address, data_dir=nodes.directory / "second").start()
     with pytest.raises(coord.IdentityError, match=r"refused by its group: . knows 'c' as .* stop this process"):
         second.config.put("k", "second", timeout=MAX_WAIT / 4)
-    # The one they know is not meant.
+    # The original member is not refused.
     assert members[2]._caller.running_loop().engine.refusals.reason == ""
     for member in members:
         assert member.config.put("k", 2, timeout=MAX_WAIT) > 0
@@ -149,8 +149,8 @@ def test_two_with_one_name(nodes: Nodes) -> None:
     assert_has_no_data(second)
 
 
-def test_a_member_with_other_peers_than_the_group_was_founded_with(nodes: Nodes) -> None:
-    """It can found nothing with them; and once the group that names it has found it, it is what that says it is."""
+def test_a_member_whose_peers_differ_from_the_initial_members(nodes: Nodes) -> None:
+    """It cannot bootstrap with those peers, and adopts the membership of the group that contacts it."""
     odd = nodes.make("c", peers={**nodes.peers, "x": "tcp://127.0.0.1:9", "y": "tcp://127.0.0.1:19"}).start()
     with pytest.raises(coord.Unavailable, match="there is no response from a, b"):
         odd.config.put("k", 2, timeout=1.0)

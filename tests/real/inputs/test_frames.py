@@ -1,4 +1,4 @@
-"""What strangers may send to a member's port: counted, dropped, and nothing else happens."""
+"""Invalid traffic on a member's port is counted and dropped, and has no other effect."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from coord.wire import frame as frames
 from coord.wire import peer_codec
 from coord.wire.version import NEWEST
 from inputs.conftest import STEADY, Nodes
-from support.node_group import stand_now
+from support.node_group import campaign_now
 from support.waiting import MAX_WAIT, until
 
 GREETING = b"\xff" + bytes(8) + b"\x7f" + b"\x03\x00" + b"NULL".ljust(20, b"\0") + bytes(32)
@@ -27,14 +27,14 @@ GREETING = b"\xff" + bytes(8) + b"\x7f" + b"\x03\x00" + b"NULL".ljust(20, b"\0")
 def leader(nodes: Nodes) -> coord.Node:
     """The leader of a group of three that has written something."""
     members = [nodes.make(name, options=STEADY).start() for name in "abc"]
-    stand_now(members[0])
+    campaign_now(members[0])
     members[0].config.put("k", 1, timeout=MAX_WAIT)
     leaders: list[coord.Node] = until(lambda: [node for node in members if node.status().role == "leader"], "a leader")
     return leaders[0]
 
 
 @pytest.fixture
-def stranger(leader: coord.Node) -> Iterator[zmq.Socket[bytes]]:
+def unknown_peer(leader: coord.Node) -> Iterator[zmq.Socket[bytes]]:
     """A connection to the leader that speaks ZeroMQ and nothing more."""
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
         dealer.setsockopt(zmq.LINGER, 0)
@@ -43,7 +43,7 @@ def stranger(leader: coord.Node) -> Iterator[zmq.Socket[bytes]]:
 
 
 def undisturbed(leader: coord.Node, term: int) -> None:
-    """The same leader in the same term, it serves, and knows nothing it was not told by its own group."""
+    """Assert that the leader still serves in the same term, and that its data is unchanged."""
     assert leader.config.put("after", "all", timeout=MAX_WAIT) > 0
     status = leader.status()
     assert (status.role, status.term) == ("leader", term)
@@ -60,7 +60,7 @@ def dial(leader: coord.Node) -> socket.socket:
 
 
 def closed_by_peer(connection: socket.socket) -> bool:
-    """Whatever it answers, it ends the connection."""
+    """Read until the peer closes the connection."""
     try:
         while connection.recv(4096):
             pass
@@ -87,8 +87,7 @@ def test_not_zeromq_at_all(leader: coord.Node, data: bytes) -> None:
 
 
 def test_an_http_request(leader: coord.Node) -> None:
-    """libzmq takes it for the beginning of its oldest protocol and waits for the rest, for as long as the client does;
-    what the client goes on to say is counted and dropped."""
+    """libzmq mistakes the request for its oldest protocol, and keeps the connection open. Further data is dropped."""
     term = leader.status().term
     with dial(leader) as connection:
         connection.sendall(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n" * 50)
@@ -106,8 +105,8 @@ def test_a_claim_of_a_gigabyte(leader: coord.Node) -> None:
     undisturbed(leader, term)
 
 
-def test_silence(leader: coord.Node) -> None:
-    """Connections that say nothing are dropped in a while, and harm nobody meanwhile."""
+def test_idle_connections_are_closed(leader: coord.Node) -> None:
+    """Until then, they do not disturb the group."""
     term = leader.status().term
     connections = [dial(leader) for _ in range(50)]
     try:
@@ -119,24 +118,24 @@ def test_silence(leader: coord.Node) -> None:
 
 
 def forged(leader: coord.Node, **changes: object) -> frames.Identity:
-    """What a member of the leader's group would say it is, but for `changes`."""
+    """Return the identity of a member of the leader's group, with `changes` applied."""
     other = next(name for name in "abc" if name != leader.name)
     identity = leader._caller.running_loop().engine.identity._replace(name=other, incarnation=4711)
     return identity._replace(**changes)
 
 
-def test_a_message_of_another_group(leader: coord.Node, stranger: zmq.Socket[bytes]) -> None:
+def test_a_message_of_another_group(leader: coord.Node, unknown_peer: zmq.Socket[bytes]) -> None:
     term = leader.status().term
     for changes in ({"fingerprint": 1}, {"group_number": 1}, {"slot": 1}):
         sender = forged(leader, **changes)
         for message in (VoteRequest(99, 9999, 99, False, True, 0), Heartbeat(99, 5, 1)):
-            stranger.send(peer_codec.encode(sender, leader.name, message))
+            unknown_peer.send(peer_codec.encode(sender, leader.name, message))
     until(lambda: dropped(leader, "cluster") == 6, "all were counted")
     undisturbed(leader, term)
 
 
 @pytest.mark.parametrize("reason", ["version", "magic", "checksum", "length", "recipient", "sender"])
-def test_a_message_that_is_not_for_us(leader: coord.Node, stranger: zmq.Socket[bytes], reason: str) -> None:
+def test_a_message_that_is_not_for_us(leader: coord.Node, unknown_peer: zmq.Socket[bytes], reason: str) -> None:
     term = leader.status().term
     message = VoteRequest(99, 9999, 99, False, True, 0)
     frame = bytearray(peer_codec.encode(forged(leader), leader.name, message))
@@ -153,23 +152,23 @@ def test_a_message_that_is_not_for_us(leader: coord.Node, stranger: zmq.Socket[b
     else:
         frame = bytearray(peer_codec.encode(forged(leader, incarnation=0), leader.name, message))
     for _ in range(10):
-        stranger.send(bytes(frame))
+        unknown_peer.send(bytes(frame))
     until(lambda: dropped(leader, reason) == 10, "all were counted")
     undisturbed(leader, term)
 
 
-def test_parts_and_empty_frames(leader: coord.Node, stranger: zmq.Socket[bytes]) -> None:
+def test_parts_and_empty_frames(leader: coord.Node, unknown_peer: zmq.Socket[bytes]) -> None:
     term = leader.status().term
     for _ in range(20):
-        stranger.send_multipart([b"part"] * 1000)
-        stranger.send(b"")
+        unknown_peer.send_multipart([b"part"] * 1000)
+        unknown_peer.send(b"")
     transport = leader._caller.running_loop().transport
     until(lambda: transport.dropped()["parts"] == 20 and dropped(leader, "length") == 20, "all were counted")
     undisturbed(leader, term)
 
 
-def test_a_name_taken_by_somebody_with_another_disk(leader: coord.Node, stranger: zmq.Socket[bytes]) -> None:
-    """Well made frames from a known name, but another incarnation: none is believed, whatever it asks."""
+def test_frames_from_another_incarnation_are_ignored(leader: coord.Node, unknown_peer: zmq.Socket[bytes]) -> None:
+    """The frames are well-formed, and carry the name of a member."""
     term = leader.status().term
     sender = forged(leader)
     evil = make_batch(COMMANDS, 99, 1, 0, [encode_entry(b"evil")], 1)
@@ -179,7 +178,7 @@ def test_a_name_taken_by_somebody_with_another_disk(leader: coord.Node, stranger
         Append(99, 0, 0, 1, 1, [evil]),
         Propose(term, 1, 0, [encode_entry(b"evil")]),
     ):
-        stranger.send(peer_codec.encode(sender, leader.name, message))
+        unknown_peer.send(peer_codec.encode(sender, leader.name, message))
     replica = leader._caller.running_loop().engine
     before = replica.counters.frames_received
     until(lambda: replica.counters.frames_received >= before + 4, "all have arrived")

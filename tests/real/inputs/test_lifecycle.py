@@ -1,4 +1,4 @@
-"""Nodes used at the wrong time, twice, from the wrong place, or interrupted."""
+"""Nodes that are used before the start, after the stop or in a forked child, and calls that are interrupted."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_use_in_a_forked_child(node: coord.Node) -> None:
     began = time.monotonic()
     found = in_child(lambda: {name: outcome(use, node) for name, use in USES.items()})
     assert found == repr(dict.fromkeys(USES, "ForkedError"))
-    # At once: nothing waited for an answer that cannot come.
+    # No call waited for a response.
     assert time.monotonic() - began < MAX_WAIT
     # Nor does the child's stop touch the parent's node.
     assert in_child(lambda: node.stop()) == "None"
@@ -104,9 +104,8 @@ def test_a_node_made_before_a_fork_and_started_after() -> None:
     assert in_child(use) == "1"
 
 
-def test_the_child_of_a_dead_member_keeps_nothing_of_it(nodes: Nodes) -> None:
-    """A forked child outlives its parent: neither the directory nor the port stays taken, or the member could not be
-    started again."""
+def test_the_child_of_a_dead_member_keeps_neither_its_directory_nor_its_port(nodes: Nodes) -> None:
+    """Otherwise the member could not restart while the forked child runs."""
     script = (
         "import os, sys, time, coord\n"
         f"node = coord.Node('a', bind={nodes.peers['a']!r}, data_dir={str(nodes.directory / 'a')!r}, registry=None)\n"
@@ -129,7 +128,7 @@ def test_the_child_of_a_dead_member_keeps_nothing_of_it(nodes: Nodes) -> None:
     ) as parent:
         assert parent.stdout is not None
         assert parent.stdout.readline() == "born\n"
-        # Only its own death ends the child's turn at the pipes, so this is the parent's exit.
+        # The child keeps the pipes open, so wait for the parent's exit code instead.
         assert parent.wait(MAX_WAIT) == -signal.SIGKILL
         again = nodes.make("a", peers=None).start()
         assert again.config["k"] == 1
@@ -177,7 +176,7 @@ def test_stop_from_the_callback_of_a_future(node: coord.Node) -> None:
 
 
 def test_stop_ends_calls_that_wait(nodes: Nodes) -> None:
-    """Two of three are not there, so nothing is ever answered; nobody is left waiting."""
+    """There is no quorum, so the calls wait until the stop."""
     (alone,) = nodes.start("a")
     found: list[str] = []
     uses = [USES["put"], USES["linearizable"], lambda node: list(node.config.watch()), USES["transfer"]]

@@ -1,4 +1,4 @@
-"""What a node refuses at construction or start, each with the field and the fix in the text."""
+"""Invalid settings are rejected at construction or start, with a message that names the field and the fix."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ import coord
 from inputs.conftest import Nodes
 from support.ports import free_addresses
 
-HOME = "tcp://127.0.0.1:7400"
-THREE: dict[Any, str] = {"a": HOME, "b": "tcp://127.0.0.1:7401", "c": "tcp://127.0.0.1:7402"}
+ADDRESS = "tcp://127.0.0.1:7400"
+THREE: dict[Any, str] = {"a": ADDRESS, "b": "tcp://127.0.0.1:7401", "c": "tcp://127.0.0.1:7402"}
 
 
 @pytest.mark.parametrize(
@@ -30,9 +30,9 @@ THREE: dict[Any, str] = {"a": HOME, "b": "tcp://127.0.0.1:7401", "c": "tcp://127
         ({"peers": {**THREE, "b": "tcp://127.0.0.1:0"}}, r"peers\['b'\]: .* has port 0"),
         ({"peers": {**THREE, "b": "tcp://0.0.0.0:7401"}}, "every interface"),
         ({"peers": {**THREE, "b": "tcp://[::1:7401"}}, r"peers\['b'\]"),
-        ({"peers": {**THREE, "b c": HOME}}, "'b c' is not a valid name"),
-        ({"peers": {**THREE, 4: HOME}}, "4 is not a valid name"),
-        ({"peers": {"b": HOME}}, "does not name this member, 'a'"),
+        ({"peers": {**THREE, "b c": ADDRESS}}, "'b c' is not a valid name"),
+        ({"peers": {**THREE, 4: ADDRESS}}, "4 is not a valid name"),
+        ({"peers": {"b": ADDRESS}}, "does not name this member, 'a'"),
         ({"peers": THREE, "expect": 1}, "a majority, from 2 to 3"),
         ({"peers": THREE, "expect": 4}, "a majority, from 2 to 3"),
         ({"peers": THREE, "expect": True}, "the number of initial members"),
@@ -49,7 +49,7 @@ THREE: dict[Any, str] = {"a": HOME, "b": "tcp://127.0.0.1:7401", "c": "tcp://127
     ],
 )
 def test_refused_at_construction(changes: dict[str, Any], text: str) -> None:
-    settings: dict[str, Any] = {"name": "a", "bind": HOME, "peers": THREE, "registry": None, **changes}
+    settings: dict[str, Any] = {"name": "a", "bind": ADDRESS, "peers": THREE, "registry": None, **changes}
     with pytest.raises(coord.ConfigurationError, match=text):
         coord.Node(settings.pop("name"), **settings)
 
@@ -109,8 +109,8 @@ def test_a_port_in_use(nodes: Nodes) -> None:
     nodes.start("a")
 
 
-def test_a_port_that_the_system_gives_to_others(nodes: Nodes, caplog: pytest.LogCaptureFixture) -> None:
-    """Another connection may have it when the member starts again; even one that was to lead to the member."""
+def test_an_ephemeral_port_is_reported(nodes: Nodes, caplog: pytest.LogCaptureFixture) -> None:
+    """An outgoing connection could take the port while the member restarts."""
     lowest = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     # Bound and let go, so that it is free now.
     with socket.socket() as probe:
@@ -121,7 +121,7 @@ def test_a_port_that_the_system_gives_to_others(nodes: Nodes, caplog: pytest.Log
     assert f"port {port} is in the ephemeral range" in caplog.text
 
 
-def test_a_port_that_the_others_do_not_dial(nodes: Nodes, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_bind_address_that_differs_from_peers_is_reported(nodes: Nodes, caplog: pytest.LogCaptureFixture) -> None:
     elsewhere = next(free_addresses())
     for more, told in (({"advertise": nodes.peers["a"]}, False), ({}, True)):
         caplog.clear()

@@ -1,4 +1,4 @@
-"""What the config map refuses: before anything is sent, naming the place in the value."""
+"""The config map rejects invalid input before it sends anything, and names the invalid part of a value."""
 
 from __future__ import annotations
 
@@ -57,14 +57,14 @@ def test_a_value_inside_itself(node: coord.Node) -> None:
         (None, TypeError, "not NoneType"),
     ],
 )
-def test_what_is_no_key(node: coord.Node, key: Any, error: type[Exception], text: str) -> None:
+def test_invalid_keys(node: coord.Node, key: Any, error: type[Exception], text: str) -> None:
     with pytest.raises(error, match=text):
         node.config[key] = 1
     with pytest.raises(error, match=text):
         node.config.delete(key)
     with pytest.raises(error, match=text), node.config.transaction() as transaction:
         transaction.delete(key)
-    # A dict does not mind being asked for what it cannot hold.
+    # As with a dict, looking up an invalid key is not an error.
     assert key not in node.config
     assert node.config.get(key, "absent") == "absent"
     with pytest.raises(KeyError):
@@ -82,20 +82,20 @@ def test_a_value_too_large(node: coord.Node) -> None:
 
 
 @pytest.mark.parametrize("timeout", ["1", math.nan, -1, True])
-def test_what_is_no_timeout(node: coord.Node, timeout: Any) -> None:
+def test_invalid_timeouts(node: coord.Node, timeout: Any) -> None:
     with pytest.raises(ValueError, match="timeout="):
         node.config.put("k", 1, timeout=timeout)
     assert "k" not in node.config
 
 
 @pytest.mark.parametrize("ttl", ["1", 0, -1, math.nan, math.inf])
-def test_what_is_no_ttl(node: coord.Node, ttl: Any) -> None:
+def test_invalid_ttls(node: coord.Node, ttl: Any) -> None:
     with pytest.raises(ValueError, match="ttl="):
         node.config.put("k", 1, ttl=ttl)
 
 
 @pytest.mark.parametrize("revision", ["1", -1, 1.0, True, 1 << 64])
-def test_what_is_no_revision(node: coord.Node, revision: Any) -> None:
+def test_invalid_revisions(node: coord.Node, revision: Any) -> None:
     with pytest.raises(ValueError, match="revision="):
         node.config.compare_and_set("k", 1, revision=revision)
     with pytest.raises(ValueError, match="revision="):

@@ -1,4 +1,4 @@
-"""Groups for the tests of the public API. Each ends with its test, whatever the test did."""
+"""Fixtures that create groups, and stop them at the end of the test."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import coord
-from support.node_group import STEADY, Group, LabNode
+from support.node_group import STEADY, Group, PartitionableNode
 
 
 @pytest.fixture
@@ -42,12 +42,12 @@ def make_group(directory: str) -> Iterator[Callable[..., Group]]:
 
 @pytest.fixture
 def three(request: pytest.FixtureRequest, make_group: Callable[..., Group]) -> Group:
-    """A volatile group of three, started. Who falls silent is missed only if the test asks for `QUICK` options."""
+    """A started in-memory group of three. Parametrize it with `QUICK` if the test needs failure detection."""
     group = make_group(options=getattr(request, "param", STEADY))
     group.start()
     return group
 
 
 @pytest.fixture
-def leader(three: Group) -> LabNode:
+def leader(three: Group) -> PartitionableNode:
     return three.leader()

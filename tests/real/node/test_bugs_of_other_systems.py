@@ -1,6 +1,6 @@
-"""Bugs of Hazelcast and kazoo that take threads, and must not happen here.
+"""Bugs of Hazelcast and kazoo that involve threads.
 
-Numbers are those of their issues. The others are in `tests/simulated/other_systems`.
+The numbers refer to their issue trackers. More such tests are in `tests/simulated/other_systems`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from support.node_group import QUICK
 from support.waiting import MAX_WAIT
 
 
-def test_898_two_threads_that_ask_first_make_two_sessions() -> None:
+def test_898_concurrent_first_requests_share_one_session() -> None:
     node = coord.Node(registry=None)
     with node:
         holds: list[coord.Hold | None] = []
@@ -41,7 +41,7 @@ def test_a_thread_may_release_what_another_acquired() -> None:
         assert must(node.lock("x").acquire(timeout=MAX_WAIT)).held()
 
 
-def test_482_acquire_hangs_on_a_closed_client() -> None:
+def test_482_acquire_does_not_hang_on_a_closed_client() -> None:
     node = coord.Node(options=QUICK, registry=None).start()
     first = must(node.lock("x").acquire())
     problems: list[BaseException] = []

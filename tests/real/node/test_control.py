@@ -1,4 +1,4 @@
-"""A member within an application takes commands: at no cost before the first one comes, and leaves nothing behind."""
+"""The control socket of an embedded member costs nothing before the first command, and leaks nothing."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ QUICK = {"heartbeat": 0.05, "election_timeout": (0.3, 0.6), "session_ttl": 3.0}
 BEFORE_THE_FIRST = """
 import sys, threading
 import coord
-def told():
+def state():
     return sorted(thread.name for thread in threading.enumerate()), "coord.cli" in sys.modules
 with coord.Node(registry=None):
-    without = told()
+    without = state()
 with coord.Node(data_dir=sys.argv[1], registry=None):
-    threads, imported = told()
+    threads, imported = state()
 assert [name for name in threads if name != "coord-sync"] == without[0], threads
 assert not imported
 """
@@ -49,7 +49,7 @@ def test_until_the_first_command_there_is_no_thread_and_no_import(directory: str
 
 
 def dial(data_dir: str) -> socket.socket:
-    """A connection that says nothing yet."""
+    """Return a connection to the control socket that has not sent anything."""
     connection = socket.socket(socket.AF_UNIX)
     connection.settimeout(MAX_WAIT)
     connection.connect(target_of(address_in(data_dir)).sockaddr)
@@ -57,11 +57,11 @@ def dial(data_dir: str) -> socket.socket:
 
 
 @needs_proc
-def test_nothing_is_left_after_many_lives(directory: str) -> None:
-    """Whether commands came or not, and also when the member stops while the first one is on its way."""
+def test_many_restarts_leak_nothing(directory: str) -> None:
+    """With and without commands, and with a stop while the first command is in flight."""
     data_dir = f"{directory}/data"
 
-    def live(number: int) -> None:
+    def start_and_stop(number: int) -> None:
         with coord.Node(data_dir=data_dir, registry=None):
             if number % 3 == 1:
                 assert output("leader", "-d", data_dir) == "node\n"
@@ -69,27 +69,27 @@ def test_nothing_is_left_after_many_lives(directory: str) -> None:
                 dial(data_dir).close()
 
     def data_files() -> list[str]:
-        """Those of the log are numbered on."""
+        """Return the file names without the sequence numbers of log segments."""
         return sorted(name.partition("-")[0] for name in os.listdir(data_dir))
 
     for number in range(3):
-        live(number)
+        start_and_stop(number)
     files, names = open_files(), data_files()
     for number in range(LIVES):
-        live(number)
+        start_and_stop(number)
         until(lambda: coord_threads() == [], "the end of its threads")
     assert open_files() == files
     assert data_files() == names
     assert SOCKET not in names
 
 
-def test_a_path_too_long_for_a_socket_takes_commands(directory: str) -> None:
+def test_commands_work_if_the_path_is_too_long_for_a_socket(directory: str) -> None:
     data_dir = f"{directory}/{'d' * 100}"
     with coord.Node(data_dir=data_dir, registry=None):
         assert output("leader", "-d", data_dir) == "node\n"
 
 
-def test_where_no_socket_can_be_the_member_runs_all_the_same(directory: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_member_runs_if_the_socket_cannot_be_created(directory: str, caplog: pytest.LogCaptureFixture) -> None:
     place = Path(directory, "d")
     coord.Node(data_dir=place, registry=None).start().stop()
     caplog.clear()
@@ -105,10 +105,10 @@ def test_where_no_socket_can_be_the_member_runs_all_the_same(directory: str, cap
 
 @pytest.fixture
 def crowded() -> Iterator[None]:
-    """This process has more descriptors than `select.select` takes."""
+    """Open more file descriptors than `select.select` supports."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY and hard < 2000:
-        pytest.skip("this process may not have so many")
+        pytest.skip("the limit on file descriptors is too low")
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 2000), hard))
     taken = [os.open(os.devnull, os.O_RDONLY) for _ in range(1100)]
     yield
@@ -132,7 +132,7 @@ def test_an_application_with_many_connections_takes_commands(directory: str) -> 
 
 
 def test_a_member_whose_disk_failed_takes_no_commands(directory: str) -> None:
-    """One that nobody has asked before: it must not leave askers waiting."""
+    """Even if it has never received a command, it must not leave callers waiting."""
     data_dir = f"{directory}/data"
     with coord.Node(data_dir=data_dir, registry=None) as node:
         loop = node._caller.running_loop()
@@ -141,7 +141,7 @@ def test_a_member_whose_disk_failed_takes_no_commands(directory: str) -> None:
         assert "no node is listening" in complaint(1, "leader", "-d", data_dir)
 
 
-def test_a_stop_answers_or_ends_what_is_under_way(directory: str) -> None:
+def test_stop_answers_or_closes_requests_in_flight(directory: str) -> None:
     data_dir = f"{directory}/data"
     peers = {name: f"ipc://{directory}/{name}" for name in "abc"}
     node = coord.Node("a", bind=peers["a"], peers=peers, data_dir=data_dir, registry=None).start()
@@ -170,8 +170,8 @@ def test_a_stop_answers_or_ends_what_is_under_way(directory: str) -> None:
 
 
 @pytest.mark.parametrize("delay", [None, 0.0])
-def test_what_programs_may_still_use_outlasts_a_stop(directory: str, delay: float | None) -> None:
-    """One that does not end when it is told to. The stop does not wait for it, and nobody is granted its lock."""
+def test_the_lease_of_a_supervised_program_outlasts_a_stop(directory: str, delay: float | None) -> None:
+    """The program ignores the request to exit. `stop` does not wait for it, and its lock is not granted early."""
     data_dir, options = f"{directory}/data", coord.Options(**QUICK)
     node = coord.Node(data_dir=data_dir, options=options, registry=None).start()
     with Asker(address_in(data_dir), lock_delay=delay) as asker:
@@ -179,7 +179,7 @@ def test_what_programs_may_still_use_outlasts_a_stop(directory: str, delay: floa
         asker.hear("lease")
         node.stop(timeout=0.1)
         until(lambda: coord_threads() == [], "the end of its threads")
-        # It was told to end, if there was time for that, and that it is over.
+        # The last notification reports the loss. A request to exit may precede it.
         words = []
         while (answer := receive_frame(asker.socket))[0] != "done":
             words.append(answer[1][0])
@@ -191,7 +191,7 @@ def test_what_programs_may_still_use_outlasts_a_stop(directory: str, delay: floa
             assert clock() >= asker.ends_at
 
 
-def test_saving_a_large_state_lets_others_go_on(directory: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_saving_a_large_state_yields_the_gil(directory: str, monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[bool] = []
     monkeypatch.setattr(operations, "breathe", lambda: pauses.append(True))
     with coord.Node(data_dir=f"{directory}/data", registry=None) as node:

@@ -1,4 +1,4 @@
-"""A member in a host whose threads compute: who hurries, and when."""
+"""When a member lowers the GIL switch interval, so that CPU-bound application threads do not delay it."""
 
 import math
 import os
@@ -31,7 +31,7 @@ def hurrying(monkeypatch):
     return now
 
 
-def test_a_caller_has_the_member_hurry_before_it_wakes_it(tmp_path, monkeypatch):
+def test_a_caller_lowers_the_switch_interval_before_it_wakes_the_loop(tmp_path, monkeypatch):
     done = []
     with coord.Node("a", data_dir=tmp_path, registry=None) as node:
         loop, hurry, caller = node._caller.running_loop(), loops.hurry, threading.current_thread()
@@ -48,7 +48,7 @@ def test_a_caller_has_the_member_hurry_before_it_wakes_it(tmp_path, monkeypatch)
         assert done == ["hurry", "wake"]
 
 
-class Stand:
+class LoopStub:
     """As much of a loop as one turn needs."""
 
     def __init__(self, hurrying, under_way):
@@ -68,8 +68,8 @@ class Stand:
 @pytest.mark.parametrize(
     ("under_way", "at_work", "asleep"), [(0, True, False), (1, True, True), (FEW, True, True), (FEW + 1, False, False)]
 )
-def test_it_hurries_at_work_and_while_it_waits_for_a_few_answers(hurrying, under_way, at_work, asleep):
-    loop = Stand(hurrying, under_way)
+def test_the_interval_is_low_during_work_and_with_few_requests_in_flight(hurrying, under_way, at_work, asleep):
+    loop = LoopStub(hurrying, under_way)
     for _ in range(2):
         Loop._turn(loop)
         loop.asleep.append(loop in hurrying)
@@ -79,14 +79,14 @@ def test_it_hurries_at_work_and_while_it_waits_for_a_few_answers(hurrying, under
 @pytest.mark.parametrize(
     ("works", "sleeps", "cause"), [(2.0, 0.0, "the last iteration took 2.00 s"), (0.0, 2.0, "the application")]
 )
-def test_who_is_late_says_whether_its_own_turn_took_the_time(hurrying, monkeypatch, works, sleeps, cause):
-    now, said, loop = [0.0], [], Stand(hurrying, 0)
+def test_the_lag_warning_names_the_likely_cause(hurrying, monkeypatch, works, sleeps, cause):
+    now, said, loop = [0.0], [], LoopStub(hurrying, 0)
 
     def work():
         now[0] += works
         return math.inf
 
-    # Other loops may run in this process: they keep their clock, and what they say does not count.
+    # Other loops may run in this process: they keep the real clock, and their warnings are ignored.
     here, clock = threading.current_thread(), loops.clock
     monkeypatch.setattr(loops, "clock", lambda: now[0] if threading.current_thread() is here else clock())
     loop.name, loop.engine, loop._work = "stand", SimpleNamespace(counters=Counters()), work
@@ -110,7 +110,7 @@ def test_what_is_under_way():
     assert Replica.under_way.fget(member) == 2, "registers need no leader"
 
 
-def test_a_call_after_the_end(tmp_path):
+def test_a_call_after_the_stop_does_not_lower_the_interval(tmp_path):
     node = coord.Node("a", data_dir=tmp_path, registry=None).start()
     loop = node._caller.running_loop()
     node.stop()
@@ -120,7 +120,7 @@ def test_a_call_after_the_end(tmp_path):
     assert loop not in interpreter._hurrying
 
 
-def test_a_fork_while_somebody_waits(tmp_path):
+def test_a_forked_child_restores_the_switch_interval(tmp_path):
     with coord.Node("a", data_dir=tmp_path, registry=None):
         interpreter.hurry(tmp_path)
         try:

@@ -1,4 +1,4 @@
-"""A member whose state went astray stops itself; the others go on."""
+"""A member whose state has diverged stops, and the other members continue."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from support.waiting import MAX_WAIT, until
 
 
 def _corrupt(node: coord.Node, key: str, value: bytes) -> None:
-    """What a bug in apply, or a flipped bit in memory, could do: another value than was written."""
+    """Change a stored value, as a bug in the state machine or a flipped bit in memory could."""
     loop = node._caller.running_loop()
     store = loop.engine.machine.store
 
@@ -31,35 +31,35 @@ def _write(node: coord.Node, count: int) -> None:
         node.config.put("count", number)
 
 
-@pytest.mark.parametrize("astray_leads", [False, True], ids=["follower", "leader"])
-def test_trap_52_the_odd_one_stops_itself(make_group: Callable[..., Group], astray_leads: bool) -> None:
+@pytest.mark.parametrize("diverged_leads", [False, True], ids=["follower", "leader"])
+def test_trap_52_the_odd_one_stops_itself(make_group: Callable[..., Group], diverged_leads: bool) -> None:
     group = make_group(snapshot_entries=50)
     group.start()
     leader = group.leader()
     leader.config["key"] = "right"
-    astray = leader if astray_leads else group.followers()[0]
+    diverged = leader if diverged_leads else group.followers()[0]
     _write(leader, 60)
-    _corrupt(astray, "key", b"\xa5wrong")
-    assert astray.config["key"] == "wrong"
-    others = [node for node in group.nodes.values() if node is not astray]
+    _corrupt(diverged, "key", b"\xa5wrong")
+    assert diverged.config["key"] == "wrong"
+    others = [node for node in group.nodes.values() if node is not diverged]
 
     def stopped() -> bool:
         others[0].config.put("more", 1)
         try:
-            astray.status()
+            diverged.status()
         except coord.StorageError:
             return True
         return False
 
-    until(stopped, "the odd one to notice at the next index where all compare")
+    until(stopped, "the next comparison of state hashes")
     assert all(node.config.get("key", linearizable=True) == "right" for node in others)
     with pytest.raises(coord.StorageError, match="diverged from the majority"):
-        astray.config.put("key", "worse")
-    del group.nodes[astray.name]
-    astray.stop()
+        diverged.config.put("key", "worse")
+    del group.nodes[diverged.name]
+    diverged.stop()
 
 
-def test_members_that_agree_go_on(make_group: Callable[..., Group]) -> None:
+def test_members_with_equal_hashes_keep_running(make_group: Callable[..., Group]) -> None:
     group = make_group(snapshot_entries=20)
     group.start()
     _write(group.leader(), 100)

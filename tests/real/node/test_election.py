@@ -59,7 +59,7 @@ with Group(members=1) as group:
 """
 
 
-def test_a_process_can_be_aborted_that_does_not_stop_leading() -> None:
+def test_on_stuck_abort_ends_the_process() -> None:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
     done = subprocess.run(
         [sys.executable, "-c", ABORT], capture_output=True, text=True, env=environment, timeout=60, check=False

@@ -1,4 +1,4 @@
-"""The config map of a group of three: what each member sees, and what callers are told when members are cut off."""
+"""The config map in a group of three: what each member reads, and which errors callers get during a partition."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ import pytest
 
 import coord
 from coord.system.clock import clock
-from support.node_group import QUICK, Group, LabNode, converged
+from support.node_group import QUICK, Group, PartitionableNode, converged
 from support.waiting import MAX_WAIT, until
 
 
-def test_every_member_reads_its_own_writes_at_once(three: Group) -> None:
+def test_every_member_reads_its_own_writes_immediately(three: Group) -> None:
     three.leader()
-    for turn in range(10):
+    for number in range(10):
         for name, node in three.nodes.items():
-            revision = node.config.put(name, turn)
-            assert node.config[name] == turn
+            revision = node.config.put(name, number)
+            assert node.config[name] == number
             assert node.config.revision >= revision
     converged(*three.nodes.values())
 
 
-def test_local_reads_are_monotonic(three: Group, leader: LabNode) -> None:
+def test_local_reads_are_monotonic(three: Group, leader: PartitionableNode) -> None:
     reader = three.followers()[0].config
     stop, went_back = threading.Event(), []
 
@@ -55,7 +55,7 @@ def test_a_linearizable_read_sees_what_others_completed(three: Group) -> None:
         assert entry is not None and entry.value == number
 
 
-def test_min_revision_waits_for_another_members_write(three: Group, leader: LabNode) -> None:
+def test_min_revision_waits_for_another_members_write(three: Group, leader: PartitionableNode) -> None:
     reader = three.followers()[0].config
     for number in range(20):
         revision = leader.config.put("k", number)
@@ -81,7 +81,7 @@ def leader_value(group: Group, key: str) -> Any:
     return group.leader().config.get(key, linearizable=True)
 
 
-def test_pop_finds_what_another_member_just_wrote(three: Group, leader: LabNode) -> None:
+def test_pop_finds_what_another_member_just_wrote(three: Group, leader: PartitionableNode) -> None:
     follower = three.followers()[0]
     for number in range(10):
         leader.config["k"] = number
@@ -112,7 +112,7 @@ def test_ephemeral_keys_belong_to_one_member(three: Group) -> None:
     assert a.get("owned", linearizable=True) == 3
 
 
-def test_ephemeral_keys_go_when_their_member_stops(three: Group) -> None:
+def test_ephemeral_keys_are_deleted_when_their_member_stops(three: Group) -> None:
     other = three.followers()[0]
     stopped = three.followers()[1]
     stopped.config.put("owned", 1, ephemeral=True)
@@ -120,7 +120,7 @@ def test_ephemeral_keys_go_when_their_member_stops(three: Group) -> None:
     with other.config.watch("owned") as watch:
         assert next(watch).kind == "put"
         three.stop(stopped.name)
-        # At once, not by its ttl: it said goodbye.
+        # The stop closed the session, so the key does not wait for the session's TTL.
         assert other.config.get("owned", linearizable=True) is None
         assert next(watch).kind == "delete"
     assert other.config["plain"] == 1
@@ -129,14 +129,14 @@ def test_ephemeral_keys_go_when_their_member_stops(three: Group) -> None:
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_a_member_cut_off_for_longer_than_its_ttl_writes_again_exactly_once(three: Group) -> None:
+def test_writes_apply_exactly_once_after_a_partition_longer_than_the_session_ttl(three: Group) -> None:
     other, cut = three.followers()
     cut.config.put("owned", 1, ephemeral=True)
     cut.config["count"] = 0
     assert other.config.get("owned", linearizable=True) == 1
     session = cut.session_id
     cut.cut_off()
-    # On its way while its session ends: of each of these, none or exactly one effect.
+    # This write is in flight when the session expires, and must not be applied twice.
     waiting = cut.config.put_async("waiting", 1)
     until(lambda: other.config.get("owned") is None, "the end of the session")
     assert cut.config["owned"] == 1, "a local read does not know"
@@ -154,21 +154,23 @@ def test_a_member_cut_off_for_longer_than_its_ttl_writes_again_exactly_once(thre
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_a_member_whose_session_came_and_went_unseen_writes_again(three: Group, leader: LabNode) -> None:
-    """Its session is opened by an entry it has not seen, and ended by another, and it gets both at once."""
+def test_a_member_whose_session_opened_and_expired_during_a_partition_writes_again(
+    three: Group, leader: PartitionableNode
+) -> None:
+    """The member receives the entries that open and expire its session together."""
     other, cut = three.followers()
     until(lambda: cut.session_id, "a session")
     first = cut.session_id
-    # It can speak, so its new session is opened; it hears nothing, so it does not learn of that.
+    # It can send but not receive, so it does not learn that its new session was opened.
     loop = cut._caller.running_loop()
     replica = loop.engine
     cut.network.deaf = True
 
-    def begin_anew() -> int:
+    def reopen() -> int:
         replica.own.renew("expired")
         return replica.numbering.session
 
-    session: int = loop.call(begin_anew, MAX_WAIT)
+    session: int = loop.call(reopen, MAX_WAIT)
     assert session != first
     machine = leader._caller.running_loop().engine.machine
     if until(lambda: machine.has_session(session) or cut.status().leader is None, "the open"):
@@ -182,7 +184,7 @@ def test_a_member_whose_session_came_and_went_unseen_writes_again(three: Group, 
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_without_a_quorum_reads_are_local_and_writes_say_unavailable(three: Group) -> None:
+def test_without_a_quorum_reads_are_local_and_writes_raise_unavailable(three: Group) -> None:
     lone = three.followers()[0]
     lone.config["k"] = 1
     three.stop(*[name for name in three.nodes if name != lone.name])
@@ -214,7 +216,7 @@ def test_without_a_quorum_reads_are_local_and_writes_say_unavailable(three: Grou
 
 
 def test_unavailable_had_no_effect(make_group: Callable[..., Group]) -> None:
-    """What was called unavailable never happens, not even when the member finds its group again."""
+    """A write that raised `Unavailable` is never applied, even after the quorum returns."""
     group = make_group(durable=True)
     group.start("a", "b")
     group.leader()
@@ -235,8 +237,8 @@ def test_unavailable_had_no_effect(make_group: Callable[..., Group]) -> None:
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_outcome_unknown_that_did_happen(three: Group, leader: LabNode) -> None:
-    """The leader's followers have the write, but the leader does not hear so."""
+def test_outcome_unknown_that_did_happen(three: Group, leader: PartitionableNode) -> None:
+    """The followers have the write, but the leader does not receive their acknowledgements."""
     followers = three.followers()
     leader.config["k"] = 0
     leader.network.deaf = True
@@ -257,7 +259,7 @@ def has_version(node: coord.Node, version: int) -> coord.Entry | None:
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_outcome_unknown_that_did_not_happen(three: Group, leader: LabNode) -> None:
+def test_outcome_unknown_that_did_not_happen(three: Group, leader: PartitionableNode) -> None:
     """The leader has the write alone, and another leader overwrites it. The caller gave up, so it is not sent again."""
     followers = three.followers()
     leader.config["k"] = 0
@@ -274,8 +276,8 @@ def test_outcome_unknown_that_did_not_happen(three: Group, leader: LabNode) -> N
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_a_write_survives_a_change_of_leader_under_way(three: Group, leader: LabNode) -> None:
-    """It was given to a leader that is cut off; its caller waits, and it happens exactly once under the next."""
+def test_a_write_in_flight_survives_a_change_of_leader(three: Group, leader: PartitionableNode) -> None:
+    """A write to a partitioned leader is applied exactly once under the next leader."""
     followers = three.followers()
     leader.config["k"] = 0
     leader.cut_off()
@@ -326,7 +328,7 @@ def test_writes_are_exactly_once_and_in_order_while_leadership_moves(three: Grou
     converged(*three.nodes.values())
 
 
-def test_one_deadline_for_all_a_call_does(three: Group, leader: LabNode) -> None:
+def test_one_deadline_covers_all_steps_of_a_call(three: Group, leader: PartitionableNode) -> None:
     reader = three.followers()[0]
     started = clock()
     with pytest.raises(coord.Unavailable, match="Timed out waiting for revision"):
@@ -334,7 +336,7 @@ def test_one_deadline_for_all_a_call_does(three: Group, leader: LabNode) -> None
     assert clock() - started > 0.25
 
 
-def test_status_and_members_agree(three: Group, leader: LabNode) -> None:
+def test_status_and_members_agree(three: Group, leader: PartitionableNode) -> None:
     follower = three.followers()[0]
     leader.config["k"] = 1
     follower.config.get("k", linearizable=True)
@@ -349,7 +351,7 @@ def test_status_and_members_agree(three: Group, leader: LabNode) -> None:
     assert (mine.name, mine.group, mine.quorum_ok) == (leader.name, "coord", True)
 
 
-def test_leadership_is_transferred_where_one_wants_it(three: Group, leader: LabNode) -> None:
+def test_leadership_is_transferred_to_the_named_member(three: Group, leader: PartitionableNode) -> None:
     target = three.followers()[1]
     leader.cluster.transfer_leadership(to=target.name)
     assert three.leader() is target

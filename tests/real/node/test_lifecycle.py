@@ -1,4 +1,4 @@
-"""The life of a node: it starts nothing before it is told, keeps its data, hands over, and leaves nothing behind."""
+"""Starting, stopping and restarting a node: its data, its leadership and its resources."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_importing_and_constructing_start_nothing() -> None:
 
 
 def test_a_process_may_end_without_stopping_its_node(directory: str) -> None:
-    """And what it wrote is there."""
+    """Its writes are durable."""
     script = """
 import coord, sys
 node = coord.Node(data_dir=sys.argv[1]).start()
@@ -92,7 +92,7 @@ coord.Node("a", bind="tcp://127.0.0.1:0", options=coord.Options(max_clients=200)
 
 
 @pytest.mark.parametrize("allowed", [250, 300])
-def test_too_few_descriptors_for_its_clients_are_told_of_at_the_start(allowed: int) -> None:
+def test_a_low_file_descriptor_limit_is_reported_at_the_start(allowed: int) -> None:
     done = run(FEW_DESCRIPTORS, str(allowed))
     assert done.returncode == 0, done.stderr
     said = "can open 250 file descriptors, but max_clients=200 needs 300"
@@ -101,18 +101,18 @@ def test_too_few_descriptors_for_its_clients_are_told_of_at_the_start(allowed: i
 
 
 @needs_proc
-def test_nothing_is_left_after_many_lives(directory: str) -> None:
-    def live(number: int) -> None:
+def test_many_restarts_leak_nothing(directory: str) -> None:
+    def start_and_stop(number: int) -> None:
         data_dir = f"{directory}/data" if number % 2 else None
         with coord.Node("a", bind=f"ipc://{directory}/a", data_dir=data_dir, registry=CollectorRegistry()) as node:
             node.config.watch(callback=lambda event: None)
             node.config.put_async("k", number).result(MAX_WAIT)
 
-    live(0)
-    live(1)
+    start_and_stop(0)
+    start_and_stop(1)
     files = open_files()
     for number in range(20):
-        live(number)
+        start_and_stop(number)
         until(lambda: coord_threads() == [], "the end of its threads")
     assert open_files() == files
     assert not os.path.exists(f"{directory}/a")
@@ -177,8 +177,8 @@ def test_stop_is_quick_and_answers_every_call(load: int) -> None:
     assert outcomes <= {type(None), coord.ClosedError, coord.OutcomeUnknown}
 
 
-def test_stop_under_load_of_many_threads_tells_each_the_truth(directory: str) -> None:
-    """What was acknowledged is there afterwards, and what was closed is not."""
+def test_stop_under_load_reports_the_true_outcome_of_each_write(directory: str) -> None:
+    """Acknowledged writes are durable, and writes that raised `ClosedError` have no effect."""
     node = coord.Node(data_dir=f"{directory}/data", registry=None).start()
     certain: dict[str, bool] = {}
 
@@ -211,7 +211,7 @@ def test_stop_under_load_of_many_threads_tells_each_the_truth(directory: str) ->
 
 
 def held_up(node: coord.Node) -> threading.Event:
-    """Has the background thread wait, at the end of a turn, until the event is set."""
+    """Block the background thread at the end of an iteration, until the returned event is set."""
     gate, waiting = threading.Event(), threading.Event()
 
     def wait() -> bool:
@@ -224,7 +224,7 @@ def held_up(node: coord.Node) -> threading.Event:
     return gate
 
 
-def test_what_was_asked_before_the_stop_is_done_before_it(directory: str) -> None:
+def test_writes_submitted_before_the_stop_complete(directory: str) -> None:
     node = coord.Node(data_dir=f"{directory}/data", registry=None).start()
     gate = held_up(node)
     futures = [node.config.put_async(f"k{number}", number) for number in range(10)]
@@ -238,8 +238,8 @@ def test_what_was_asked_before_the_stop_is_done_before_it(directory: str) -> Non
         assert len(again.config) == 10
 
 
-def test_who_waited_for_room_is_told_what_became_of_it() -> None:
-    """Their turn comes when the session is about to end, or has: then their write certainly has no effect."""
+def test_writes_that_wait_for_the_window_get_a_definite_outcome_at_the_stop() -> None:
+    """The window opens while the session closes. A write that is too late has no effect."""
     node = coord.Node(registry=None).start()
     gate = held_up(node)
     futures = [node.config.put_async("k", number) for number in range(WINDOW)]
@@ -268,7 +268,7 @@ def test_who_waited_for_room_is_told_what_became_of_it() -> None:
 
 
 def test_stop_does_not_pause_once_its_session_has_ended(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each stop of each member would take that much longer."""
+    """A pause would slow down every stop."""
     pauses: list[float] = []
     with coord.Node("a", registry=None) as node:
         loop = node._caller.running_loop()
@@ -283,7 +283,7 @@ def test_stop_does_not_pause_once_its_session_has_ended(monkeypatch: pytest.Monk
     assert not any(pauses)
 
 
-def test_wait_raises_why_the_node_has_ended_by_itself() -> None:
+def test_wait_raises_the_error_that_stopped_the_node() -> None:
     with coord.Node(registry=None) as node:
         loop = node._caller.running_loop()
         loop.post(lambda: loop.engine.end(coord.StorageError("the disk went away")))
@@ -305,7 +305,7 @@ def test_stop_from_a_callback() -> None:
     until(lambda: coord_threads() == [], "the end of the callback's thread")
 
 
-def test_stop_waits_for_callbacks_only_so_long(alone: coord.Node) -> None:
+def test_stop_does_not_wait_for_a_stuck_callback_beyond_its_timeout(alone: coord.Node) -> None:
     entered, gate = threading.Event(), threading.Event()
 
     def stuck(_: object) -> None:
@@ -390,7 +390,7 @@ os._exit(0)
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
-def test_a_forked_child_gets_an_error_at_once_and_holds_nothing(directory: str) -> None:
+def test_a_forked_child_gets_forked_error_and_does_not_lock_the_directory(directory: str) -> None:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
     process = subprocess.Popen(
         [sys.executable, "-W", "ignore", "-c", FORK, directory],
@@ -474,23 +474,23 @@ def test_a_member_that_missed_more_than_the_log_keeps_gets_a_snapshot(
     assert late._caller.running_loop().engine.counters.snapshots_installed >= 1
     assert late.config.get("k39") == "x" * 100 + "199"
     assert len(late.config) == 41
-    # Not compared with a later look: a report of a hash may be applied in between.
+    # The hash is not compared with a later status, because a hash report may be applied in between.
     assert converged(*group.nodes.values())
 
 
 def test_a_member_restarts_from_its_own_snapshot(directory: str) -> None:
     options = coord.Options(snapshot_entries=20)
-    for life in range(3):
+    for restarts in range(3):
         with coord.Node(data_dir=f"{directory}/data", options=options, registry=None) as node:
-            assert len(node.config) == 10 * min(life, 1)
-            if life:
+            assert len(node.config) == 10 * min(restarts, 1)
+            if restarts:
                 assert node.config["k9"] == 99
             for number in range(100):
                 node.config[f"k{number % 10}"] = number
             until(lambda node=node: node.status().first_index > 20, "a shorter log")
 
 
-def test_metrics_come_and_go(directory: str) -> None:
+def test_metrics_are_registered_at_the_start_and_removed_at_the_stop(directory: str) -> None:
     registry = CollectorRegistry()
     with coord.Node("m", registry=registry) as node:
         node.config["k"] = 1

@@ -1,4 +1,4 @@
-"""Traps around locks, leases and elections that somebody has fallen into here: a scenario for each."""
+"""Regression tests for locks, leases, elections and their callbacks."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def replica_of(node: coord.Node) -> Any:
     return node._caller.running_loop().engine
 
 
-def test_a_callback_that_leaves_by_any_exception_leaves_the_others_be() -> None:
-    """SystemExit, and asyncio.CancelledError, are no Exceptions; they ended the thread of all callbacks, in silence."""
+def test_a_callback_that_raises_system_exit_does_not_stop_other_callbacks() -> None:
+    """`SystemExit` and `CancelledError` do not derive from `Exception`, and must not end the callback thread."""
     with coord.Node(registry=None) as node:
 
         def leave(future: Future[Any]) -> None:
@@ -35,7 +35,7 @@ def test_a_callback_that_leaves_by_any_exception_leaves_the_others_be() -> None:
             until(lambda: seen == [1], "a callback after one that exited")
 
 
-def test_a_watch_whose_callback_exits_goes_on() -> None:
+def test_a_watch_continues_after_its_callback_exits() -> None:
     with coord.Node(registry=None) as node:
         seen: list[Any] = []
 
@@ -55,8 +55,8 @@ def test_a_watch_whose_callback_exits_goes_on() -> None:
             until(lambda: seen == [False, True], "the change after a callback that exited")
 
 
-def test_work_that_was_left_behind_is_not_taken_for_dead(tmp_path: Path) -> None:
-    """The lock on its directory proves that a process is dead; not that a thread of this one is."""
+def test_a_hook_that_outlives_its_node_keeps_the_lock_delay(tmp_path: Path) -> None:
+    """A free directory lock proves that the previous node has stopped, but its hook may still run in this process."""
 
     def make() -> coord.Node:
         return coord.Node("a", data_dir=tmp_path / "a", registry=None)
@@ -77,18 +77,18 @@ def test_work_that_was_left_behind_is_not_taken_for_dead(tmp_path: Path) -> None
     with make() as again:
         with pytest.raises(coord.LockTimeout), again.election("e").lead(timeout=1.0):
             pass
-        assert 0 < _delay(again, "election:e") <= 60.0, "nothing says that the work may go on"
+        assert 0 < _delay(again, "election:e") <= 60.0, "there is no lock-delay, although the hook still runs"
     ends.set()
 
 
 def _delay(node: coord.Node, lock: str) -> float:
-    """Seconds for which it stays closed."""
+    """Return the remaining lock-delay in seconds."""
     replica = replica_of(node)
     delays = node._caller.running_loop().call(lambda: replica.machine.locks.delayed(lock), MAX_WAIT)
     return max((not_before - replica.machine.time for not_before, _, _ in delays.values()), default=0) / 1e9
 
 
-def test_an_observation_that_nobody_holds_costs_nothing() -> None:
+def test_an_unreferenced_observation_is_closed() -> None:
     with coord.Node(registry=None) as node:
         election = node.election("e")
         for _ in range(100):

@@ -1,4 +1,4 @@
-"""Members that come, go and are replaced, in groups of real nodes; and every misuse with its name."""
+"""Adding, removing and replacing members in groups of real nodes, and the errors for invalid changes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from collections.abc import Callable
 import pytest
 
 import coord
-from support.node_group import QUICK, Group, LabNode, converged
+from support.node_group import QUICK, Group, PartitionableNode, converged
 from support.waiting import MAX_WAIT, until
 
 
@@ -24,9 +24,11 @@ def address(directory: str, name: str) -> str:
     return f"ipc://{directory}/{name}"
 
 
-def newcomer(group: Group, directory: str, name: str, *, data: str | None = None, **arguments: object) -> LabNode:
+def newcomer(
+    group: Group, directory: str, name: str, *, data: str | None = None, **arguments: object
+) -> PartitionableNode:
     """A fresh node that knows the present members and itself."""
-    node = LabNode(
+    node = PartitionableNode(
         name,
         bind=address(directory, name),
         peers={**group.peers, name: address(directory, name)},
@@ -94,7 +96,7 @@ def test_a_learner_reads_and_does_not_vote(durable: Group, directory: str) -> No
 
 def test_a_volatile_learner_needs_no_disk(durable: Group, directory: str) -> None:
     durable.leader().cluster.add("d", address(directory, "d"), learner=True)
-    node = LabNode(
+    node = PartitionableNode(
         "d",
         bind=address(directory, "d"),
         peers={**durable.peers, "d": address(directory, "d")},
@@ -106,8 +108,8 @@ def test_a_volatile_learner_needs_no_disk(durable: Group, directory: str) -> Non
         assert node.config.get("k", linearizable=True) == 1
 
 
-def test_a_volatile_voter_that_starts_anew_takes_its_own_place(make_group: Callable[..., Group]) -> None:
-    """What it knew is lost by design, so nobody need say so; but its place is kept until it has the group's data."""
+def test_a_restarted_in_memory_voter_replaces_itself(make_group: Callable[..., Group]) -> None:
+    """Its data is lost by design, so it needs no `replace`. A placeholder keeps its vote until it has caught up."""
     group = make_group()
     group.start()
     leader = group.leader()
@@ -145,8 +147,8 @@ def test_a_follower_is_removed_and_stops_itself(durable: Group) -> None:
 
 
 def _start_and_write(node: coord.Node) -> None:
-    """What it learns of its removal by, the log or the others, is a matter of chance. The leader may still be telling
-    it of that, and be taken for one to write to."""
+    """The node learns of its removal from the log or from its peers. The first write may reach a leader that is still
+    replicating the removal."""
     node.start()
     with contextlib.suppress(coord.OutcomeUnknown):
         node.config.put("k", 3, timeout=3.0)
@@ -183,12 +185,12 @@ def test_a_lost_disk_is_refused_by_name_and_then_replaced(durable: Group, direct
 
 
 def test_a_successor_at_another_address_is_found(durable: Group, directory: str) -> None:
-    """All others were started with the address of its predecessor."""
+    """The other members were configured with the address of its predecessor."""
     lost = durable.followers()[0].name
     durable.stop(lost)
     leader = durable.leader()
     leader.cluster.replace(lost, address(directory, "elsewhere"))
-    successor = LabNode(
+    successor = PartitionableNode(
         lost,
         bind=address(directory, "elsewhere"),
         peers={**durable.peers, lost: address(directory, "elsewhere")},
@@ -208,7 +210,7 @@ def test_a_successor_at_another_address_is_found(durable: Group, directory: str)
 
 
 def test_a_group_of_one_grows(directory: str) -> None:
-    with LabNode(
+    with PartitionableNode(
         "a",
         bind=address(directory, "a"),
         peers={"a": address(directory, "a")},
@@ -222,7 +224,7 @@ def test_a_group_of_one_grows(directory: str) -> None:
         try:
             for name in "bc":
                 first.cluster.add(name, address(directory, name))
-            # Both are fresh, and most of the peers they were given: they must not found a group of their own.
+            # The two empty members are a majority of their peers, but must not bootstrap a second group.
             group.peers = {each: address(directory, each) for each in "abc"}
             for name in "bc":
                 newcomer(group, directory, name)
@@ -241,7 +243,7 @@ def test_a_group_of_one_without_a_port_cannot_grow() -> None:
         alone.config["k"] = 1
 
 
-def test_misuse_gets_its_name_and_the_group_goes_on(durable: Group, directory: str) -> None:
+def test_invalid_changes_raise_specific_errors(durable: Group, directory: str) -> None:
     leader, follower = durable.leader(), durable.followers()[0]
     for node in (leader, follower):
         cluster = node.cluster
@@ -262,7 +264,7 @@ def test_misuse_gets_its_name_and_the_group_goes_on(durable: Group, directory: s
     leader.config["k"] = 2
 
 
-def test_what_would_lose_the_quorum_is_refused(durable: Group) -> None:
+def test_a_change_that_would_lose_the_quorum_is_refused(durable: Group) -> None:
     gone, kept = (node.name for node in durable.followers())
     durable.nodes.pop(gone).stop()
     leader = durable.leader()
@@ -286,8 +288,8 @@ def test_without_a_majority_a_change_has_no_effect(durable: Group, directory: st
 
 
 def refused(members: Group, name: str, place: str, **arguments: object) -> str:
-    """What a fresh process at `place` hears that takes the `members` for its own."""
-    node = LabNode(
+    """Start an empty node in `place` with `members` as its peers, and return the error that it gets."""
+    node = PartitionableNode(
         name,
         bind=address(place, "twin"),
         peers={**members.peers, name: address(place, "twin")},
@@ -304,9 +306,9 @@ def refused(members: Group, name: str, place: str, **arguments: object) -> str:
 
 
 @pytest.mark.parametrize("name", ["c", "d"])
-@pytest.mark.parametrize("join", [True, False], ids=["joins", "founds"])
+@pytest.mark.parametrize("join", [True, False], ids=["joins", "bootstraps"])
 def test_two_processes_with_one_name(durable: Group, directory: str, name: str, join: bool) -> None:
-    """One of those that founded the group, or one that came later."""
+    """The name belongs to an initial member, or to a member that was added later."""
     durable.leader().cluster.add("d", address(directory, "d"))
     newcomer(durable, directory, "d")
     until(lambda: "d" in voters(durable.leader()), "d votes")
@@ -321,9 +323,9 @@ def test_two_processes_with_one_name(durable: Group, directory: str, name: str, 
 
 
 @pytest.mark.parametrize("name", ["c", "d", "e"])
-@pytest.mark.parametrize("join", [True, False], ids=["joins", "founds"])
+@pytest.mark.parametrize("join", [True, False], ids=["joins", "bootstraps"])
 def test_the_addresses_of_another_group(durable: Group, directory: str, name: str, join: bool) -> None:
-    """Where its name is taken, is free, or waits for a new member."""
+    """In the other group, the node's name is taken, is free, or is reserved for a new member."""
     durable.leader().cluster.add("e", address(directory, "e"), learner=True)
     said = refused(durable, name, directory, group="orders", join=join)
     assert re.search(f"refused by group 'coord': . (knows|is waiting for) .*'{name}'.*correct the peers setting", said)
@@ -331,7 +333,7 @@ def test_the_addresses_of_another_group(durable: Group, directory: str, name: st
     converged(*durable.nodes.values())
 
 
-def test_changes_that_come_together_are_made_one_after_the_other(durable: Group, directory: str) -> None:
+def test_concurrent_changes_are_serialized(durable: Group, directory: str) -> None:
     problems: list[Exception] = []
 
     def add(node: coord.Node, name: str) -> None:
@@ -351,18 +353,20 @@ def test_changes_that_come_together_are_made_one_after_the_other(durable: Group,
 
 
 @pytest.mark.parametrize("change", ["removed", "replaced", "replaced elsewhere"])
-@pytest.mark.parametrize("hears", [True, False], ids=["it hears of it", "it is cut off"])
-def test_who_lost_its_place_while_it_ran_stops_itself(durable: Group, directory: str, change: str, hears: bool) -> None:
+@pytest.mark.parametrize("connected", [True, False], ids=["connected", "partitioned"])
+def test_a_running_member_that_is_removed_or_replaced_stops(
+    durable: Group, directory: str, change: str, connected: bool
+) -> None:
     leader, lost = durable.leader(), durable.followers()[0]
-    if not hears:
+    if not connected:
         lost.cut_off()
         until(lambda: not {m.name: m for m in leader.cluster.members()}[lost.name].alive, "it is missed")
     if change == "removed":
         leader.cluster.remove(lost.name)
     else:
         leader.cluster.replace(lost.name, durable.peers[lost.name] + "2" * (change == "replaced elsewhere"))
-    if not hears:
-        # For so long the leader would have told it.
+    if not connected:
+        # Wait until the leader has stopped notifying the removed member.
         leading = leader._caller.running_loop().engine.core.leading
         until(lambda: lost.name not in leading.removed_members, "it is forgotten")
         lost.reconnect()

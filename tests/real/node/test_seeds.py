@@ -1,4 +1,4 @@
-"""Join or found, leaving the vote, and long names: through each way to run a member, with real sockets."""
+"""Bootstrapping and joining through seeds, `leave_on_stop` and long names, for each way to run a member."""
 
 import shutil
 import subprocess
@@ -33,7 +33,7 @@ class Hosts:
             return self.stack.enter_context(coord.open(self.names[place], timeout=MAX_WAIT, **arguments))
         return self.stack.enter_context(coord.Node(self.names[place], mode=way, **arguments).start(MAX_WAIT))
 
-    def lock(self):
+    def generate_keys(self):
         secrets = {place: new_secret() for place in self.names}
         members = {self.names[place]: public_of(secret).hex() for place, secret in secrets.items()}
         self.keys = {place: coord.Keys(secret.hex(), members=members) for place, secret in secrets.items()}
@@ -51,9 +51,9 @@ def hosts(directory):
 
 
 @pytest.mark.parametrize(("way", "keys"), [("thread", False), ("process", True), ("open", False)])
-def test_one_call_founds_joins_returns_and_replaces(hosts, way, keys):
+def test_the_same_call_bootstraps_joins_rejoins_and_replaces(hosts, way, keys):
     if keys:
-        hosts.lock()
+        hosts.generate_keys()
     c, a = hosts.start("c", way), hosts.start("a")
     hosts.start("b")
     c.config["k"] = 1
@@ -70,19 +70,19 @@ def test_one_call_founds_joins_returns_and_replaces(hosts, way, keys):
     hosts.await_voters(c, "abcd")
 
 
-def test_founding_under_attached_clients_warns_of_no_strangers(hosts, caplog):
+def test_bootstrap_with_attached_clients_logs_no_unknown_peers(hosts, caplog):
     with ThreadPoolExecutor() as pool:
         for here in list(pool.map(lambda place: hosts.start(place, "open"), "abc")):
             here.config["k"] = 1
     assert not [line for line in caplog.messages if "does not belong" in line and "~" in line]
 
 
-@pytest.mark.parametrize("founded_by", ["seeds", "peers"])
-def test_names_are_as_free_as_those_of_hosts(hosts, founded_by):
+@pytest.mark.parametrize("configured_with", ["seeds", "peers"])
+def test_any_host_name_is_a_valid_member_name(hosts, configured_with):
     hosts.names = {place: f"1{place}.Db_x-y.".ljust(253, "n") for place in "abcd"}
-    hosts.lock()
+    hosts.generate_keys()
     peers = {hosts.names[place]: hosts.addresses[place] for place in "abc"}
-    how = {"seeds": None, "peers": peers} if founded_by == "peers" else {}
+    how = {"seeds": None, "peers": peers} if configured_with == "peers" else {}
     hosts.start("a", **how), hosts.start("b", "open", **how), hosts.start("c", **how).stop()
     c, d = hosts.start("c", **how), hosts.start("d", "process")
     hosts.await_voters(d, "abcd")
@@ -107,7 +107,7 @@ def test_a_client_demotes(hosts):
     hosts.await_voters(d, "bcd")
 
 
-def test_a_call_says_which_seeds_are_silent(hosts):
+def test_the_error_lists_unresponsive_seeds(hosts):
     with pytest.raises(coord.Unavailable, match=f"{hosts.seeds[1]}: no answer"):
         hosts.start("a").config.put("k", 1, timeout=0.2)
 
@@ -118,7 +118,7 @@ def test_seeds_know_themselves_under_another_spelling(hosts):
     hosts.await_voters(nodes[0], "abc")
 
 
-def test_one_seed_leads_into_a_group_that_was_founded_with_peers(hosts):
+def test_one_seed_suffices_to_join_a_group_that_was_bootstrapped_with_peers(hosts):
     peers = {place: hosts.addresses[place] for place in "abc"}
     a, _, _ = (hosts.start(place, seeds=None, peers=peers) for place in "abc")
     a.config["k"] = 1
@@ -126,7 +126,7 @@ def test_one_seed_leads_into_a_group_that_was_founded_with_peers(hosts):
     hosts.await_voters(hosts.start("d", seeds=peers[follower]), "abcd")
 
 
-def test_a_duplicate_is_told_whose_name_it_has(hosts):
+def test_the_error_for_a_duplicate_name_gives_the_other_address(hosts):
     a, _, _ = (hosts.start(place) for place in "abc")
     hosts.names["d"] = "b"
     duplicate = hosts.start("d")

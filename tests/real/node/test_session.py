@@ -9,8 +9,8 @@ from coord.api.session import Session
 from support.waiting import until
 
 
-def test_a_health_check_that_goes_well_beats_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Which keeps the session, as `tests/simulated/api` shows."""
+def test_each_passing_health_check_beats(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`tests/simulated/api` shows that the beats keep the session alive."""
     beats: list[float] = []
     beat = Session.beat
 

@@ -1,6 +1,6 @@
 """Watches of a member: their internals, and what they report while the group changes.
 
-What every entry point promises is in `tests/real/conformance/test_watches.py`.
+The behaviour that all entry points share is tested in `tests/real/conformance/test_watches.py`.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ def take(watch: coord.Watch, count: int) -> list[coord.Event]:
     return [next(watch) for _ in range(count)]
 
 
-def test_what_ends_the_wait_of_one_reader_is_not_taken_by_another() -> None:
-    """Else two threads that iterate one watch end each other's iteration: nothing is left for the slower one."""
+def test_one_reader_cannot_take_the_event_that_woke_another() -> None:
+    """Otherwise the slower of two threads that iterate over one watch would find no event and stop."""
     taken: list[Any] = []
 
     def meanwhile(bell: Waits, has_news: Callable[[], bool], timeout: float | None) -> None:
@@ -39,13 +39,13 @@ def test_what_ends_the_wait_of_one_reader_is_not_taken_by_another() -> None:
     assert taken == [None]
 
 
-def test_a_watch_begun_while_its_member_stops_ends_too() -> None:
+def test_a_watch_opened_during_the_stop_is_closed() -> None:
     for _ in range(20):
         node = coord.Node(registry=None).start()
         begun = threading.Event()
         ended: list[BaseException] = []
 
-        def watch_for_ever(node: coord.Node = node, begun: threading.Event = begun, ended: list[Any] = ended) -> None:
+        def watch_forever(node: coord.Node = node, begun: threading.Event = begun, ended: list[Any] = ended) -> None:
             try:
                 while True:
                     begun.set()
@@ -54,7 +54,7 @@ def test_a_watch_begun_while_its_member_stops_ends_too() -> None:
             except coord.ClosedError as error:
                 ended.append(error)
 
-        reader = threading.Thread(target=watch_for_ever)
+        reader = threading.Thread(target=watch_forever)
         reader.start()
         begun.wait(MAX_WAIT)
         node.stop()
@@ -62,8 +62,8 @@ def test_a_watch_begun_while_its_member_stops_ends_too() -> None:
         assert len(ended) == 1
 
 
-def test_a_watch_begun_after_the_end_is_told_of_it() -> None:
-    """Its beginning may have been on its way to the background thread when that ended."""
+def test_a_watch_opened_after_the_stop_raises_closed_error() -> None:
+    """The request to open the watch may be in flight when the background thread ends."""
     watches = Watches()
     watches.end(coord.ClosedError("stopped"))
     watch = Watch("", conflate=True, timeout=5.0, decode=pytest.fail, notify=None, on_close=watches.discard)
@@ -87,9 +87,8 @@ def test_a_watch_outlives_a_change_of_leader_and_the_restart_of_others(make_grou
         assert [event.value for event in take(watch, 3)] == [1, 2, 3]
 
 
-def test_a_watch_goes_on_over_an_installed_snapshot(make_group: Callable[..., Group]) -> None:
-    """A member that missed more than the log keeps gets a snapshot. Its watches see the difference, never the past; one
-    that wants every change ends, for it cannot have them."""
+def test_a_watch_continues_after_a_snapshot_is_installed(make_group: Callable[..., Group]) -> None:
+    """A conflating watch reports the difference. A watch that needs every change ends with `Compacted`."""
     group = make_group(snapshot_entries=20, history_revisions=1000)
     group.start()
     late = group.followers()[0]

@@ -1,7 +1,10 @@
 """Runs each test of this directory on every entry point of docs/reference/entry-points.md.
 
+The default run uses one entry point from each row of `_KINDS`. The other combinations are marked `slow`.
+
 Markers:
 
+- `smoke`: the default run includes the test on every entry point.
 - `needs("feature")`: where the page lists the feature as unsupported, the test must raise `coord.Unsupported`.
 - `only_on(*names)`, `not_on(*names)`: for a difference that the page states. See `EntryPoint.matches` for the names.
 
@@ -30,11 +33,22 @@ from conformance.entry_points import ENTRY_POINTS, UNSUPPORTED
 from conformance.forking import Fork
 from support.waiting import MAX_WAIT, until
 
+#: The kinds of coordinator that have an implementation of their own. By default, a test runs on the first entry point
+#: in each row that its markers allow.
+_KINDS = (
+    ("single", "node"),
+    ("fork", "worker", "open", "connect", "cache", "helper", "process"),
+    ("etcd",),
+    ("aio-open", "aio-node", "aio-etcd"),
+)
+assert sorted(itertools.chain(*_KINDS)) == sorted(entry.name for entry in ENTRY_POINTS)
+
 _PASSED = pytest.StashKey[bool]()
 _numbers = itertools.count()
 
 
 def pytest_configure(config):
+    config.addinivalue_line("markers", "smoke: the default run includes the test on every entry point")
     config.addinivalue_line("markers", "needs(feature): the test must raise Unsupported where the feature is")
     config.addinivalue_line("markers", "only_on(*entry_points): the behaviour is specific to these entry points")
     config.addinivalue_line("markers", "not_on(*entry_points): the behaviour differs on these entry points")
@@ -50,7 +64,16 @@ def pytest_generate_tests(metafunc):
             assert not unknown, f"{marker}: no such entry points: {unknown}"
             entries = [entry for entry in entries if entry.matches(*mark.args) is wanted]
     assert entries, f"{metafunc.definition.name} runs on no entry point"
-    metafunc.parametrize("entry", entries, ids=[f"on={entry.name}" for entry in entries])
+    default = {entry.name for entry in entries}
+    if not metafunc.definition.get_closest_marker("smoke"):
+        default = {next((name for name in names if name in default), None) for names in _KINDS}
+    metafunc.parametrize(
+        "entry",
+        [
+            pytest.param(entry, id=f"on={entry.name}", marks=() if entry.name in default else pytest.mark.slow)
+            for entry in entries
+        ],
+    )
 
 
 def pytest_collection_modifyitems(items):

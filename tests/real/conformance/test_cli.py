@@ -72,6 +72,7 @@ def name(prefix):
     return f"{prefix}nightly"
 
 
+@pytest.mark.smoke
 def test_keys_and_values(here, cli):
     value = {"text": "ü\n", "bytes": b"\0\xff", "numbers": [-(2**63), 1.5], "none": None, "$bytes": True}
     here.config.put("db/library", value, ephemeral=True)

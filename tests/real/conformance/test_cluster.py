@@ -14,6 +14,7 @@ from support.waiting import MAX_WAIT, until
 COVERS = (coord.Cluster,)
 
 
+@pytest.mark.smoke
 def test_status(entry, deployment, here):
     revision = here.config.put("k", 1)
     status = here.status()

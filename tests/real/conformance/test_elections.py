@@ -31,6 +31,7 @@ def volunteer_behind(coordinator, name, **options):
 # -- lead and run
 
 
+@pytest.mark.smoke
 def test_lead_enters_when_elected_and_resigns_at_the_end(here, other, fork, name):
     election = here.election(name, value={"port": 80}, priority=2)
     fork()

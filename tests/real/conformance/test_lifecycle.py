@@ -121,6 +121,7 @@ def test_an_open_handle_starts_at_first_use_and_again_after_a_stop(create, fork)
     assert here.wait(0) is True
 
 
+@pytest.mark.smoke
 def test_stop_ends_the_session_every_wait_and_every_later_call(entry, here, other, prefix):
     here.config.put("k", 1, ephemeral=True)
     hold, taken = here.lock(prefix).acquire(), other.lock(prefix + "taken").acquire()

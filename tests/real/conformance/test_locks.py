@@ -103,6 +103,7 @@ def test_two_handles_exclude_each_other(here, name):
     second.acquire(timeout=0).release()
 
 
+@pytest.mark.smoke
 def test_two_coordinators_exclude_each_other(here, other, name):
     hold = take(here, name)
     assert other.lock(name).acquire(blocking=False) is None

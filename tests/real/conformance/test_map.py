@@ -153,6 +153,7 @@ def test_revision_created_version(entry, cfg):
     assert cfg.entry("k", linearizable=True) == coord.Entry("k", 3, third, third, 1, 0)
 
 
+@pytest.mark.smoke
 def test_compare_and_set(cfg):
     first = cfg.compare_and_set("k", 1, revision=coord.ABSENT)
     with pytest.raises(coord.Conflict) as caught:
@@ -531,6 +532,7 @@ def test_an_ephemeral_key_of_another_session_cannot_be_changed(cfg, other):
 
 
 @pytest.mark.parametrize("key", ["k", "uncached"])
+@pytest.mark.smoke
 def test_reads_include_the_writes_of_others_on_request(cfg, other, key):
     reads = [
         lambda revision: cfg.get(key, linearizable=True),

@@ -21,6 +21,7 @@ def name(prefix):
     return f"{prefix}report"
 
 
+@pytest.mark.smoke
 def test_one_of_all_callers_runs_the_job(here, other, fork, name):
     runs = []
 

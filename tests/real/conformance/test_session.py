@@ -31,6 +31,7 @@ def test_a_session_is_valid_and_its_own(here, other):
     assert "VALID" in repr(session)
 
 
+@pytest.mark.smoke
 def test_a_lost_session_takes_its_keys_and_is_replaced(here, other, lose_session):
     here.config.put("k", 1, ephemeral=True)
     first = here.session.id

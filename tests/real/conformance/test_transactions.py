@@ -138,6 +138,7 @@ def test_invalid_arguments(here):
 
 
 @pytest.mark.needs("three-phase commit")
+@pytest.mark.smoke
 def test_a_three_phase_commit_needs_three_members(here):
     here.transaction(protocol="3pc", participants=["a", "b"]).rollback()
     with pytest.raises(coord.ConfigurationError, match="At least three participants"):

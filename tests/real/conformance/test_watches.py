@@ -30,6 +30,7 @@ def open_watches(here):
     return len(loop_of(here).engine.watches)
 
 
+@pytest.mark.smoke
 def test_initial_state_is_followed_by_updates(entry, cfg):
     b, a = cfg.put("db/b", 1), cfg.put("db/a", 2)
     cfg["other"] = 0

@@ -12,6 +12,7 @@ import pytest
 import coord
 from inputs.conftest import Nodes
 from processes.harness import Group, MemberProcess
+from support.ports import free_addresses
 from support.safety import check_states
 from support.waiting import MAX_WAIT, until
 
@@ -137,7 +138,7 @@ def test_two_with_one_name(nodes: Nodes) -> None:
     members = nodes.start("a", "b", "c")
     for member in members:
         member.config.put("k", 1, timeout=MAX_WAIT)
-    address = next(iter(Nodes(nodes.directory).peers.values()))
+    address = next(free_addresses())
     second = nodes.make("c", bind=address, data_dir=nodes.directory / "second").start()
     with pytest.raises(coord.IdentityError, match=r"refused by its group: . knows 'c' as .* stop this process"):
         second.config.put("k", "second", timeout=MAX_WAIT / 4)
@@ -151,7 +152,7 @@ def test_two_with_one_name(nodes: Nodes) -> None:
 
 def test_a_member_whose_peers_differ_from_the_initial_members(nodes: Nodes) -> None:
     """It cannot bootstrap with those peers, and adopts the membership of the group that contacts it."""
-    odd = nodes.make("c", peers={**nodes.peers, "x": "tcp://127.0.0.1:9", "y": "tcp://127.0.0.1:19"}).start()
+    odd = nodes.make("c", peers=nodes.peers | dict(zip("xy", free_addresses(), strict=False))).start()
     with pytest.raises(coord.Unavailable, match="there is no response from a, b"):
         odd.config.put("k", 2, timeout=1.0)
     a, b = nodes.start("a", "b")

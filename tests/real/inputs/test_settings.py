@@ -12,6 +12,7 @@ import pytest
 import coord
 from inputs.conftest import Nodes
 from support.ports import free_addresses
+from support.waiting import MAX_WAIT
 
 ADDRESS = "tcp://127.0.0.1:7400"
 THREE: dict[Any, str] = {"a": ADDRESS, "b": "tcp://127.0.0.1:7401", "c": "tcp://127.0.0.1:7402"}
@@ -134,15 +135,30 @@ def test_an_address_that_is_not_ours(nodes: Nodes) -> None:
         nodes.make("a", bind="tcp://192.0.2.1:7400", insecure=True).start()
 
 
+@pytest.fixture
+def unknown_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fail lookups of nowhere.invalid immediately, whatever the machine's DNS server would do."""
+    real = socket.getaddrinfo
+
+    def getaddrinfo(host: str, *arguments: Any, **flags: Any) -> Any:
+        if host == "nowhere.invalid":
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return real(host, *arguments, **flags)
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+
+
+@pytest.mark.usefixtures("unknown_host")
 def test_a_bind_name_without_an_address(nodes: Nodes) -> None:
     with pytest.raises(coord.ConfigurationError, match=r"nowhere\.invalid"):
         nodes.make("a", bind="tcp://nowhere.invalid:7400", insecure=True).start()
 
 
+@pytest.mark.usefixtures("unknown_host")
 def test_a_peer_whose_name_cannot_be_resolved_is_waited_for(nodes: Nodes) -> None:
     nodes.peers["c"] = "tcp://nowhere.invalid:7402"
     a, _ = nodes.start("a", "b")
-    assert a.config.put("k", 1, timeout=30) > 0
+    assert a.config.put("k", 1, timeout=MAX_WAIT) > 0
 
 
 def test_a_group_of_one_with_a_directory_keeps_it(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from weakref import WeakKeyDictionary
 
 from coord.api import job_rules
 from coord.api.config_map import ConfigMap
-from coord.api.job_records import LOCK, NEWEST, RECORDS, RESTS, job_of, record_path
+from coord.api.job_records import LOCK, NEWEST, RECORDS, RETRY_DELAYS, job_of, record_path
 from coord.api.job_rules import Period
 from coord.calls.config_writes import Entry, entry_of
 from coord.errors import Conflict, CoordError, QuotaExceeded
@@ -135,7 +135,7 @@ def _list(caller: Caller, period: Period) -> _Listing:
                 found[path] = entry_of(key, stored, cluster_time)
         return found
 
-    return _Listing(sorted(entries(RECORDS).values(), key=lambda entry: entry.revision), entries(RESTS))
+    return _Listing(sorted(entries(RECORDS).values(), key=lambda entry: entry.revision), entries(RETRY_DELAYS))
 
 
 def _delete(caller: Caller, entries: list[Entry]) -> None:

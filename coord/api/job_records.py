@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from coord.errors import ConfigurationError
 from coord.machine.job_usage import NEWEST as NEWEST
-from coord.machine.job_usage import RESTS as RESTS
+from coord.machine.job_usage import RETRY_DELAYS as RETRY_DELAYS
 from coord.system.texts import plain
 from coord.wire.job_summary import DONE as DONE
 from coord.wire.job_summary import FAILED as FAILED
@@ -28,7 +28,7 @@ _KEY_BYTES_MAX = 200
 
 def retry_path(name: str, key: str) -> str:
     """Return the config key that marks a failed run's retry delay. The key exists until the delay is over."""
-    return RESTS + record_path(name, key).removeprefix(RECORDS)
+    return RETRY_DELAYS + record_path(name, key).removeprefix(RECORDS)
 
 
 def timestamp() -> float:

@@ -17,7 +17,7 @@ from coord.engine.view import View
 from coord.engine.watches import Event, Watch
 from coord.errors import ClosedError, CoordError, ForkedError
 from coord.machine import commands
-from coord.machine.records import Change
+from coord.machine.records import KeyChange
 from coord.machine.values import decode_value
 from coord.system import forks
 from coord.system.callbacks import check_ignored, check_sync
@@ -117,7 +117,7 @@ class _Source:
                 self._delivering = None
         self.deliver_soon(watch)
 
-    def _decode(self, change: Change) -> Event:
+    def _decode(self, change: KeyChange) -> Event:
         # The reader may get the key next, and a client's cache receives the change separately from the watch.
         self._view.saw(change.revision)
         value = None if change.record is None else decode_value(change.record.value)

@@ -17,7 +17,7 @@ from coord.machine import commands
 from coord.machine.config_store import ConfigStore
 from coord.machine.roster import Roster, Seat
 from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import Cut, read_state
+from coord.machine.state_snapshot import StateCapture, read_state
 from coord.member.epoch import founding_epoch
 from coord.raft.membership import FIRST_PROTOCOL, Membership, membership_of
 from coord.raft.messages import SnapshotMeta
@@ -84,7 +84,7 @@ def next_epoch(epoch: int) -> int:
     return following
 
 
-def derive_initial_state(machine: Machine, term: int, gap: int, set_epoch: bytes) -> Cut:
+def derive_initial_state(machine: Machine, term: int, gap: int, set_epoch: bytes) -> StateCapture:
     """Return the initial state of a new group, given the old group's last state in `machine`.
 
     The index advances by `gap` entries, the command `set_epoch` raises the epoch, and every session ends. Ordinary log
@@ -102,7 +102,7 @@ def derive_initial_state(machine: Machine, term: int, gap: int, set_epoch: bytes
     # The new group does not know the changes before this index. The store begins here, so that a watch from an older
     # revision fails with Compacted instead of waiting.
     store = ConfigStore(state.index, state.store.view()[1])
-    return Cut(replace(state, store=store))
+    return StateCapture(replace(state, store=store))
 
 
 def _initial_commands(machine: Machine, term: int, set_epoch: bytes) -> Iterator[bytes]:
@@ -111,7 +111,7 @@ def _initial_commands(machine: Machine, term: int, set_epoch: bytes) -> Iterator
         yield commands.expire_session(session, term)
 
 
-def describe(cut: Cut, term: int, membership: Membership) -> SnapshotMeta:
+def describe(cut: StateCapture, term: int, membership: Membership) -> SnapshotMeta:
     """Return the snapshot metadata for `cut`, which is the initial state of a group with the given membership."""
     digest, size = sha256(), 0
     for chunk in cut.chunks():

@@ -11,7 +11,7 @@ from coord.control.errors import CommandError
 from coord.machine import commands
 from coord.machine.roster import Roster
 from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import State
+from coord.machine.state_snapshot import MachineState
 from coord.raft.batch import COMMANDS, encode_entry, make_batch
 from coord.raft.membership import membership_of
 from coord.raft.messages import HardState, SnapshotMeta
@@ -76,7 +76,7 @@ class RestoredGroup:
 
 
 def plan_restore(
-    digest: str, state: State, term: int, version: int, group: str, peers: Mapping[str, str], attempt: int
+    digest: str, state: MachineState, term: int, version: int, group: str, peers: Mapping[str, str], attempt: int
 ) -> RestoredGroup:
     """Build the group to restore from a backup. `digest` identifies the backup, and `attempt` numbers the restore.
 

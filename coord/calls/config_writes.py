@@ -19,7 +19,7 @@ from coord.system.texts import plain
 
 if TYPE_CHECKING:
     from coord.engine.view import Reader
-    from coord.machine.records import Record
+    from coord.machine.records import KeyRecord
 
 
 @dataclass(slots=True, frozen=True)
@@ -89,7 +89,7 @@ def check_revision(revision: int) -> int:
     return revision
 
 
-def entry_of(key: str, record: Record, now: int = 0) -> Entry:
+def entry_of(key: str, record: KeyRecord, now: int = 0) -> Entry:
     """Convert a record to an `Entry`. `now` is the cluster time in nanoseconds, or 0 if unknown."""
     value, revision, created, version, session, expires_at, _ = record
     expires = max(0.0, (expires_at - now) / NANOSECONDS) if expires_at and now else None

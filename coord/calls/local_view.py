@@ -26,8 +26,8 @@ from coord.engine.view import (
 from coord.engine.watches import Event, Watch
 from coord.errors import Compacted, CoordError, IdentityError, MembershipError, OutcomeUnknown, Unavailable
 from coord.machine import transaction_rows
-from coord.machine.history import Present
-from coord.machine.records import PUT, Change
+from coord.machine.history import InitialEvents
+from coord.machine.records import PUT, KeyChange
 from coord.member import queries
 from coord.member.membership_requests import Wish
 from coord.member.replica import member_of
@@ -167,7 +167,7 @@ class LocalView:
         store = self._replica.machine.store
         if initial and from_revision is None and len(store) > _MANY and len(store.keys(watch.prefix)) > _MANY:
             for _ in range(_PRESENT_TRIES):
-                present = Present(store, watch.prefix, breathe)
+                present = InitialEvents(store, watch.prefix, breathe)
                 if self._loop.call(partial(_begin_with, self._replica, watch, present), self._caller.default_timeout):
                     return
         # On the loop's thread, so that nothing can change between the first events and those that follow.
@@ -406,7 +406,7 @@ class _LocalFollowing:
             self._loop.post(self._changed)
 
 
-def _begin_with(replica: Replica, watch: Watch, present: Present) -> bool:
+def _begin_with(replica: Replica, watch: Watch, present: InitialEvents) -> bool:
     """Start a watch like `begin_watch`, using precomputed initial keys. Return False if they must be recomputed."""
     changes = present.settle()
     if changes is None:
@@ -431,6 +431,6 @@ def begin_watch(replica: Replica, watch: Watch, from_revision: int | None, initi
         watch.put([change for change in changes if change.key.startswith(prefix)])
     elif initial:
         records = machine.store.range(prefix)[1]
-        found = [Change(PUT, key, record, record.revision, False) for key, record in records]
+        found = [KeyChange(PUT, key, record, record.revision, False) for key, record in records]
         watch.put(sorted(found, key=lambda change: change.revision), bounded=False)
     replica.watches.add(watch)

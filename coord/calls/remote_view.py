@@ -45,8 +45,8 @@ from coord.errors import (
 )
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.commands import FIRST_VERSION, KEY_BYTES_MAX
-from coord.machine.lock_table import Hold, Waiting
-from coord.machine.records import Record
+from coord.machine.lock_table import HoldRecord, Waiting
+from coord.machine.records import KeyRecord
 from coord.machine.transaction_rows import Row
 from coord.member.membership_requests import FORCE, LEARNER
 from coord.paxos.operations import UNSENT, WRITES
@@ -57,7 +57,18 @@ from coord.remote.queries import Query
 from coord.remote.subscriptions import BEGINNING, Mirror, Subscription, WatchSink
 from coord.security.permissions import not_allowed
 from coord.system.threads import fresh
-from coord.wire.client_messages import COMPACTED, DENIED, LATE, LIMITS, NOT_LEADER, OK, REFUSED, Answer, KeyRow, Place
+from coord.wire.client_messages import (
+    COMPACTED,
+    DENIED,
+    LATE,
+    LIMITS,
+    NOT_LEADER,
+    OK,
+    REFUSED,
+    KeyRow,
+    QueryResponse,
+    WatchPosition,
+)
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
@@ -113,7 +124,7 @@ class RemoteView:
         min_index: int = 0,
         once: bool = False,
         optional: bool = False,
-    ) -> Answer:
+    ) -> QueryResponse:
         """Query the attached member and block until it responds. Raises Unavailable on timeout.
 
         once: never resend the request. Raises OutcomeUnknown if it was sent but got no response.
@@ -149,11 +160,11 @@ class RemoteView:
             finally:
                 asked.abandoned = True
             answer = waiter.answer
-        if answer is None or (isinstance(answer, Answer) and answer.status == LATE):
+        if answer is None or (isinstance(answer, QueryResponse) and answer.status == LATE):
             raise caller.no_answer(not once or asked.sent is None, timeout)
         if isinstance(answer, CoordError):
             raise fresh(answer)
-        assert isinstance(answer, Answer)
+        assert isinstance(answer, QueryResponse)
         if answer.status == DENIED:
             raise not_allowed(answer.value)
         if answer.status not in (OK, COMPACTED, NOT_LEADER, REFUSED) and not optional:
@@ -163,7 +174,7 @@ class RemoteView:
             )
         return answer
 
-    def ask_leader(self, question: str, *arguments: Any, timeout: float | None = None) -> Answer:
+    def ask_leader(self, question: str, *arguments: Any, timeout: float | None = None) -> QueryResponse:
         """Send a request to the leader, to be executed at most once. The response has the status OK or REFUSED."""
         loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
         while True:
@@ -270,7 +281,7 @@ class RemoteView:
     def _subscribe(
         self,
         watch: Watch,
-        place: Place,
+        place: WatchPosition,
         initial: bool,
         begun: Callable[[CoordError | None], None] | None,
         previous: Subscription | None = None,
@@ -314,7 +325,7 @@ class RemoteView:
             time,
             ready,
             permits,
-            [Hold(*row) for row in holders],
+            [HoldRecord(*row) for row in holders],
             [Waiting(*row) for row in queue],
             {slot: (not_before, shared, owner) for slot, not_before, shared, owner in delays},
             waiting - len(queue),
@@ -483,7 +494,7 @@ class RemoteReader:
         record = self.get(key)
         return None if record is None else record.value
 
-    def get(self, key: str) -> Record | None:
+    def get(self, key: str) -> KeyRecord | None:
         if not key or not is_possible(key):
             return None
         if (mirror := self._cached(key)) is not None:
@@ -495,7 +506,7 @@ class RemoteReader:
         self._view.caches.saw(row[2])
         return _record(row)
 
-    def range(self, prefix: str = "") -> tuple[int, list[tuple[str, Record]]]:
+    def range(self, prefix: str = "") -> tuple[int, list[tuple[str, KeyRecord]]]:
         if (mirror := self._cached(prefix)) is not None:
             return self._shown(mirror.copy.range(prefix), mirror)
         return self._range(prefix, values=True)
@@ -510,7 +521,7 @@ class RemoteReader:
         self._view.caches.saw(mirror.changed_at)
         return found
 
-    def _range(self, prefix: str, *, values: bool) -> tuple[int, list[tuple[str, Record]]]:
+    def _range(self, prefix: str, *, values: bool) -> tuple[int, list[tuple[str, KeyRecord]]]:
         """Read a range from the attached member. If `values` is false, the records have empty values."""
         if not is_possible(prefix):
             return self.revision, []
@@ -523,9 +534,9 @@ class RemoteReader:
             f"the keys under {prefix!r} change faster than they can be read at one revision. Use a longer prefix."
         )
 
-    def _pages(self, prefix: str, values: bool) -> tuple[int, list[tuple[str, Record]]] | None:
+    def _pages(self, prefix: str, values: bool) -> tuple[int, list[tuple[str, KeyRecord]]] | None:
         """Read a range in pages at a single revision. Return None if the member has compacted that revision."""
-        found: list[tuple[str, Record]] = []
+        found: list[tuple[str, KeyRecord]] = []
         after, revision, left = "", 0, 1
         while left:
             answer = self._ask("range", prefix, after, revision, values)
@@ -545,7 +556,7 @@ class RemoteReader:
         self._view._loop.check()
         return self._view.caches.copy_of(text, self._min_index)
 
-    def _ask(self, question: str, *arguments: Any) -> Answer:
+    def _ask(self, question: str, *arguments: Any) -> QueryResponse:
         return self._view.ask(
             question,
             *arguments,
@@ -592,7 +603,7 @@ def _check_arguments(arguments: Sequence[Any]) -> None:
             raise ValueError(f"{argument!r:.100} is longer than {KEY_BYTES_MAX} bytes in UTF-8 or is invalid Unicode")
 
 
-def _record(row: KeyRow) -> Record:
+def _record(row: KeyRow) -> KeyRecord:
     _, value, revision, created, version, session, expires_at = row
     assert value is not None, "a range must not contain a deleted key"
-    return Record(value, revision, created, version, session, expires_at, 0)
+    return KeyRecord(value, revision, created, version, session, expires_at, 0)

@@ -20,7 +20,7 @@ from coord.cli.output import complain, print_json, printable
 from coord.control.errors import OK, TIMEOUT, USAGE, CommandError, exit_code
 from coord.errors import CoordError
 from coord.machine.commands import CLOSED, HANDED_OVER, OPEN
-from coord.machine.move import Progress
+from coord.machine.move import MoveProgress
 from coord.runtime.extras import loading_etcd
 from coord.system.clock import clock
 
@@ -183,9 +183,9 @@ class _Mover:
         """Advance the move to the stage `after`, unless another process has changed the stage since it was read."""
         self._seen = self._query(self._attempt, self._seen.stage, after, to, claim)
 
-    def _query(self, *step: int | str) -> Progress:
+    def _query(self, *step: int | str) -> MoveProgress:
         with client_of(self._args) as client:
-            return Progress(*client.call("move", self._args.timeout, step=step))
+            return MoveProgress(*client.call("move", self._args.timeout, step=step))
 
     def _target(self) -> EtcdTarget:
         # Imported here because it needs the etcd extra, which other commands must work without.
@@ -195,6 +195,6 @@ class _Mover:
         return EtcdTarget(self._args.to or self._seen.to, self.group, self._args.timeout)
 
 
-def _awaited(seen: Progress) -> str:
+def _awaited(seen: MoveProgress) -> str:
     counts = (seen.locks, "locks and elections (coord lock ls)"), (seen.transactions, "transactions (coord txn ls)")
     return " and ".join(f"{count} of the group's {what}" for count, what in counts if count)

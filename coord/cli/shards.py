@@ -13,7 +13,7 @@ from coord.cli.output import print_json, table
 from coord.cli.stopped import reader_of
 from coord.control.client import ControlClient
 from coord.control.errors import FAILED, OK, CommandError
-from coord.machine.records import Record
+from coord.machine.records import KeyRecord
 from coord.machine.values import encode_value
 from coord.wire import shard_layout
 from coord.wire.shard_summary import ShardSummary, StoredSet, read_set, summarize_set
@@ -78,7 +78,7 @@ def _list_items(args: argparse.Namespace) -> int:
 def _read_sets(client: ControlClient, prefix: str) -> list[StoredSet]:
     # The member sends only values. `read_set` expects a worker's key to be ephemeral, so use a placeholder session id.
     rows = [
-        (key, Record(encode_value(value), 0, 0, 0, 1, 0, 0))
+        (key, KeyRecord(encode_value(value), 0, 0, 0, 1, 0, 0))
         for key, value in client.stream("items", reply_timeout=_TIMEOUT, prefix=prefix)
     ]
     return [stored for name in shard_layout.names(key for key, _ in rows) if (stored := read_set(name, rows))]

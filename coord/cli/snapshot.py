@@ -33,7 +33,7 @@ from coord.cli.output import print_json, printable, table
 from coord.control.client import ControlClient, Unreachable
 from coord.control.errors import OK, USAGE, CommandError
 from coord.control.state_export import FORMAT_VERSION, BackupMetadata
-from coord.machine.state_snapshot import DamagedState, State, read_state
+from coord.machine.state_snapshot import DamagedState, MachineState, read_state
 from coord.node import Node
 from coord.raft.membership import read_membership
 from coord.storage.offline import open_stopped
@@ -184,7 +184,7 @@ def _sync_directory(path: str) -> None:
 
 
 @contextmanager
-def open_file(path: str) -> Iterator[tuple[BackupMetadata, State]]:
+def open_file(path: str) -> Iterator[tuple[BackupMetadata, MachineState]]:
     """Open and verify a backup, and yield its metadata and state.
 
     The file stays locked until the block exits, so that two restores from it never overlap.
@@ -246,7 +246,7 @@ def _decode(path: str, encoded: bytes) -> BackupMetadata:
     return BackupMetadata(group, cluster, member, index, term, time, membership, at, size, digest, state_hash)
 
 
-def _read_content(path: str, file: Any, saved: BackupMetadata) -> State:
+def _read_content(path: str, file: Any, saved: BackupMetadata) -> MachineState:
     file.seek(_HEADER.size)
     digest, left = sha256(), saved.size
 
@@ -392,7 +392,7 @@ def _row(saved: BackupMetadata) -> dict[str, Any]:
     }
 
 
-def _contents(state: State) -> dict[str, Any]:
+def _contents(state: MachineState) -> dict[str, Any]:
     locks = state.locks.copy()
     return {
         # `open_file` has already recomputed and verified the sha256 and the state hash.

@@ -10,7 +10,7 @@ from coord.calls.local_view import LocalView
 from coord.control.stored_state import StoredView
 from coord.engine.view import LockFacts
 from coord.machine.cluster_clock import NANOSECONDS
-from coord.machine.lock_table import Hold as Granted
+from coord.machine.lock_table import HoldRecord
 from coord.member.replica import member_of
 from coord.wire.owner_names import shown
 
@@ -62,7 +62,7 @@ def describe(name: str, facts: LockFacts) -> dict[str, Any] | None:
     }
 
 
-def _describe(holder: Granted, now: int) -> dict[str, Any]:
+def _describe(holder: HoldRecord, now: int) -> dict[str, Any]:
     return {
         "owner": shown(holder.owner),
         "session": f"{holder.session:016x}",

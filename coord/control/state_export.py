@@ -9,7 +9,7 @@ from typing import Any
 import msgpack
 
 from coord.calls.caller import Caller
-from coord.machine.state_snapshot import Cut
+from coord.machine.state_snapshot import StateCapture
 from coord.member.replica import member_of
 from coord.raft.membership import Membership
 
@@ -66,7 +66,7 @@ def report_hashes(caller: Caller) -> dict[str, Any]:
     }
 
 
-def snapshot_state(caller: Caller) -> tuple[bytes, Cut]:
+def snapshot_state(caller: Caller) -> tuple[bytes, StateCapture]:
     """Return the encoded backup metadata and a snapshot of this member's current state. Call it on the loop thread.
 
     The code that writes the file must fill in the size and sha256.

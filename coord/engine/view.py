@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from coord.engine.watches import Watch
 from coord.errors import CoordError, OutcomeUnknown, TooStale, Unavailable
 from coord.machine.cluster_clock import NANOSECONDS
-from coord.machine.records import Record
+from coord.machine.records import KeyRecord
 from coord.wire.owner_names import shown
 
 if TYPE_CHECKING:
-    from coord.machine.lock_table import Delay, Hold, Waiting
+    from coord.machine.lock_table import Delay, HoldRecord, Waiting
     from coord.machine.transaction_rows import Row
 
 
@@ -38,13 +38,13 @@ class Reader(Protocol):
 
     def __len__(self) -> int: ...
 
-    def get(self, key: str) -> Record | None: ...
+    def get(self, key: str) -> KeyRecord | None: ...
 
     def value(self, key: str) -> bytes | None:
         """Return the encoded value of `key`, as it is stored."""
         ...
 
-    def range(self, prefix: str = "") -> tuple[int, list[tuple[str, Record]]]:
+    def range(self, prefix: str = "") -> tuple[int, list[tuple[str, KeyRecord]]]:
         """Return a revision and a sorted, consistent snapshot of the keys with `prefix` at that revision."""
         ...
 
@@ -63,7 +63,7 @@ class LockFacts(NamedTuple):
     #: The maximum number of concurrent holders, or 0 if the lock has not been requested.
     permits: int
     #: The holders, oldest first.
-    holders: Sequence[Hold]
+    holders: Sequence[HoldRecord]
     #: The next to be served comes first.
     queue: Sequence[Waiting]
     #: Lock-delays by slot. Some may have expired.

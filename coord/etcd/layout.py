@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import quote
 
 from coord.etcd.kv import Pair
-from coord.machine.records import Record
+from coord.machine.records import KeyRecord
 from coord.machine.values import decode_value, encode_value
 
 #: A lease's purpose is encoded as its id modulo `_MODULUS`, so a key's lease shows whether the key is ephemeral.
@@ -101,5 +101,5 @@ def session_of(pair: Pair) -> int:
     return pair.lease if purpose_of(pair.lease) == SESSION else 0
 
 
-def record_of(pair: Pair) -> Record:
-    return Record(from_etcd(pair.value), pair.revision, pair.created, pair.version, session_of(pair), 0, 0)
+def record_of(pair: Pair) -> KeyRecord:
+    return KeyRecord(from_etcd(pair.value), pair.revision, pair.created, pair.version, session_of(pair), 0, 0)

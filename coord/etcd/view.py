@@ -27,8 +27,8 @@ from coord.etcd.gateway import Gateway, Json
 from coord.etcd.layout import Layout, from_etcd, record_of, session_of
 from coord.etcd.lock_state import EXCLUSIVE, TAKEN, ClaimKey, LockClaim, LockState
 from coord.machine.cluster_clock import NANOSECONDS
-from coord.machine.lock_table import Delay, Hold, Waiting
-from coord.machine.records import DELETE, PUT, Change, Record
+from coord.machine.lock_table import Delay, HoldRecord, Waiting
+from coord.machine.records import DELETE, PUT, KeyChange, KeyRecord
 from coord.remote.subscriptions import Mirror, WatchSink
 from coord.system.threads import fresh
 from coord.wire.owner_names import shown
@@ -238,7 +238,7 @@ class EtcdReader:
         with self._reading() as deadline:
             return next((from_etcd(pair.value) for pair in self._find(key, deadline)), None)
 
-    def get(self, key: str) -> Record | None:
+    def get(self, key: str) -> KeyRecord | None:
         with self._reading() as deadline:
             return next((self._with_expiry(pair, deadline) for pair in self._find(key, deadline)), None)
 
@@ -251,14 +251,14 @@ class EtcdReader:
         now = self._view.group_time()
         return [entry_of(key, record, now) for key, record in records]
 
-    def range(self, prefix: str = "") -> tuple[int, list[tuple[str, Record]]]:
+    def range(self, prefix: str = "") -> tuple[int, list[tuple[str, KeyRecord]]]:
         revision, pairs = self._scan(prefix, keys_only=False)
         return revision, [(self._layout.name(pair.key), record_of(pair)) for pair in pairs]
 
     def keys(self, prefix: str = "") -> list[str]:
         return [self._layout.name(pair.key) for pair in self._scan(prefix, keys_only=True)[1]]
 
-    def _with_expiry(self, pair: kv.Pair, deadline: float) -> Record:
+    def _with_expiry(self, pair: kv.Pair, deadline: float) -> KeyRecord:
         if not pair.lease or session_of(pair):
             return record_of(pair)
         now, left = self._view.group_time(), kv.lifetime(self._gateway, pair.lease, deadline)[0]
@@ -294,11 +294,11 @@ class _PrefixMirror(Mirror):
         self._feed.close()
 
 
-def _changes(layout: Layout, pairs: list[kv.Pair]) -> list[Change]:
+def _changes(layout: Layout, pairs: list[kv.Pair]) -> list[KeyChange]:
     return [
-        Change(PUT, layout.name(pair.key), record_of(pair), pair.revision, False)
+        KeyChange(PUT, layout.name(pair.key), record_of(pair), pair.revision, False)
         if pair.version
-        else Change(DELETE, layout.name(pair.key), None, pair.revision, False)
+        else KeyChange(DELETE, layout.name(pair.key), None, pair.revision, False)
         for pair in pairs
     ]
 
@@ -307,10 +307,10 @@ def _published(claim: LockClaim) -> bytes:
     return from_etcd(claim.value.encode(errors="replace")) if claim.value else b""
 
 
-def _hold(name: str, found: ClaimKey) -> Hold:
+def _hold(name: str, found: ClaimKey) -> HoldRecord:
     claim, pair = found
     rest = claim.delay * NANOSECONDS, _published(claim), claim.since, pair.created
-    return Hold(name, claim.session, claim.request, claim.owner, claim.shared, claim.slot, found.token, *rest)
+    return HoldRecord(name, claim.session, claim.request, claim.owner, claim.shared, claim.slot, found.token, *rest)
 
 
 def _waiting(name: str, found: ClaimKey) -> Waiting:

@@ -16,7 +16,7 @@ from coord.machine.expiry import Expiry
 from coord.machine.job_usage import JOB_KEYS, JobUsage
 from coord.machine.key_index import Blocks, KeyIndex, pieces
 from coord.machine.limits import RECORD_OVERHEAD_BYTES, Limits
-from coord.machine.records import Record, Row, Write
+from coord.machine.records import KeyRecord, Row, Write
 
 #: Each row is stored as one `bytes` object: the fixed fields, then the value. The garbage collector does not traverse a
 #: dict of `bytes`. With a million keys stored as tuples, each full collection would pause the process for 80 ms, and
@@ -229,10 +229,10 @@ class ConfigStore:
             if self._version is version:
                 return count if not version[1] else len(self.freeze())
 
-    def get(self, key: str) -> Record | None:
+    def get(self, key: str) -> KeyRecord | None:
         """Return the record of `key`, or None."""
         row = self._read(key)
-        return None if row is None else tuple.__new__(Record, row)
+        return None if row is None else tuple.__new__(KeyRecord, row)
 
     def value(self, key: str) -> bytes | None:
         """Return the encoded value of `key`, or None. This is the fast path for plain reads."""
@@ -271,11 +271,11 @@ class ConfigStore:
         frozen = self.freeze()
         return frozen.revision, {key: unpack(packed) for piece in frozen.pieces() for key, packed in piece}
 
-    def range(self, prefix: str = "") -> tuple[int, list[tuple[str, Record]]]:
+    def range(self, prefix: str = "") -> tuple[int, list[tuple[str, KeyRecord]]]:
         """Return the revision and the sorted keys with `prefix`, each with its record at that revision."""
         frozen, new = self.freeze(), tuple.__new__
         return frozen.revision, [
-            (key, new(Record, unpack(packed))) for piece in frozen.pieces(prefix) for key, packed in piece
+            (key, new(KeyRecord, unpack(packed))) for piece in frozen.pieces(prefix) for key, packed in piece
         ]
 
     def values(self, prefix: str = "") -> Iterator[list[tuple[str, bytes]]]:

@@ -9,12 +9,12 @@ from coord.machine.cluster_clock import TIME_MAX
 from coord.machine.commands import Command
 from coord.machine.lock_commands import empty_queues
 from coord.machine.lock_table import LockTable
-from coord.machine.sessions import Session
+from coord.machine.sessions import SessionRecord
 
 OPERATIONS = (commands.SET_EPOCH, commands.CLOSE_GATE, commands.LIMIT_TTL)
 
 
-def apply(table: LockTable, sessions: Mapping[int, Session], index: int, now: int, command: Command) -> None:
+def apply(table: LockTable, sessions: Mapping[int, SessionRecord], index: int, now: int, command: Command) -> None:
     """Apply a command whose operation is in `OPERATIONS`. `index` is its log index, and `now` is the cluster time."""
     if command[0] == commands.LIMIT_TTL:
         table.gate = table.gate._replace(ttl_max=command[1])
@@ -25,7 +25,7 @@ def apply(table: LockTable, sessions: Mapping[int, Session], index: int, now: in
         table.pump_all(index, now)
 
 
-def _close(table: LockTable, sessions: Mapping[int, Session], index: int, now: int, command: Command) -> None:
+def _close(table: LockTable, sessions: Mapping[int, SessionRecord], index: int, now: int, command: Command) -> None:
     _, epoch, wait, unix_time, recovered = command
     if epoch <= table.epoch or (table.epoch and not recovered):
         return

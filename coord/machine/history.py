@@ -12,14 +12,14 @@ from heapq import merge
 from itertools import chain, islice
 
 from coord.machine.config_store import STRIDE, ConfigStore, Frozen, differs, pack, revision_in, unpack
-from coord.machine.records import CHANGE_OVERHEAD_BYTES, DELETE, PUT, Change, Record, Write
+from coord.machine.records import CHANGE_OVERHEAD_BYTES, DELETE, PUT, KeyChange, KeyRecord, Write
 
 #: Defaults: how many changed revisions are kept, and how many bytes of memory they may take.
 REVISIONS_MAX = 10_000
 BYTES_MAX = 16 << 20
 
 
-class History:
+class ChangeHistory:
     """An ordered record of the changes in each revision after `compacted`.
 
     It contains exactly the changes above `compacted`, including deletes, so a watch that has seen every revision up to
@@ -108,7 +108,7 @@ class Difference:
         #: get the newest revision. Both use tuples, which the garbage collector does not need to traverse.
         self._ordered: list[tuple[str, ...]] = []
         self._late: list[tuple[str, ...]] = []
-        self._changes: Iterator[Change] = iter(())
+        self._changes: Iterator[KeyChange] = iter(())
 
     def compare(self, breathe: Callable[[], None]) -> None:
         """Find the differences between the two stores. Calls `breathe` every STRIDE keys to yield the GIL."""
@@ -152,19 +152,19 @@ class Difference:
         rest = merge((key for key in _flat(self._late) if key not in skipped), late)
         self._changes = self._told(puts, rest, floor, last)
 
-    def take(self, most: int) -> list[Change]:
+    def take(self, most: int) -> list[KeyChange]:
         """Return up to `most` further changes. A shorter list means that no more remain."""
         return list(islice(self._changes, most))
 
-    def _told(self, puts: Iterator[str], rest: Iterator[str], floor: int, last: int) -> Iterator[Change]:
+    def _told(self, puts: Iterator[str], rest: Iterator[str], floor: int, last: int) -> Iterator[KeyChange]:
         # Watches have seen everything up to `floor` and never go back, so older puts are reported at `floor + 1`.
         placed = ((min(max(self._place(key)[0], floor + 1), last), key) for key in puts)
         for revision, key in merge(placed, ((last, key) for key in rest)):
             packed = self._after.get(key)
             if packed is None:
-                yield Change(DELETE, key, None, revision, True)
+                yield KeyChange(DELETE, key, None, revision, True)
             else:
-                yield Change(PUT, key, Record(*unpack(packed)), revision, True)
+                yield KeyChange(PUT, key, KeyRecord(*unpack(packed)), revision, True)
 
     def _place(self, key: str) -> tuple[int, str]:
         packed = self._after.get(key)
@@ -172,7 +172,7 @@ class Difference:
         return revision_in(packed), key
 
 
-class Present:
+class InitialEvents:
     """The initial events of a watch: one put for each existing key with the prefix, ordered by revision.
 
     Any thread can do the bulk of the work in the constructor. `settle` only handles the changes made since then.
@@ -197,7 +197,7 @@ class Present:
             self._later = {key: newer.get(key) for key in frozen.changed() if key.startswith(prefix)}
             self._frozen = newer
 
-    def settle(self) -> Iterator[Change] | None:
+    def settle(self) -> Iterator[KeyChange] | None:
         """Return a thread-safe iterator with a put event for each key. Must be called on the thread that applies
         commands.
 
@@ -235,14 +235,14 @@ class _Puts:
     def __init__(self, pairs: Iterator[tuple[str, bytes]], later: Mapping[str, bytes | None]) -> None:
         self._pairs, self._later = pairs, later
 
-    def __iter__(self) -> Iterator[Change]:
+    def __iter__(self) -> Iterator[KeyChange]:
         return self
 
-    def __next__(self) -> Change:
+    def __next__(self) -> KeyChange:
         for key, packed in self._pairs:
             if self._later.get(key, packed) is packed:
-                record = Record(*unpack(packed))
-                return Change(PUT, key, record, record.revision, False)
+                record = KeyRecord(*unpack(packed))
+                return KeyChange(PUT, key, record, record.revision, False)
         raise StopIteration
 
 

@@ -11,9 +11,9 @@ from collections.abc import Iterable
 from coord.machine.limits import RECORD_OVERHEAD_BYTES
 from coord.machine.records import Write
 
-#: The prefixes of the keys that jobs write, each followed by the job's name. RECORDS and RESTS continue with a slash
-#: and a period key, and store the period's record and retry delay. NEWEST stores the key of the current period.
-JOB_KEYS = RECORDS, NEWEST, RESTS = "coord/once/", "coord/once-newest/", "coord/once-rests/"
+#: The prefixes of the keys that jobs write, each followed by the job's name. RECORDS and RETRY_DELAYS continue with a
+#: slash and a period key, and store the period's record and retry delay. NEWEST stores the key of the current period.
+JOB_KEYS = RECORDS, NEWEST, RETRY_DELAYS = "coord/once/", "coord/once-newest/", "coord/once-rests/"
 #: A substring of all three prefixes. Puts of keys that contain it skip the fast path; `in` is the cheapest test.
 JOB_STEM = "coord/once"
 

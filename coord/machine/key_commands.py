@@ -7,8 +7,8 @@ from coord.machine.cluster_clock import TIME_MAX
 from coord.machine.commands import Command
 from coord.machine.records import Row
 from coord.machine.replies import Reply
-from coord.machine.sessions import Session
-from coord.machine.transaction_commands import State
+from coord.machine.sessions import SessionRecord
+from coord.machine.transaction_commands import CommitContext
 
 
 def satisfies(row: Row | None, compare: Command) -> bool:
@@ -18,7 +18,7 @@ def satisfies(row: Row | None, compare: Command) -> bool:
     return row is not None and (compare[0] == commands.COMPARE_EXISTS or row[0] == compare[2])
 
 
-def renew(state: State, session: Session, index: int, command: Command) -> Reply:
+def renew(state: CommitContext, session: SessionRecord, index: int, command: Command) -> Reply:
     _, _, _, _, key, ttl, expected = command
     if held := state.transactions.in_the_way((), [key]):
         return replies.DENIED, *held
@@ -36,7 +36,7 @@ def renew(state: State, session: Session, index: int, command: Command) -> Reply
     return replies.OK, index, 0, row[1], expires_at
 
 
-def delete_prefix(state: State, session: Session, index: int, command: Command) -> Reply:
+def delete_prefix(state: CommitContext, session: SessionRecord, index: int, command: Command) -> Reply:
     prefix = command[4]
     keys, more = state.store.after("", prefix, commands.PREFIX_KEYS_MAX)
     if len(keys) + more > commands.PREFIX_KEYS_MAX:

@@ -11,12 +11,12 @@ from coord.machine import commands, replies
 from coord.machine.commands import Command
 from coord.machine.hold_ttls import Ttl
 from coord.machine.limits import Limits
-from coord.machine.lock_table import EPOCH_SHIFT, Hold, LockTable, Waiting
+from coord.machine.lock_table import EPOCH_SHIFT, HoldRecord, LockTable, Waiting
 from coord.machine.replies import Reply
-from coord.machine.sessions import Session
+from coord.machine.sessions import SessionRecord
 
 
-def apply(table: LockTable, session: Session, limits: Limits, index: int, now: int, command: Command) -> Reply:
+def apply(table: LockTable, session: SessionRecord, limits: Limits, index: int, now: int, command: Command) -> Reply:
     """Apply a lock command from `session` and return the reply. `index` is the command's log index, and `now` is the
     cluster time."""
     if command[0] in (commands.ACQUIRE, commands.ACQUIRE_FOR):
@@ -24,7 +24,7 @@ def apply(table: LockTable, session: Session, limits: Limits, index: int, now: i
     return _OF_A_REQUEST[command[0]](table, session, index, now, command)
 
 
-def empty_queues(table: LockTable, sessions: Mapping[int, Session], index: int, now: int) -> None:
+def empty_queues(table: LockTable, sessions: Mapping[int, SessionRecord], index: int, now: int) -> None:
     """Remove every waiting request. Clients of all releases resubmit a request that has disappeared."""
     for lock in sorted((lock for lock in table.records() if lock.queue), key=lambda lock: lock.name):
         for waiting in list(lock.queue):
@@ -33,7 +33,7 @@ def empty_queues(table: LockTable, sessions: Mapping[int, Session], index: int, 
         table.pump(lock, index, now)
 
 
-def _acquire(table: LockTable, session: Session, limits: Limits, index: int, now: int, command: Command) -> Reply:
+def _acquire(table: LockTable, session: SessionRecord, limits: Limits, index: int, now: int, command: Command) -> Reply:
     _, id, request, _, name, shared, permits, priority, wait, delay, reclaim, value = command[:12]
     lock = table.record(name)
     slot, reclaimed = -1, False
@@ -67,7 +67,7 @@ def _acquire(table: LockTable, session: Session, limits: Limits, index: int, now
     if slot >= 0:
         if reclaimed:
             table.lift_delay(lock, slot)
-        hold: Hold | None = table.grant(lock, asked, slot, index, now)
+        hold: HoldRecord | None = table.grant(lock, asked, slot, index, now)
         if lock.queue:
             # Shared requests in the queue may have been blocked only by the delay.
             table.pump(lock, index, now)
@@ -80,7 +80,7 @@ def _acquire(table: LockTable, session: Session, limits: Limits, index: int, now
     return replies.WAITING_REPLY if hold is None else (replies.GRANTED, hold.token, hold.slot)
 
 
-def _release(table: LockTable, session: Session, index: int, now: int, command: Command) -> Reply:
+def _release(table: LockTable, session: SessionRecord, index: int, now: int, command: Command) -> Reply:
     _, id, _, _, name, request, token, successor = command
     if not table.stands(name, id, request, token):
         return replies.NOT_HELD_REPLY
@@ -88,7 +88,7 @@ def _release(table: LockTable, session: Session, index: int, now: int, command: 
     return replies.OK, index, 1
 
 
-def _cancel(table: LockTable, session: Session, index: int, now: int, command: Command) -> Reply:
+def _cancel(table: LockTable, session: SessionRecord, index: int, now: int, command: Command) -> Reply:
     _, _, _, _, name, request = command
     found = session.requests.get(request) == name
     if found:
@@ -101,7 +101,9 @@ def _cancel(table: LockTable, session: Session, index: int, now: int, command: C
     return replies.OK, index, int(found)
 
 
-def _remove(table: LockTable, session: Session, index: int, now: int, name: str, request: int, successor: str) -> None:
+def _remove(
+    table: LockTable, session: SessionRecord, index: int, now: int, name: str, request: int, successor: str
+) -> None:
     """Remove a granted or waiting request for the lock `name`, and grant the lock to the next waiters if possible."""
     lock = table.record(name)
     assert lock is not None, f"session {session.id} has a request for the unknown lock {name!r}"
@@ -116,7 +118,7 @@ def _remove(table: LockTable, session: Session, index: int, now: int, name: str,
     table.pump(lock, index, now)
 
 
-def _set_value(table: LockTable, session: Session, index: int, now: int, command: Command) -> Reply:
+def _set_value(table: LockTable, session: SessionRecord, index: int, now: int, command: Command) -> Reply:
     _, id, _, _, name, request, token, value = command
     lock, hold = table.record(name), table.hold(id, request)
     if lock is None or hold is None or not table.stands(name, id, request, token):
@@ -125,7 +127,7 @@ def _set_value(table: LockTable, session: Session, index: int, now: int, command
     return replies.OK, index, 1
 
 
-def _renew(table: LockTable, session: Session, index: int, now: int, command: Command) -> Reply:
+def _renew(table: LockTable, session: SessionRecord, index: int, now: int, command: Command) -> Reply:
     _, id, sequence, _, name, request, ttl = command
     hold = table.hold(id, request)
     if hold is None or hold.name != name:
@@ -134,7 +136,7 @@ def _renew(table: LockTable, session: Session, index: int, now: int, command: Co
     return replies.OK, index, 1
 
 
-def _downgrade(table: LockTable, session: Session, index: int, now: int, command: Command) -> Reply:
+def _downgrade(table: LockTable, session: SessionRecord, index: int, now: int, command: Command) -> Reply:
     """Downgrade a lock from exclusive to shared. The holder gets a new token, but the original grant time is kept."""
     _, id, _, _, name, request, token = command
     lock, hold = table.record(name), table.hold(id, request)
@@ -148,7 +150,7 @@ def _downgrade(table: LockTable, session: Session, index: int, now: int, command
     return replies.GRANTED, shared.token, shared.slot
 
 
-_OF_A_REQUEST: dict[int, Callable[[LockTable, Session, int, int, Command], Reply]] = {
+_OF_A_REQUEST: dict[int, Callable[[LockTable, SessionRecord, int, int, Command], Reply]] = {
     commands.RELEASE: _release,
     commands.CANCEL: _cancel,
     commands.SET_VALUE: _set_value,

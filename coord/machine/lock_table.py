@@ -29,7 +29,7 @@ GRANTED, GONE, CHANGED = "granted", "gone", "changed"
 Delay = tuple[int, int, str]
 
 
-class Hold(NamedTuple):
+class HoldRecord(NamedTuple):
     """A lock request that has been granted."""
 
     #: The lock's name.
@@ -106,7 +106,7 @@ class LockRecord:
         self.name = name
         self.permits = permits
         #: In the order in which they were granted.
-        self.holders: dict[RequestId, Hold] = {}
+        self.holders: dict[RequestId, HoldRecord] = {}
         #: Bit n is set if slot n has a holder.
         self.taken = 0
         #: Ordered by priority, then by arrival. A successor named in a release is moved to the front.
@@ -143,7 +143,7 @@ class LockRecord:
         )
         return min(set(fitting) - {pin[1] for pin in self.pins}, default=-1)
 
-    def first_holder(self) -> Hold:
+    def first_holder(self) -> HoldRecord:
         """Return the oldest granted request. The lock must have a holder."""
         return next(iter(self.holders.values()))
 
@@ -162,7 +162,7 @@ class TableCopy(NamedTuple):
     locks: list[tuple[str, int]]
     #: (name, slot, not before, not before for shared requests, owner whose loss caused it)
     delays: list[tuple[str, int, int, int, str]]
-    holds: list[Hold]
+    holds: list[HoldRecord]
     #: Only the non-empty queues.
     queues: list[list[Waiting]]
 
@@ -192,7 +192,7 @@ class LockTable:
         self.gate = NO_GATE
         self.ttls = HoldTtls()
         self._locks: dict[str, LockRecord] = {}
-        self._holds: dict[RequestId, Hold] = {}
+        self._holds: dict[RequestId, HoldRecord] = {}
         self._waits: dict[RequestId, Waiting] = {}
         #: For each lock in a lock-delay, the time at which its next delay ends.
         self._expiry: Expiry[str] = Expiry()
@@ -208,8 +208,8 @@ class LockTable:
         """Whether locks can currently be granted. This requires that an epoch is set and that the lock gate is open."""
         return self.epoch != 0 and not self.gate.opens_at
 
-    def hold(self, session: int, request: int) -> Hold | None:
-        """Return the `Hold` of a granted request, or None if the request has not been granted."""
+    def hold(self, session: int, request: int) -> HoldRecord | None:
+        """Return the `HoldRecord` of a granted request, or None if the request has not been granted."""
         return self._holds.get((session, request))
 
     def waiting(self, session: int, request: int) -> Waiting | None:
@@ -226,7 +226,7 @@ class LockTable:
 
     # -- the apply thread: queries
 
-    def holders(self, name: str) -> list[Hold]:
+    def holders(self, name: str) -> list[HoldRecord]:
         """Return the granted requests for the lock `name`, oldest first."""
         lock = self._locks.get(name)
         return [] if lock is None else list(lock.holders.values())
@@ -324,7 +324,7 @@ class LockTable:
         self._waits[waiting.session, waiting.request] = waiting
         self._touched[lock.name] = lock
 
-    def grant(self, lock: LockRecord, asked: Waiting, slot: int, index: int, now: int) -> Hold:
+    def grant(self, lock: LockRecord, asked: Waiting, slot: int, index: int, now: int) -> HoldRecord:
         """Grant `slot` to a request. The slot must be available, and the caller must remove the request from the queue
         if it is queued."""
         _, session, request, owner, shared, _, delay, value, _, _ = asked
@@ -332,7 +332,9 @@ class LockTable:
         # Shared holds have one token: a higher one for a new reader would fence off the present readers.
         joins = shared and lock.holders
         token = lock.first_holder().token if joins else (self.epoch << EPOCH_SHIFT) + index
-        hold: Hold = tuple.__new__(Hold, (name, session, request, owner, shared, slot, token, delay, value, now, index))
+        hold: HoldRecord = tuple.__new__(
+            HoldRecord, (name, session, request, owner, shared, slot, token, delay, value, now, index)
+        )
         id = (session, request)
         self._holds[id] = lock.holders[id] = hold
         lock.taken |= 1 << slot
@@ -366,7 +368,7 @@ class LockTable:
         for name in sorted(self._locks):
             self.pump(self._locks[name], index, now)
 
-    def remove_hold(self, lock: LockRecord, hold: Hold) -> None:
+    def remove_hold(self, lock: LockRecord, hold: HoldRecord) -> None:
         """Remove a granted request. The caller must then call `pump`."""
         id = (hold.session, hold.request)
         del self._holds[id]
@@ -389,7 +391,7 @@ class LockTable:
         self._touched[lock.name] = lock
         self._events.append((GONE, lock.name, waiting.session, waiting.request))
 
-    def replace_hold(self, lock: LockRecord, hold: Hold) -> None:
+    def replace_hold(self, lock: LockRecord, hold: HoldRecord) -> None:
         """Replace a granted request's record, in order to change its value or its mode and token."""
         id = (hold.session, hold.request)
         self._holds[id] = lock.holders[id] = hold
@@ -455,7 +457,7 @@ class LockTable:
             for waiting in gone:
                 self._forget_waiting(lock, waiting)
 
-    def _close(self, lock: LockRecord, hold: Hold, now: int) -> None:
+    def _close(self, lock: LockRecord, hold: HoldRecord, now: int) -> None:
         """Start the lock-delay for a slot whose holder was lost."""
         until = min(now + hold.delay, TIME_MAX)
         not_before, not_before_shared, lost = lock.delays.get(hold.slot, (0, 0, ""))
@@ -498,7 +500,7 @@ class LockTable:
     # -- snapshots
 
     def restore(
-        self, name: str, permits: int, delays: dict[int, Delay], holders: Iterable[Hold], queue: list[Waiting]
+        self, name: str, permits: int, delays: dict[int, Delay], holders: Iterable[HoldRecord], queue: list[Waiting]
     ) -> None:
         """Add a lock from a snapshot. The arguments must already be validated."""
         lock = self.make(name, permits)
@@ -532,7 +534,7 @@ class LockTable:
                 yield kind, name, session, request
 
 
-def _hold_row(hold: Hold) -> tuple[Any, ...]:
+def _hold_row(hold: HoldRecord) -> tuple[Any, ...]:
     """Return all fields except the owner, which is stored with the session."""
     return hold[:3] + hold[4:]
 

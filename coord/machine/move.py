@@ -14,8 +14,8 @@ from coord.machine.commands import CLOSED, HANDED_OVER, OPEN, Command
 from coord.machine.job_usage import JOB_KEYS
 from coord.machine.lock_commands import empty_queues
 from coord.machine.replies import Reply
-from coord.machine.sessions import ENDING, Session
-from coord.machine.transaction_commands import State, decision_of
+from coord.machine.sessions import ENDING, SessionRecord
+from coord.machine.transaction_commands import CommitContext, decision_of
 from coord.machine.transaction_table import UNDECIDED
 
 #: The commands that existing holds, sessions and two-phase commits need in order to finish.
@@ -40,7 +40,7 @@ class Move(NamedTuple):
 NO_MOVE = Move()
 
 
-class Progress(NamedTuple):
+class MoveProgress(NamedTuple):
     """The progress of a migration to etcd, as reported in the reply to `commands.move`.
 
     These fields follow (OK, log index, 0) in the reply. The first four are the fields of `Move`.
@@ -60,7 +60,7 @@ class Progress(NamedTuple):
     transactions: int
 
 
-def step(state: State, sessions: Mapping[int, Session], move: Move, index: int, command: Command) -> Move:
+def step(state: CommitContext, sessions: Mapping[int, SessionRecord], move: Move, index: int, command: Command) -> Move:
     """Apply a `commands.move` command and return the new state of the move."""
     attempt, before, after, to, claim = command[4:]
     if (attempt, before) != (move.attempt, move.stage):
@@ -75,11 +75,11 @@ def step(state: State, sessions: Mapping[int, Session], move: Move, index: int, 
     return move
 
 
-def reply(state: State, move: Move, index: int, roster_epoch: int) -> Reply:
-    return replies.OK, index, 0, *Progress(*move, state.locks.epoch, state.time, roster_epoch, *_awaited(state))
+def reply(state: CommitContext, move: Move, index: int, roster_epoch: int) -> Reply:
+    return replies.OK, index, 0, *MoveProgress(*move, state.locks.epoch, state.time, roster_epoch, *_awaited(state))
 
 
-def is_refused(state: State, command: Command) -> bool:
+def is_refused(state: CommitContext, command: Command) -> bool:
     """Return whether a group that is closed for a migration to etcd rejects this session command."""
     kind = command[0]
     if kind == commands.COMMIT:
@@ -93,7 +93,7 @@ def is_refused(state: State, command: Command) -> bool:
     return not (keys and all(key.startswith(allowed) for key in keys))
 
 
-def _may_hand_over(state: State) -> bool:
+def _may_hand_over(state: CommitContext) -> bool:
     """Return whether all locks have been released and all transactions have finished.
 
     Transaction records without an owner are ignored, because recovery can report a branch during the copy and such a
@@ -103,5 +103,5 @@ def _may_hand_over(state: State) -> bool:
     return not state.locks.records() and not any(record.unfinished and record.owner for record in records)
 
 
-def _awaited(state: State) -> tuple[int, int]:
+def _awaited(state: CommitContext) -> tuple[int, int]:
     return len(state.locks.records()), sum(record.unfinished for record in state.transactions.records.values())

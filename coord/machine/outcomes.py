@@ -25,7 +25,7 @@ ENDED_MAX = 4096
 _BLOCK_OVERHEAD_BYTES = 128
 
 
-class Block(NamedTuple):
+class CommitBlock(NamedTuple):
     #: The id of its transactions without the number: `GROUP-OPENED`.
     stem: str
     #: The transaction number of bit 0.
@@ -40,13 +40,13 @@ class Block(NamedTuple):
         return _BLOCK_OVERHEAD_BYTES + len(self.bits)
 
 
-class Outcomes:
+class CommitHistory:
     """The set of recently committed transactions. Each session is identified by the log index at which it was
     opened."""
 
     def __init__(self) -> None:
-        #: By (stem, first), in order of `Block.time`.
-        self.blocks: OrderedDict[tuple[str, int], Block] = OrderedDict()
+        #: By (stem, first), in order of `CommitBlock.time`.
+        self.blocks: OrderedDict[tuple[str, int], CommitBlock] = OrderedDict()
         #: The *floor* of a session is the highest number among its evicted commits. For a live session the default is
         #: 0. Of the ended sessions, the last ENDED_MAX have a floor, in the order in which they ended.
         self.live_floors: dict[int, int] = {}
@@ -87,14 +87,14 @@ class Outcomes:
         """Record that `id` committed, and evict blocks that exceed the retention time or the size limit."""
         key, bit = _locate(id)
         bits = 1 << bit | (int.from_bytes(self._pop(key).bits, "little") if key in self.blocks else 0)
-        self.put(Block(*key, now, bits.to_bytes((bits.bit_length() + 7) // 8, "little")))
+        self.put(CommitBlock(*key, now, bits.to_bytes((bits.bit_length() + 7) // 8, "little")))
         while len(self.blocks) > 1:
             key, oldest = next(iter(self.blocks.items()))
             if self._bytes <= BYTES_MAX and now - oldest.time <= RETENTION:
                 break
             self._note_eviction(self._pop(key), is_live)
 
-    def put(self, block: Block) -> None:
+    def put(self, block: CommitBlock) -> None:
         """Append a block. No block with the same key may exist yet."""
         self.blocks[block.stem, block.first] = block
         self._bytes += block.size
@@ -115,13 +115,13 @@ class Outcomes:
         floors = sorted(self.live_floors.items()), list(self.ended_floors.items())
         return self._blocks_digest + transaction_digest((*floors, self.untracked, self.horizon)) if self else 0
 
-    def _pop(self, key: tuple[str, int]) -> Block:
+    def _pop(self, key: tuple[str, int]) -> CommitBlock:
         block = self.blocks.pop(key)
         self._bytes -= block.size
         self._blocks_digest -= transaction_digest(block)
         return block
 
-    def _note_eviction(self, block: Block, is_live: Callable[[int], object]) -> None:
+    def _note_eviction(self, block: CommitBlock, is_live: Callable[[int], object]) -> None:
         self.horizon = block.time
         opened = int(block.stem.rpartition("-")[2])
         highest = block.first + int.from_bytes(block.bits, "little").bit_length() - 1

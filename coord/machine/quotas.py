@@ -16,7 +16,7 @@ from coord.machine.limits import Limits
 from coord.machine.lock_table import LockTable
 from coord.machine.records import Write
 from coord.machine.replies import Reply
-from coord.machine.sessions import ENDING, Session, ending_key
+from coord.machine.sessions import ENDING, SessionRecord, ending_key
 
 #: From this protocol version on, a full group accepts writes that do not grow the state, requests to end a session, and
 #: the sessions of members. The request to end a session is deleted together with that session, and the keys of jobs
@@ -33,7 +33,7 @@ _JOB_KEYS_MIN = 64
 _KEYS_PER_JOB = 4
 
 
-class State(Protocol):
+class QuotaContext(Protocol):
     """The parts of the state machine that the quota checks read."""
 
     protocol: int
@@ -42,10 +42,10 @@ class State(Protocol):
     locks: LockTable
 
     @property
-    def sessions(self) -> dict[int, Session]: ...
+    def sessions(self) -> dict[int, SessionRecord]: ...
 
 
-def session_refusal(state: State, owner: str, ttl: int, replaces_one: bool) -> Reply | None:
+def session_refusal(state: QuotaContext, owner: str, ttl: int, replaces_one: bool) -> Reply | None:
     """Return an error reply if a new session for `owner` would exceed a limit, or else None."""
     # An operator ends sessions through a member, so a member must always be able to open its own session.
     if state.protocol >= FREEING_VERSION and _is_member(owner):
@@ -57,7 +57,7 @@ def session_refusal(state: State, owner: str, ttl: int, replaces_one: bool) -> R
     return None
 
 
-def lock_refusal(state: State, session: Session, command: Command) -> Reply | None:
+def lock_refusal(state: QuotaContext, session: SessionRecord, command: Command) -> Reply | None:
     """Return an error reply if a lock command's TTL or its session's TTL exceeds the limit, or else None."""
     if not state.locks.gate.ttl_max:
         return None
@@ -71,7 +71,7 @@ def lock_refusal(state: State, session: Session, command: Command) -> Reply | No
     return None
 
 
-def _ttl_refusal(state: State, name: str, ttl: int) -> Reply | None:
+def _ttl_refusal(state: QuotaContext, name: str, ttl: int) -> Reply | None:
     """Return an error reply if, in an elastic group, `ttl` exceeds the `session_ttl` of every member.
 
     If only the leader's value counted, a rollout could never raise the TTL, because the new members would never become
@@ -89,7 +89,7 @@ def _is_member(owner: str) -> bool:
     return "~" not in owner
 
 
-def size_refusal(state: State, writes: Sequence[Write]) -> Reply | None:
+def size_refusal(state: QuotaContext, writes: Sequence[Write]) -> Reply | None:
     """Return an error reply if `writes` would make the config map too large, or else None. `writes` must include a
     put."""
     limits, store = state.limits, state.store
@@ -112,7 +112,7 @@ def size_refusal(state: State, writes: Sequence[Write]) -> Reply | None:
     return None
 
 
-def _job_refusal(state: State, added: JobUsage) -> Reply | None:
+def _job_refusal(state: QuotaContext, added: JobUsage) -> Reply | None:
     """Return an error reply if the additional usage `added` would exceed the quota for job keys, or else None.
 
     A job can add a record only while its records use no more than the remaining free space. One job can use half of the
@@ -135,7 +135,7 @@ def _job_refusal(state: State, added: JobUsage) -> Reply | None:
     return (replies.QUOTA, "keys", limits.keys) if too_many else None
 
 
-def with_ending_key(state: State, session: Session, deletes: list[Write]) -> list[Write]:
+def with_ending_key(state: QuotaContext, session: SessionRecord, deletes: list[Write]) -> list[Write]:
     """Add the deletion of the key that requested the end of `session` to `deletes`, and return the sorted list.
 
     That key is exempt from the limits. If it were kept, it would use up the next space that is freed.
@@ -147,7 +147,7 @@ def with_ending_key(state: State, session: Session, deletes: list[Write]) -> lis
     return sorted([*deletes, (key, row, None)])
 
 
-def _ends_live_session(state: State, write: Write) -> bool:
+def _ends_live_session(state: QuotaContext, write: Write) -> bool:
     """Return whether `write` is a request to end a live session. There is at most one such key per session, and it is
     small."""
     key, _, after = write

@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from coord.machine.digests import record_digest
 
-#: A record as a plain tuple with the fields of `Record`. The garbage collector stops tracking plain tuples of numbers
-#: and bytes, but not instances. With a million keys, a collection takes 1 ms instead of 140 ms.
+#: A record as a plain tuple with the fields of `KeyRecord`. The garbage collector stops tracking plain tuples of
+#: numbers and bytes, but not instances. With a million keys, a collection takes 1 ms instead of 140 ms.
 Row = tuple[bytes, int, int, int, int, int, int]
 #: (key, row before, row after); None where the key does not exist.
 Write = tuple[str, "Row | None", "Row | None"]
@@ -19,8 +19,8 @@ CHANGE_OVERHEAD_BYTES = 200
 PUT, DELETE = "put", "delete"
 
 
-class Record(NamedTuple):
-    """The value and metadata of a config key. `Record(*row)` converts a row."""
+class KeyRecord(NamedTuple):
+    """The value and metadata of a config key. `KeyRecord(*row)` converts a row."""
 
     #: The value, encoded by `coord.machine.values`.
     value: bytes
@@ -38,14 +38,14 @@ class Record(NamedTuple):
     digest: int
 
 
-class Change(NamedTuple):
+class KeyChange(NamedTuple):
     """A change to one key, as delivered to watches."""
 
     #: PUT or DELETE.
     kind: str
     key: str
     #: The key's new record, or None if it was deleted.
-    record: Record | None
+    record: KeyRecord | None
     revision: int
     #: True if the change was found by comparing the state with a snapshot, so intermediate changes may be missing.
     resync: bool
@@ -58,12 +58,12 @@ def make_row(key: bytes, value: bytes, revision: int, before: Row | None, sessio
     return value, revision, created, version, session, expires_at, digest
 
 
-def changes_of(revision: int, writes: Iterable[Write], resync: bool) -> list[Change]:
+def changes_of(revision: int, writes: Iterable[Write], resync: bool) -> list[KeyChange]:
     """Convert `writes` to the changes that watches receive."""
     new = tuple.__new__  # a third of what calling a NamedTuple costs
     return [
-        new(Change, (DELETE, key, None, revision, resync))
+        new(KeyChange, (DELETE, key, None, revision, resync))
         if after is None
-        else new(Change, (PUT, key, new(Record, after), revision, resync))
+        else new(KeyChange, (PUT, key, new(KeyRecord, after), revision, resync))
         for key, _, after in writes
     ]

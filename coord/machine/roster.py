@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
 
 #: (name, incarnation)
-Who = tuple[str, int]
+MemberId = tuple[str, int]
 _NUMBER_LIMIT, _EPOCH_LIMIT = 1 << 32, 1 << 62
 
 
@@ -39,7 +39,7 @@ class Roster(NamedTuple):
     def is_quorum(self, numbers: Collection[int]) -> bool:
         return is_majority(numbers, self.acceptors) and (not self.incoming or is_majority(numbers, self.incoming))
 
-    def towards(self, members: Sequence[Who], voters: Sequence[Who], rescanned: bool = False) -> Roster:
+    def towards(self, members: Sequence[MemberId], voters: Sequence[MemberId], rescanned: bool = False) -> Roster:
         """Return the next roster in the transition to the given `members`, with `voters` as the acceptors. Return
         `self` if no step is needed now."""
         seats, last = {(seat.name, seat.incarnation): seat for seat in self.seats}, self.last_number

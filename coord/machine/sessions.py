@@ -30,7 +30,7 @@ def ending_key(session: int) -> str:
     return f"{ENDING}{session:016x}"
 
 
-class Session:
+class SessionRecord:
     """A live session.
 
     Every cached reply has a sequence number above `low_water` and within `commands.WINDOW` of the highest one, so at
@@ -107,26 +107,26 @@ class SessionTable:
     __slots__ = ("_events", "_sum", "_touched", "by_opened", "ended", "live", "owners")
 
     def __init__(self) -> None:
-        self.live: dict[int, Session] = {}
+        self.live: dict[int, SessionRecord] = {}
         #: The live session of each owner.
         self.owners: dict[str, int] = {}
         #: The live sessions by the log index that opened them.
-        self.by_opened: dict[int, Session] = {}
+        self.by_opened: dict[int, SessionRecord] = {}
         #: The log index at which each ended session ended, oldest first. An entry ends at most one session.
         self.ended: dict[int, int] = {}
         #: Sum of the digests of all these sessions. For those in `_touched` it still has the old digests.
         self._sum = 0
-        self._touched: dict[int, Session] = {}
+        self._touched: dict[int, SessionRecord] = {}
         self._events: list[tuple[int, str]] = []
 
-    def add(self, session: Session) -> None:
+    def add(self, session: SessionRecord) -> None:
         """Add a live session."""
         self.live[session.id] = self.by_opened[session.opened] = session
         self.owners[session.owner] = session.id
         self._touched[session.id] = session
         self._events.append((session.id, OPENED))
 
-    def end(self, session: Session, index: int, event: str) -> None:
+    def end(self, session: SessionRecord, index: int, event: str) -> None:
         """Mark `session` as ended by the entry at `index`."""
         del self.live[session.id]
         del self.owners[session.owner]
@@ -144,7 +144,7 @@ class SessionTable:
         self.ended[session] = index
         self._sum += ended_digest(session, index)
 
-    def touch(self, session: Session) -> None:
+    def touch(self, session: SessionRecord) -> None:
         """Mark a live session as changed, so that its digest is recomputed."""
         self._touched[session.id] = session
 

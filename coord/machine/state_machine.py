@@ -24,16 +24,16 @@ from coord.machine import (
 from coord.machine.cluster_clock import ClusterClock
 from coord.machine.commands import BadCommand, Command
 from coord.machine.config_store import ConfigStore, key_bytes
-from coord.machine.history import BYTES_MAX, REVISIONS_MAX, History
+from coord.machine.history import BYTES_MAX, REVISIONS_MAX, ChangeHistory
 from coord.machine.job_usage import JOB_STEM
 from coord.machine.limits import Limits, read_limits
 from coord.machine.lock_table import LockEvent, LockTable
 from coord.machine.overwrites import Overwrites
-from coord.machine.records import CHANGE_OVERHEAD_BYTES, Change, Row, Write, changes_of, make_row
+from coord.machine.records import CHANGE_OVERHEAD_BYTES, KeyChange, Row, Write, changes_of, make_row
 from coord.machine.replies import Reply
 from coord.machine.roster import Roster, read_roster
-from coord.machine.sessions import CLOSED, EXPIRED, REPLY_VALUE_BYTES_MAX, SUPERSEDED, Session, SessionTable
-from coord.machine.state_snapshot import Cut, State, read_state
+from coord.machine.sessions import CLOSED, EXPIRED, REPLY_VALUE_BYTES_MAX, SUPERSEDED, SessionRecord, SessionTable
+from coord.machine.state_snapshot import MachineState, StateCapture, read_state
 from coord.machine.transaction_table import TransactionTable
 
 #: The maximum keys removed per tick, so that a tick never stalls the driver. If more are due, another tick follows.
@@ -49,7 +49,7 @@ _PUT_BEGINS = bytes([0x99, commands.PUT])
 #: The last bytes of a plain put: not ephemeral, no TTL, any revision.
 _PLAIN_PUT_ENDS = b"\xc2\x00\xff"
 _unpackb = msgpack.unpackb
-_NO_SESSION = Session(0, "", 0, 0, 0)
+_NO_SESSION = SessionRecord(0, "", 0, 0, 0)
 
 #: (session, sequence, reply): a command's identity and its reply. Sequence 0 is the command that opens the session.
 Outcome = tuple[int, int, Reply]
@@ -95,7 +95,7 @@ class Machine:
         self._set_move(move.NO_MOVE)
         self._clock = ClusterClock()
         self._sessions = SessionTable()
-        self.history = History(history_revisions, history_bytes)
+        self.history = ChangeHistory(history_revisions, history_bytes)
         self._pending: list[tuple[int, Sequence[Write], bool]] = []
 
     # -- queries for the driver
@@ -111,7 +111,7 @@ class Machine:
         return self.locks.epoch
 
     @property
-    def sessions(self) -> dict[int, Session]:
+    def sessions(self) -> dict[int, SessionRecord]:
         """The live sessions by ID. The caller must not modify them."""
         return self._sessions.live
 
@@ -127,7 +127,7 @@ class Machine:
         """Return the live session of `owner`, or 0 if it has none."""
         return self._sessions.owners.get(owner, 0)
 
-    def session_opened_at(self, index: int) -> Session | None:
+    def session_opened_at(self, index: int) -> SessionRecord | None:
         """Return the live session that the entry at `index` opened, or None."""
         return self._sessions.by_opened.get(index)
 
@@ -153,14 +153,14 @@ class Machine:
         """The oldest revision that `changes_since` can resume from."""
         return self.history.compacted
 
-    def changes_since(self, revision: int) -> list[Change] | None:
+    def changes_since(self, revision: int) -> list[KeyChange] | None:
         """Return the changes after `revision`, oldest first, or None if some of those changes have been compacted."""
         found = self.history.since(revision)
         if found is None:
             return None
         return [change for number, writes in found for change in changes_of(number, writes, False)]
 
-    def take_changes(self) -> list[Change]:
+    def take_changes(self) -> list[KeyChange]:
         """Return and clear the pending changes, oldest first. Call this in every loop iteration, so that changes do not
         accumulate."""
         pending, self._pending = self._pending, []
@@ -364,7 +364,7 @@ class Machine:
             return refusal
         if older is not None:
             self._end_session(index, older, SUPERSEDED, gone)
-        table.add(Session(id, owner, instance, ttl, index))
+        table.add(SessionRecord(id, owner, instance, ttl, index))
         return replies.OK, index, 0
 
     def _expire_session(self, index: int, term: int, command: Command) -> None:
@@ -373,7 +373,7 @@ class Machine:
         if session is not None and proposer_term == term:
             self._end_session(index, session, EXPIRED)
 
-    def _end_session(self, index: int, session: Session, event: str, gone: bool = True) -> int:
+    def _end_session(self, index: int, session: SessionRecord, event: str, gone: bool = True) -> int:
         """End `session`, delete its ephemeral keys in a single revision, and return the number of deleted keys.
 
         Its locks pass to the next waiters, or enter a lock-delay if its process may still be running. `gone` means that
@@ -420,7 +420,7 @@ class Machine:
 
     # -- config writes
 
-    def _put(self, index: int, session: Session, command: Command) -> Reply:
+    def _put(self, index: int, session: SessionRecord, command: Command) -> Reply:
         _, _, _, _, key, value, ephemeral, ttl, expected = command
         if self.transactions.intent_bytes and (held := self.transactions.in_the_way((), [key])):
             return replies.DENIED, *held
@@ -430,7 +430,7 @@ class Machine:
         write = self._plan_put(index, session, key, before, value, ephemeral, ttl)
         return self._write(index, session, [write])
 
-    def _delete(self, index: int, session: Session, command: Command) -> Reply:
+    def _delete(self, index: int, session: SessionRecord, command: Command) -> Reply:
         _, _, _, _, key, expected = command
         if self.transactions.intent_bytes and (held := self.transactions.in_the_way((), [key])):
             return replies.DENIED, *held
@@ -439,13 +439,13 @@ class Machine:
             return self._conflict(session, key, before)
         return self._write(index, session, [] if before is None else [(key, before, None)])
 
-    def _transaction(self, index: int, session: Session, command: Command) -> Reply:
+    def _transaction(self, index: int, session: SessionRecord, command: Command) -> Reply:
         _, _, _, _, compares, operations = command
         writes = self.plan(index, session, compares, operations)
         return self._write(index, session, writes) if isinstance(writes, list) else writes
 
     def plan(
-        self, index: int, session: Session, compares: Sequence[Command], operations: Sequence[Command]
+        self, index: int, session: SessionRecord, compares: Sequence[Command], operations: Sequence[Command]
     ) -> Reply | list[Write]:
         """Return the writes that a transaction would make, or an error reply if the transaction is rejected."""
         table = self.transactions
@@ -482,7 +482,7 @@ class Machine:
             return replies.QUOTA, "transaction_bytes", self.limits.transaction_bytes
         return writes
 
-    def carry_out(self, index: int, session: Session | None, operations: Sequence[Command]) -> None:
+    def carry_out(self, index: int, session: SessionRecord | None, operations: Sequence[Command]) -> None:
         """Apply the `operations` of a committed transaction, without checking limits. `session` is None if the session
         has ended, in which case its ephemeral puts become deletes."""
         writes: list[Write] = []
@@ -495,7 +495,7 @@ class Machine:
         self._commit(index, writes, self.store.sizes_after(writes)[0])
 
     def _plan_put(
-        self, index: int, session: Session, key: str, before: Row | None, value: bytes, ephemeral: bool, ttl: int
+        self, index: int, session: SessionRecord, key: str, before: Row | None, value: bytes, ephemeral: bool, ttl: int
     ) -> Write:
         """Return the write for a put. An ephemeral key keeps its owning session until it is deleted, even after a plain
         put. Every put replaces or clears the key's TTL."""
@@ -503,7 +503,7 @@ class Machine:
         expires_at = self._clock.after(ttl) if ttl else 0
         return key, before, make_row(key.encode(), value, index, before, owner, expires_at)
 
-    def _write(self, index: int, session: Session, writes: list[Write]) -> Reply:
+    def _write(self, index: int, session: SessionRecord, writes: list[Write]) -> Reply:
         """Validate `writes` and apply them atomically. Return the reply, which is an error if the writes are
         rejected."""
         if (refusal := self.refusal(session, writes)) is not None:
@@ -511,7 +511,7 @@ class Machine:
         self._commit(index, writes, self.store.sizes_after(writes)[0])
         return replies.OK, index, len(writes)
 
-    def refusal(self, session: Session, writes: list[Write]) -> Reply | None:
+    def refusal(self, session: SessionRecord, writes: list[Write]) -> Reply | None:
         """Return an error reply if `writes` would exceed a limit or overwrite another session's ephemeral key, or else
         None."""
         puts = False
@@ -541,7 +541,7 @@ class Machine:
         self.history.append(index, writes)
         self._pending.append((index, writes, False))
 
-    def _conflict(self, session: Session, key: str, current: Row | None) -> Reply:
+    def _conflict(self, session: SessionRecord, key: str, current: Row | None) -> Reply:
         """Return the reply to a failed comparison. The current value is omitted if the session's cached replies are too
         large."""
         if current is None:
@@ -553,8 +553,8 @@ class Machine:
 
     # -- snapshots
 
-    def _state(self) -> State:
-        return State(
+    def _state(self) -> MachineState:
+        return MachineState(
             self.applied_index,
             self._clock.now,
             self.limits,
@@ -567,10 +567,10 @@ class Machine:
             self.move,
         )
 
-    def cut(self) -> Cut:
+    def cut(self) -> StateCapture:
         """Capture the current state, so that another thread can encode it later. This takes about 25 ns per key and
         150 ns per lock."""
-        return Cut(self._state())
+        return StateCapture(self._state())
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with a snapshot. If the snapshot is damaged or older than the current state, raise
@@ -580,7 +580,7 @@ class Machine:
         """
         self.install(read_state(chunks))
 
-    def install(self, state: State) -> None:
+    def install(self, state: MachineState) -> None:
         """Take ownership of `state` and make it the current state. Raises ValueError if `state` is older than the
         current state.
 

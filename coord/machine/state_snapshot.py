@@ -29,7 +29,7 @@ Format 4 is written only for a state that needs protocol version 3. It adds deci
 
     id prefix    number
     evicted      untracked, horizon
-    commits      the fields of `Block`                                oldest first
+    commits      the fields of `CommitBlock`                           oldest first
     floor        opened, number                                       live sessions by opened, then as they ended
     gate         the fields of `Gate`
 
@@ -53,12 +53,12 @@ from coord.machine.config_store import STRIDE, ConfigStore, unpack
 from coord.machine.digests import record_digest, state_digest
 from coord.machine.gate import NO_GATE, Gate
 from coord.machine.hold_ttls import Ttl
-from coord.machine.lock_table import EPOCH_SHIFT, Delay, Hold, LockTable, Waiting
+from coord.machine.lock_table import EPOCH_SHIFT, Delay, HoldRecord, LockTable, Waiting
 from coord.machine.move import NO_MOVE, Move
 from coord.machine.records import Row
 from coord.machine.replies import is_reply
 from coord.machine.roster import Roster, read_roster
-from coord.machine.sessions import ENDED_MAX, Session, SessionTable
+from coord.machine.sessions import ENDED_MAX, SessionRecord, SessionTable
 from coord.machine.transaction_table import ABORTED, COMMITTED, IN_DOUBT, INTENT, Decision, TransactionTable
 
 MAGIC = b"coord state"
@@ -83,7 +83,7 @@ class DamagedState(ValueError):
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class State:
+class MachineState:
     """The complete replicated state, as restored from a snapshot."""
 
     index: int
@@ -128,11 +128,11 @@ class State:
         return state_digest(row if self.is_plain else (*row, self.transactions.digest(), self.roster, *move))
 
 
-class Cut:
+class StateCapture:
     """The state captured at one log index. Later commands do not affect the capture, so another thread can encode
     it."""
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: MachineState) -> None:
         self.index = state.index
         self.time = state.time
         self.state_hash = state.digest()
@@ -220,14 +220,14 @@ def _transaction_rows(table: TransactionTable) -> Iterator[_Row]:
         yield from (("floor", *floor) for floor in (*sorted(kept.live_floors.items()), *kept.ended_floors.items()))
 
 
-def read_state(chunks: Iterable[bytes], breathe: Callable[[], None] = nothing) -> State:
-    """Decode a snapshot that `Cut.chunks` produced. The chunks may have any length. Raises DamagedState if the snapshot
-    is invalid.
+def read_state(chunks: Iterable[bytes], breathe: Callable[[], None] = nothing) -> MachineState:
+    """Decode a snapshot that `StateCapture.chunks` produced. The chunks may have any length. Raises DamagedState if the
+    snapshot is invalid.
 
-    This is slow for a large state, but touches no shared data and can run on any thread. See `Cut.chunks` for
+    This is slow for a large state, but touches no shared data and can run on any thread. See `StateCapture.chunks` for
     `breathe`.
     """
-    source = _Source(chunks)
+    source = _ChunkReader(chunks)
     head = source.take(len(MAGIC) + 1)
     if head[:-1] != MAGIC:
         raise DamagedState("the state has the wrong magic number")
@@ -237,7 +237,7 @@ def read_state(chunks: Iterable[bytes], breathe: Callable[[], None] = nothing) -
     return _READERS[head[-1]](source, breathe)
 
 
-def _read(source: _Source, breathe: Callable[[], None], *, format: int) -> State:
+def _read(source: _ChunkReader, breathe: Callable[[], None], *, format: int) -> MachineState:
     rows = _rows_of(source, breathe)
     header = next(rows, None)
     _check(type(header) is tuple and len(header) == 15, "header")
@@ -254,7 +254,7 @@ def _read(source: _Source, breathe: Callable[[], None], *, format: int) -> State
     sessions = _read_sessions(rows, index, *counts[:3])
     store = ConfigStore(revision, _read_records(rows, revision, sessions.live, counts[3]))
     locks = _read_locks(rows, index, time, epoch, sessions.live, counts[4:])
-    state = State(index, time, in_force, limits_index, sessions, store, locks)
+    state = MachineState(index, time, in_force, limits_index, sessions, store, locks)
     for row in rows:
         if format == PLAIN_FORMAT:
             raise DamagedState("there is extra data after the end of the state")
@@ -268,7 +268,7 @@ def _read(source: _Source, breathe: Callable[[], None], *, format: int) -> State
 
 
 #: The reader for each supported format version. It reads everything after the version byte.
-_READERS: dict[int, Callable[[_Source, Callable[[], None]], State]] = {
+_READERS: dict[int, Callable[[_ChunkReader, Callable[[], None]], MachineState]] = {
     format: partial(_read, format=format) for format in (PLAIN_FORMAT, PROTOCOL_2_FORMAT, FORMAT_VERSION)
 }
 
@@ -278,7 +278,7 @@ def _frame(array_header: bytes, packed: list[bytes]) -> bytes:
     return _LENGTH.pack(len(body)) + body
 
 
-class _Source:
+class _ChunkReader:
     """Reads a requested number of bytes at a time from an iterable of chunks."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
@@ -304,7 +304,7 @@ class _Source:
         return False
 
 
-def _rows_of(source: _Source, breathe: Callable[[], None]) -> Iterator[Any]:
+def _rows_of(source: _ChunkReader, breathe: Callable[[], None]) -> Iterator[Any]:
     """Yield each row of each frame."""
     while not source.at_end():
         (length,) = _LENGTH.unpack(source.take(_LENGTH.size))
@@ -349,7 +349,7 @@ def _read_sessions(rows: Iterator[Any], index: int, live: int, replies: int, end
         _check(commands.is_text(owner, commands.OWNER_BYTES_MAX) and owner not in table.owners, "session owner")
         _check(_is_number(instance, 0, commands.UNSIGNED_MAX) and _is_number(ttl, 1), "session")
         _check(_is_number(opened, 1, index) and _is_number(low_water, 0), "session")
-        table.add(Session(id, owner, instance, ttl, opened, low_water))
+        table.add(SessionRecord(id, owner, instance, ttl, opened, low_water))
         previous = id
     place = (0, 0)
     for id, sequence, reply in _take(rows, replies, 3, "reply"):
@@ -372,7 +372,7 @@ def _read_sessions(rows: Iterator[Any], index: int, live: int, replies: int, end
 
 
 def _read_records(
-    rows: Iterator[Any], newest: int, sessions: dict[int, Session], count: int
+    rows: Iterator[Any], newest: int, sessions: dict[int, SessionRecord], count: int
 ) -> Iterator[tuple[str, Row]]:
     """Yield each key and its row. All numeric fields of a row are validated in a single check, because this loop
     dominates startup time."""
@@ -399,24 +399,24 @@ def _read_records(
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class _Lock:
+class _PartialLock:
     """A lock whose rows are still being read."""
 
     permits: int
     delays: dict[int, Delay]
-    holders: list[Hold]
+    holders: list[HoldRecord]
     queue: list[Waiting]
 
 
 def _read_locks(
-    rows: Iterator[Any], index: int, time: int, epoch: int, sessions: dict[int, Session], counts: list[int]
+    rows: Iterator[Any], index: int, time: int, epoch: int, sessions: dict[int, SessionRecord], counts: list[int]
 ) -> LockTable:
-    locks: dict[str, _Lock] = {}
+    locks: dict[str, _PartialLock] = {}
     previous = ""
     for name, permits in _take(rows, counts[0], 2, "lock"):
         _check(commands.is_text(name, commands.LOCK_NAME_BYTES_MAX) and previous < name, "lock name")
         _check(_is_number(permits, 1, commands.PERMITS_MAX), "number of permits")
-        locks[name] = _Lock(permits, {}, [], [])
+        locks[name] = _PartialLock(permits, {}, [], [])
         previous = name
     _read_delays(rows, counts[1], locks, time)
     _read_holds(rows, counts[2], locks, sessions, (index, time, epoch))
@@ -427,7 +427,7 @@ def _read_locks(
     return table
 
 
-def _read_delays(rows: Iterator[Any], count: int, locks: dict[str, _Lock], time: int) -> None:
+def _read_delays(rows: Iterator[Any], count: int, locks: dict[str, _PartialLock], time: int) -> None:
     place = ("", 0)
     for name, slot, not_before, not_before_shared, owner in _take(rows, count, 5, "delay"):
         lock = _find_lock(locks, name, place[0])
@@ -440,7 +440,7 @@ def _read_delays(rows: Iterator[Any], count: int, locks: dict[str, _Lock], time:
         place = (name, slot)
 
 
-def _find_lock(locks: dict[str, _Lock], name: object, previous: str) -> _Lock:
+def _find_lock(locks: dict[str, _PartialLock], name: object, previous: str) -> _PartialLock:
     """Return the lock that a row refers to. The lock's name must not sort before `previous`, the name in the previous
     row."""
     _check(type(name) is str and name in locks and previous <= name, "lock reference")
@@ -448,7 +448,7 @@ def _find_lock(locks: dict[str, _Lock], name: object, previous: str) -> _Lock:
     return locks[name]
 
 
-def _read_request(session: object, request: object, name: str, sessions: dict[int, Session]) -> Session:
+def _read_request(session: object, request: object, name: str, sessions: dict[int, SessionRecord]) -> SessionRecord:
     """Register a request with its session, and return the session."""
     _check(_is_number(session, 1, commands.UNSIGNED_MAX) and session in sessions, "lock request session")
     assert isinstance(session, int)
@@ -462,10 +462,14 @@ def _read_request(session: object, request: object, name: str, sessions: dict[in
 
 
 def _read_holds(
-    rows: Iterator[Any], count: int, locks: dict[str, _Lock], sessions: dict[int, Session], now: tuple[int, int, int]
+    rows: Iterator[Any],
+    count: int,
+    locks: dict[str, _PartialLock],
+    sessions: dict[int, SessionRecord],
+    now: tuple[int, int, int],
 ) -> None:
     index, time, epoch = now
-    taken: dict[tuple[str, int], Hold] = {}
+    taken: dict[tuple[str, int], HoldRecord] = {}
     previous = ""
     for row in _take(rows, count, 10, "hold"):
         name, id, request, shared, slot, token, delay, value, granted_at, granted = row
@@ -476,7 +480,7 @@ def _read_holds(
         _check(_is_number(token, 1 << EPOCH_SHIFT, (epoch << EPOCH_SHIFT) + index), "token")
         _check(_is_number(delay, 0, commands.LOCK_DELAY_MAX) and commands.is_lock_value(value), "hold")
         _check(_is_number(granted_at, 0, time) and _is_number(granted, 1, index), "lock grant")
-        hold = Hold(name, id, request, session.owner, shared, slot, token, delay, value, granted_at, granted)
+        hold = HoldRecord(name, id, request, session.owner, shared, slot, token, delay, value, granted_at, granted)
         other = taken.setdefault((name, slot), hold)
         _check(other is hold or (shared and other.shared and token == other.token), "slot (already taken)")
         lock.holders.append(hold)
@@ -484,7 +488,11 @@ def _read_holds(
 
 
 def _read_waiting(
-    rows: Iterator[Any], count: int, locks: dict[str, _Lock], sessions: dict[int, Session], now: tuple[int, int]
+    rows: Iterator[Any],
+    count: int,
+    locks: dict[str, _PartialLock],
+    sessions: dict[int, SessionRecord],
+    now: tuple[int, int],
 ) -> None:
     index, time = now
     previous = ""
@@ -500,7 +508,7 @@ def _read_waiting(
         previous = name
 
 
-def _read_closed(state: State, row: _Row, rows: Iterator[Any]) -> None:
+def _read_closed(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     _check(len(row) == 3 and _is_number(row[0], 1) and row[0] in state.sessions.by_opened, "transaction session")
     opened, ceiling, exceptions = row
     _check(_is_number(ceiling, 0) and type(exceptions) is tuple, "closed transactions")
@@ -508,7 +516,7 @@ def _read_closed(state: State, row: _Row, rows: Iterator[Any]) -> None:
     state.transactions.closed[opened] = ceiling, exceptions
 
 
-def _read_decision(state: State, row: _Row, rows: Iterator[Any]) -> None:
+def _read_decision(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     _check(len(row) == len(Decision._fields) and _is_number(row[-1], 0, commands.OPERATIONS_MAX), "decision")
     fields: _Row = (*row[:-1], tuple(next(rows, None) for _ in range(row[-1])))
     record = Decision(*fields)
@@ -528,38 +536,38 @@ def _read_decision(state: State, row: _Row, rows: Iterator[Any]) -> None:
     state.transactions.put(record)
 
 
-def _read_id_prefix(state: State, row: _Row, rows: Iterator[Any]) -> None:
+def _read_id_prefix(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     _check(len(row) == 1 and _is_number(row[0], 1, commands.UNSIGNED_MAX), "id prefix")
     state.transactions.id_prefix = row[0]
 
 
-def _read_evicted(state: State, row: _Row, rows: Iterator[Any]) -> None:
+def _read_evicted(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     _check(len(row) == 2 and _is_number(row[0], 0) and _is_number(row[1], 0, state.time), "evicted commits")
     state.transactions.outcomes.untracked, state.transactions.outcomes.horizon = row
 
 
-def _read_commits(state: State, row: _Row, rows: Iterator[Any]) -> None:
+def _read_commits(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     _check(tuple(map(type, row)) == (str, int, int, bytes), "block of commits")
-    block, kept = outcomes.Block(*row), state.transactions.outcomes
+    block, kept = outcomes.CommitBlock(*row), state.transactions.outcomes
     _check(commands.fits(f"{block.stem}-1", commands.TRANSACTION_ID) and row[:2] not in kept.blocks, "block of commits")
     _check(_is_number(block.first, 0) and _is_number(block.time, 0, state.time), "block of commits")
     kept.put(block)
 
 
-def _read_floor(state: State, row: _Row, rows: Iterator[Any]) -> None:
+def _read_floor(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     _check(len(row) == 2 and _is_number(row[0], 1) and _is_number(row[1], 0), "session floor")
     kept = state.transactions.outcomes
     (kept.live_floors if row[0] in state.sessions.by_opened else kept.ended_floors)[row[0]] = row[1]
 
 
-def _read_roster(state: State, row: _Row, rows: Iterator[Any]) -> None:
+def _read_roster(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     try:
         state.roster = read_roster(row)
     except ValueError as error:
         raise DamagedState(str(error)) from error
 
 
-def _read_ttl(state: State, row: _Row, rows: Iterator[Any]) -> None:
+def _read_ttl(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     _check(len(row) == 5 and _is_number(row[0], 1, commands.UNSIGNED_MAX), "TTL session")
     _check(all(_is_number(number, 1) for number in row[1:4]) and _is_number(row[4], 0, TIME_MAX), "ttl")
     id, ttl, locks = (row[0], row[1]), Ttl(*row[2:]), state.locks
@@ -568,7 +576,7 @@ def _read_ttl(state: State, row: _Row, rows: Iterator[Any]) -> None:
     locks.ttls.put(id, ttl)
 
 
-def _read_move(state: State, row: _Row, rows: Iterator[Any]) -> None:
+def _read_move(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     _check(len(row) == len(Move._fields), "move")
     try:
         command_checks.check_move(*row)
@@ -577,12 +585,12 @@ def _read_move(state: State, row: _Row, rows: Iterator[Any]) -> None:
     state.move = Move(*row)
 
 
-def _read_gate(state: State, row: _Row, rows: Iterator[Any]) -> None:
+def _read_gate(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     _check(len(row) == len(Gate._fields) and all(_is_number(number, 0) for number in row), "gate")
     state.locks.gate = Gate(*row)
 
 
-_KINDS: dict[str, Callable[[State, _Row, Iterator[Any]], None]] = {
+_KINDS: dict[str, Callable[[MachineState, _Row, Iterator[Any]], None]] = {
     "closed": _read_closed,
     "decision": _read_decision,
     "id prefix": _read_id_prefix,

@@ -13,7 +13,7 @@ from coord.machine.limits import Limits
 from coord.machine.lock_table import LockTable
 from coord.machine.records import Write
 from coord.machine.replies import Reply
-from coord.machine.sessions import Session
+from coord.machine.sessions import SessionRecord
 from coord.machine.transaction_table import (
     ABORTED,
     COMMITTED,
@@ -33,7 +33,7 @@ _FULL: Reply = (replies.QUOTA, "transactions", RECORDS_MAX)
 _OUTCOMES_SINCE = commands.SINCE[commands.REPORT_BRANCH]
 
 
-class State(Protocol):
+class CommitContext(Protocol):
     """The parts of the state machine that the two-phase commit commands use."""
 
     transactions: TransactionTable
@@ -45,18 +45,18 @@ class State(Protocol):
     @property
     def time(self) -> int: ...
 
-    def session_opened_at(self, index: int) -> Session | None: ...
+    def session_opened_at(self, index: int) -> SessionRecord | None: ...
 
     def plan(
-        self, index: int, session: Session, compares: Sequence[Command], operations: Sequence[Command]
+        self, index: int, session: SessionRecord, compares: Sequence[Command], operations: Sequence[Command]
     ) -> Reply | list[Write]: ...
 
-    def refusal(self, session: Session, writes: list[Write]) -> Reply | None: ...
+    def refusal(self, session: SessionRecord, writes: list[Write]) -> Reply | None: ...
 
-    def carry_out(self, index: int, session: Session | None, operations: Sequence[Command]) -> None: ...
+    def carry_out(self, index: int, session: SessionRecord | None, operations: Sequence[Command]) -> None: ...
 
 
-def apply(state: State, session: Session, index: int, command: Command) -> Reply:
+def apply(state: CommitContext, session: SessionRecord, index: int, command: Command) -> Reply:
     """Apply a two-phase commit command from `session`. The command must not be a duplicate or stale."""
     if command[0] == commands.ACKNOWLEDGE:
         return _acknowledge(state, session, index, command)
@@ -65,13 +65,13 @@ def apply(state: State, session: Session, index: int, command: Command) -> Reply
     return _commit(state, session, index, command) if command[0] == commands.COMMIT else _resolve(state, index, command)
 
 
-def is_open(state: State, id: str) -> bool:
+def is_open(state: CommitContext, id: str) -> bool:
     """Return whether the transaction coordinator may still be working on transaction `id`."""
     opened, number = numbers_in(id)
     return state.session_opened_at(opened) is not None and not state.transactions.has_closed(opened, number)
 
 
-def decision_of(state: State, id: str) -> Decision:
+def decision_of(state: CommitContext, id: str) -> Decision:
     """Return the transaction's record. If none is stored, return a synthetic record with the inferred state."""
     table = state.transactions
     if id in table.records:
@@ -85,7 +85,7 @@ def decision_of(state: State, id: str) -> Decision:
     return Decision(id, IN_DOUBT if evicted else FORGOTTEN)
 
 
-def session_ended(state: State, session: Session) -> None:
+def session_ended(state: CommitContext, session: SessionRecord) -> None:
     """Close the transactions of a session that has ended, so that undecided transactions can no longer commit.
 
     The session's intents are kept, because a database may have committed them.
@@ -95,7 +95,7 @@ def session_ended(state: State, session: Session) -> None:
     _forget(state, state.transactions.of_session(session.opened))
 
 
-def _commit(state: State, session: Session, index: int, command: Command) -> Reply:
+def _commit(state: CommitContext, session: SessionRecord, index: int, command: Command) -> Reply:
     _, _, _, _, compares, operations, id, branches, marker = command
     table, found = state.transactions, decision_of(state, id)
     if found.state != UNDECIDED:
@@ -130,7 +130,7 @@ def _commit(state: State, session: Session, index: int, command: Command) -> Rep
     return _keep(state, index, record)
 
 
-def _resolve(state: State, index: int, command: Command) -> Reply:
+def _resolve(state: CommitContext, index: int, command: Command) -> Reply:
     _, _, _, _, id, witness, committed = command
     record = decision_of(state, id)
     session = state.session_opened_at(numbers_in(id)[0])
@@ -151,7 +151,7 @@ def _resolve(state: State, index: int, command: Command) -> Reply:
     return _keep(state, index, decided._replace(state=COMMITTED, revision=index))
 
 
-def _acknowledge(state: State, session: Session, index: int, command: Command) -> Reply:
+def _acknowledge(state: CommitContext, session: SessionRecord, index: int, command: Command) -> Reply:
     _, _, _, _, finished, opened, ceiling, exceptions = command
     table = state.transactions
     for id, branch in finished:
@@ -164,7 +164,7 @@ def _acknowledge(state: State, session: Session, index: int, command: Command) -
     return replies.OK, index, 0
 
 
-def _report_branch(state: State, index: int, command: Command) -> Reply:
+def _report_branch(state: CommitContext, index: int, command: Command) -> Reply:
     _, _, _, _, id, branch, age = command
     table, record = state.transactions, decision_of(state, id)
     if id not in table.records and record.state != COMMITTED:
@@ -181,7 +181,7 @@ def _report_branch(state: State, index: int, command: Command) -> Reply:
     return _keep(state, index, record._replace(pending=(*record.pending, branch)))
 
 
-def _keep(state: State, index: int, record: Decision) -> Reply:
+def _keep(state: CommitContext, index: int, record: Decision) -> Reply:
     """Store a transaction record. If the transaction has finished, unpin its locks, so that the next holder sees all of
     its writes."""
     if record.pins and not record.unfinished:
@@ -192,7 +192,7 @@ def _keep(state: State, index: int, record: Decision) -> Reply:
     return _reply(record)
 
 
-def _forget(state: State, ids: Sequence[str]) -> None:
+def _forget(state: CommitContext, ids: Sequence[str]) -> None:
     """Remove the records in `ids` whose transactions are finished and closed."""
     table = state.transactions
     for id in ids:

@@ -4,8 +4,8 @@ transactions have reserved.
 A transaction's ID is `GROUP-OPENED-NUMBER`: the group's number, the log index that opened the transaction coordinator's
 session, and a number within that session. Starting a transaction needs no log entry. It is *open*, and may still
 commit, until its coordinator closes the number or the session ends. A record is removed only when its transaction is
-closed and has no pending branches. A commit is then recorded in `Outcomes`, because a database failover can return one
-of its branches to the prepared state.
+closed and has no pending branches. A commit is then recorded in `CommitHistory`, because a database failover can return
+one of its branches to the prepared state.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from coord.machine import commands
 from coord.machine.commands import Command
 from coord.machine.digests import MASK, transaction_digest
 from coord.machine.limits import RECORD_OVERHEAD_BYTES
-from coord.machine.outcomes import Outcomes
+from coord.machine.outcomes import CommitHistory
 
 #: States of a record. INTENT means that a database row decides the outcome, which the group does not know yet.
 INTENT, COMMITTED, ABORTED = "intent", "committed", "aborted"
@@ -79,7 +79,7 @@ class TransactionTable:
         self.records: dict[str, Decision] = {}
         #: By the log index that opened a live session.
         self.closed: dict[int, Closed] = {}
-        self.outcomes = Outcomes()
+        self.outcomes = CommitHistory()
         #: Replaces the group's number in new ids; 0: none.
         self.id_prefix = 0
         #: The total size of all intents. 0 means that no key is reserved.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from coord.errors import CoordError, OutcomeUnknown
 from coord.member.joining import Joinable
 from coord.member.membership_requests import Wish
-from coord.raft.membership import DEMOTE, PROMOTE, Change, Membership
+from coord.raft.membership import DEMOTE, PROMOTE, MemberChange, Membership
 from coord.raft.membership_changes import objection
 from coord.system.logs import Log
 
@@ -54,5 +54,5 @@ class Absence:
         """Return whether this member may be demoted. The latest membership is checked too, because it may have an
         additional voter and may have committed without this member's knowledge."""
         core = self._replica.core
-        change = Change(DEMOTE, core.name, 0)
+        change = MemberChange(DEMOTE, core.name, 0)
         return any(each.outgoing or not objection(each, change) for each in (membership, core.membership))

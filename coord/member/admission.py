@@ -19,20 +19,20 @@ from coord.errors import ConfigurationError
 from coord.member.elastic.spares import Spares
 from coord.member.joining import Joinable, Joining
 from coord.member.seeds import Seeds
-from coord.raft.membership import ADD, REPLACE, Change, ghost_name
+from coord.raft.membership import ADD, REPLACE, MemberChange, placeholder_name
 from coord.raft.membership_changes import note_address
 from coord.system.logs import Log
 from coord.transports.address import parse_peer
 from coord.wire.frame import Identity
 from coord.wire.peer_codec import TEXT_BYTES_MAX
-from coord.wire.peer_messages import Introduction, Seek, Standing
+from coord.wire.peer_messages import Introduction, SeedStatus, Seek
 
 _log = Log("coord.raft")
 
 #: How long a member must be unresponsive before it is replaced, in multiples of the maximum election timeout. A member
 #: whose address has changed reports its new address within one timeout.
 _SILENCE = 2
-_WAIT = Standing.MEMBER, ""
+_WAIT = SeedStatus.MEMBER, ""
 
 
 class _Elastic(Protocol):
@@ -50,25 +50,25 @@ class Admitting(Joinable, Protocol):
     def joining(self) -> Joining: ...
 
 
-def answer(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Standing, str]:
+def answer(replica: Admitting, sender: Identity, seek: Seek) -> tuple[SeedStatus, str]:
     """Handle a join request. Return the status and the text of the response."""
     core, name = replica.core, sender.name
     if not is_address(seek.address):
-        return Standing.REFUSES, f"{seek.address!r} is not an address that other members can connect to"
+        return SeedStatus.REFUSES, f"{seek.address!r} is not an address that other members can connect to"
     index, committed = core.history.at(core.commit)
     record = committed.members.get(name)
     if 0 < seek.belonged < index and (record is None or record.incarnation != sender.incarnation):
-        return Standing.REMOVED, (
+        return SeedStatus.REMOVED, (
             f"member {name!r} was removed from the group or replaced. To rejoin, restart it with "
             "an empty data directory"
         )
     if sender.group_number and core.membership.has(name, sender.incarnation):
         replica.joining.introduced(sender, Introduction(0, seek.group, False, seek.address))
         note_address(core, replica.now, name, sender.incarnation, seek.address)
-    if core.leads_surely and not seek.belonged:
+    if core.is_established_leader and not seek.belonged:
         # The sender may still have entries, from a leader whose membership change was rolled back.
         return _give_place(replica, sender, seek)
-    return Standing.MEMBER, replica.joining.peers().get(core.leader or "", "")
+    return SeedStatus.MEMBER, replica.joining.peers().get(core.leader or "", "")
 
 
 def is_address(text: str) -> bool:
@@ -79,19 +79,19 @@ def is_address(text: str) -> bool:
     return True
 
 
-def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Standing, str]:
+def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[SeedStatus, str]:
     core, name = replica.core, sender.name
     record = core.membership.members.get(name)
     if record is not None and record.incarnation == sender.incarnation:
         return _WAIT
     if core.history.names(name, sender.incarnation):
-        standing = Standing.REFUSES if replica.elastic is None else Standing.REMOVED
+        standing = SeedStatus.REFUSES if replica.elastic is None else SeedStatus.REMOVED
         return standing, (
             f"this data directory belonged to member {name!r}, which was removed or replaced. Use an empty directory"
         )
     if record is None:
         if replica.elastic is not None and not replica.elastic.waiting.has_room_for(name):
-            return Standing.SPARE, _addresses(replica)
+            return SeedStatus.SPARE, _addresses(replica)
         return _change(replica, ADD, name, seek.address)
     address = replica.joining.address_of(name, record)
     patience = _SILENCE * replica.options.election_timeout[1]
@@ -104,7 +104,7 @@ def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[Stand
         if replica.elastic is not None and silent and (dns is None or seek.address in dns(True).addresses):
             # Otherwise an unresponsive voter would block the only process that can replace it.
             return _change(replica, REPLACE, name, seek.address)
-        return Standing.REFUSES, (
+        return SeedStatus.REFUSES, (
             f"the name {name!r} is taken by the member at {address}. Choose another name. If that member is "
             "permanently lost, replace or remove it"
         )
@@ -123,11 +123,14 @@ def _addresses(replica: Admitting) -> str:
     return text
 
 
-def _change(replica: Admitting, kind: str, name: str, address: str) -> tuple[Standing, str]:
+def _change(replica: Admitting, kind: str, name: str, address: str) -> tuple[SeedStatus, str]:
     core = replica.core
     # In an elastic group, the role policy decides on promotions. Only a voter's successor is promoted directly.
-    learner = replica.elastic is not None and name not in (*core.voters, *map(ghost_name, core.membership.ghosts))
-    verdict = replica.membership_requests.attempt(Change(kind, name, core.history.latest_index, address, learner))
+    learner = replica.elastic is not None and name not in (
+        *core.voters,
+        *map(placeholder_name, core.membership.placeholders),
+    )
+    verdict = replica.membership_requests.attempt(MemberChange(kind, name, core.history.latest_index, address, learner))
     if verdict.index:
         _log.info("%s: starting membership change '%s %s' after a join request from %s", core.name, kind, name, address)
-    return _WAIT if verdict.index or verdict.again else (Standing.REFUSES, verdict.reason)
+    return _WAIT if verdict.index or verdict.again else (SeedStatus.REFUSES, verdict.reason)

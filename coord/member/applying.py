@@ -182,10 +182,10 @@ class Applier:
             for event in events:
                 # Waiters care only about their own locks, but any member may be observing an election.
                 if event.name.startswith(ELECTION):
-                    self._core.tell_commit(self._replica.now)
+                    self._core.send_commit_index(self._replica.now)
                 elif event.session != self._numbering.session and event.session not in self._service.sessions:
                     follower = self._replica.leader_tasks.renewed_through.get(event.session)
-                    self._core.tell_commit(self._replica.now, follower)
+                    self._core.send_commit_index(self._replica.now, follower)
         if self._service.clients:
             self._service.publish(changed, events)
         if self._reads.ready:

@@ -3,7 +3,7 @@ on
 the initial members.
 
 `coord.member.seeking` queries the seeds and passes their responses to this module. The agreement protocol is in
-`coord.raft.founding`.
+`coord.raft.bootstrap`.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from coord.errors import StorageError
 from coord.member.listing import Listing
 from coord.member.rivals import Probing
 from coord.member.seeds import Seeds
-from coord.raft import election, founding, sender_check
-from coord.raft.founding import FOUNDERS_MAX, Pledge
+from coord.raft import bootstrap, election, sender_check
+from coord.raft.bootstrap import INITIAL_MEMBERS_MAX, BootstrapRecord
 from coord.raft.membership import MemberRecord, Membership
 from coord.system.logs import Log
 from coord.transports.base import UNNAMED_PREFIX
@@ -40,7 +40,7 @@ class EmptySeed:
     #: The address that it advertises.
     address: str
     heard_at: float
-    pledge: Pledge = field(default_factory=Pledge)
+    pledge: BootstrapRecord = field(default_factory=BootstrapRecord)
 
 
 def is_fresh(replica: Probing, heard_at: float) -> bool:
@@ -71,7 +71,7 @@ class Bootstrap:
     def note_empty(self, listed: str, sender: Identity, address: str) -> None:
         """Record that the process at the address `listed` has no data, and advertises `address`."""
         before = self._empty.get(listed)
-        pledge = before.pledge if before is not None and before.who == sender else Pledge()
+        pledge = before.pledge if before is not None and before.who == sender else BootstrapRecord()
         self._empty[listed] = EmptySeed(sender, address, self._replica.now, pledge)
 
     def note_other(self, listed: str, objection: str | None) -> None:
@@ -105,7 +105,7 @@ class Bootstrap:
         alternative = f", or to find {expect} distinctly named seeds that have no data, including itself"
         return f"this member is waiting to join a group{alternative if expect else ''} ({responses})"
 
-    def on_pledge(self, sender: Identity, pledge: Pledge) -> None:
+    def on_pledge(self, sender: Identity, pledge: BootstrapRecord) -> None:
         """Handle the bootstrap record that followed a seed's response."""
         self._note_pledge(sender, pledge)
         self.advance()
@@ -128,14 +128,14 @@ class Bootstrap:
         others = [seed.pledge for name, seed in seeds.items() if name != own.name]
         pledge = self.pledge
         for other in others:
-            pledge = founding.follow(pledge, other)
+            pledge = bootstrap.follow(pledge, other)
         if pledge == self.pledge and replica.now >= self._attempt_at:
-            pledge = founding.attempt(pledge, own.incarnation)
+            pledge = bootstrap.attempt(pledge, own.incarnation)
         pledge = self._propose(pledge, others, quorum, seeds)
         if pledge != self.pledge:
             backoff = min(pledge.promised[0], _BACKOFF_MAX) * replica.core.rng.uniform(*timeout)
             self._attempt_at = replica.now + self.slowdown * backoff
-        if self._keep(pledge) and founding.is_chosen(pledge, others, quorum) and self._can_start(pledge, seeds):
+        if self._keep(pledge) and bootstrap.is_chosen(pledge, others, quorum) and self._can_start(pledge, seeds):
             self._chosen(pledge)
 
     def start_if_chosen(self) -> None:
@@ -153,11 +153,11 @@ class Bootstrap:
     def _objection(self, address: str) -> str:
         return self._objections.get(address) or self._replica.refusals.denied.get(UNNAMED_PREFIX + address, "no answer")
 
-    def _check_chosen(self, sender: Identity, pledge: Pledge) -> None:
+    def _check_chosen(self, sender: Identity, pledge: BootstrapRecord) -> None:
         if pledge.founders is not None and pledge.founders.group_number == sender.group_number:
             self._chosen(pledge)
 
-    def _note_pledge(self, sender: Identity, pledge: Pledge) -> None:
+    def _note_pledge(self, sender: Identity, pledge: BootstrapRecord) -> None:
         self._check_chosen(sender, pledge)
         for seed in self._empty.values():
             if seed.who == sender:
@@ -170,22 +170,24 @@ class Bootstrap:
         waited = replica.now >= self._started_at + replica.options.election_timeout[1]
         return expect if waited and len(seeds) >= expect else 0
 
-    def _propose(self, own: Pledge, others: Collection[Pledge], quorum: int, seeds: Mapping[str, EmptySeed]) -> Pledge:
-        return founding.propose(own, self._replica.identity.incarnation, others, quorum, self._membership_of(seeds))
+    def _propose(
+        self, own: BootstrapRecord, others: Collection[BootstrapRecord], quorum: int, seeds: Mapping[str, EmptySeed]
+    ) -> BootstrapRecord:
+        return bootstrap.propose(own, self._replica.identity.incarnation, others, quorum, self._membership_of(seeds))
 
-    def _can_start(self, pledge: Pledge, seeds: Mapping[str, EmptySeed]) -> bool:
+    def _can_start(self, pledge: BootstrapRecord, seeds: Mapping[str, EmptySeed]) -> bool:
         """Return whether this process may start the group with the chosen membership."""
         return True
 
     def _membership_of(self, seeds: Mapping[str, EmptySeed]) -> Membership:
         """Return a new initial membership. The remaining seeds join later."""
         voters = self._seeds.voters
-        names = sorted(seeds)[: min(FOUNDERS_MAX, voters or FOUNDERS_MAX)]
+        names = sorted(seeds)[: min(INITIAL_MEMBERS_MAX, voters or INITIAL_MEMBERS_MAX)]
         records = {name: MemberRecord(seeds[name].address, seeds[name].who.incarnation) for name in names}
         protocol = features["elastic groups" if voters else "seeds"]
         return Membership(records, self._replica.core.rng.getrandbits(64) | 1, protocol=protocol)
 
-    def _keep(self, pledge: Pledge) -> bool:
+    def _keep(self, pledge: BootstrapRecord) -> bool:
         try:
             if pledge != self.pledge:
                 self._seeds.keep(pledge)
@@ -195,7 +197,7 @@ class Bootstrap:
         self.pledge = pledge
         return True
 
-    def _chosen(self, pledge: Pledge) -> None:
+    def _chosen(self, pledge: BootstrapRecord) -> None:
         """Adopt the final membership in `pledge`. A seed that was not chosen joins later, once the group has a
         leader."""
         replica, founders = self._replica, pledge.founders
@@ -203,7 +205,7 @@ class Bootstrap:
         if founders is None or not founders.has(own.name, own.incarnation):
             return
         if self.pledge.founders != founders:
-            pledge = Pledge(max(pledge.promised, self.pledge.promised), pledge.accepted, founders)
+            pledge = BootstrapRecord(max(pledge.promised, self.pledge.promised), pledge.accepted, founders)
         else:
             pledge = self.pledge
         if own.group_number in (0, founders.group_number) and self._keep(pledge):

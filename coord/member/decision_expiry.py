@@ -71,7 +71,7 @@ class DecisionExpiry:
             self._timers.set(key, 0)
             return
         left = max(0, decision.deadline - self._member.group_time()) / NANOSECONDS
-        self._set_timer(key, left if self._member.core.leads_surely else left + _RETRY_SECONDS)
+        self._set_timer(key, left if self._member.core.is_established_leader else left + _RETRY_SECONDS)
 
     def _set_timer(self, key: str, seconds: float) -> None:
         step = math.floor((self._member.now + seconds) / _STEP_SECONDS) + 1
@@ -88,7 +88,7 @@ class DecisionExpiry:
         if decision.deadline > member.group_time():
             self._schedule(key)  # cluster time is paused while there is no leader
             return True
-        leads = member.core.leads_surely
+        leads = member.core.is_established_leader
         if leads and decision.deadline > member.machine.time:
             return False
         self._set_timer(key, _RETRY_SECONDS)
@@ -102,7 +102,7 @@ class DecisionExpiry:
         """Handle the result of a quorum read. The read is needed because the local copy may be stale or undecided."""
         status, _, stored, version = answer
         member, decision = self._member, expiring.decode(stored)
-        if status != OK or not member.core.leads_surely:
+        if status != OK or not member.core.is_established_leader:
             return
         if decision is None or decision.deadline > member.machine.time:
             self._start(Call(SETTLE, key, _ignore))

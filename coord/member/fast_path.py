@@ -51,7 +51,7 @@ class FastPath:
         """Enable the fast path if the member is in a steady state. `due` is when the next full iteration is due."""
         replica = self._replica
         core, own, now, heartbeat = replica.core, replica.own, replica.now, replica.options.heartbeat
-        has_leader = core.leader is not None and (core.leading is None or core.leads_surely)
+        has_leader = core.leader is not None and (core.leading is None or core.is_established_leader)
         self.until = now + _FAST_HEARTBEATS * heartbeat if has_leader and own.is_valid else -math.inf
         self._due = min(due, now + _FULL_HEARTBEATS * heartbeat)
         self._lease, self._eventful = own.lease, replica.machine.eventful

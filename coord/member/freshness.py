@@ -55,7 +55,7 @@ class Freshness(Age):
     def note_quorum(self) -> None:
         """If this member is the leader, record the last heartbeat round that a quorum acknowledged."""
         core = self._replica.core
-        if core.leads_surely:
+        if core.is_established_leader:
             self.expect(core.commit_bound, core.quorum_contact(), self._replica.machine.applied_index)
 
     def answer_renewal(self, follower: str, renewal: Keepalive, alive: bool) -> None:

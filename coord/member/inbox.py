@@ -38,8 +38,9 @@ from coord.raft.messages import (
 from coord.system.logs import Log
 from coord.transports.base import Arrival
 from coord.wire import version as protocol
-from coord.wire.frame import HEADERS_KEPT, BadFrame, Identity, is_for_one, same_cluster
-from coord.wire.peer_codec import Reader, decode
+from coord.wire.frame import HEADERS_KEPT, BadFrame, Identity, names_incarnation, same_cluster
+from coord.wire.frame_templates import header_key
+from coord.wire.peer_codec import CachedDecoder, decode
 from coord.wire.peer_messages import (
     AnyMessage,
     ChangeRequest,
@@ -52,7 +53,6 @@ from coord.wire.peer_messages import (
     RecoveryMessage,
     SeedMessage,
 )
-from coord.wire.ways import beginning_of
 
 _log = Log("coord.net")
 
@@ -85,8 +85,8 @@ class Inbox:
         self._replica = replica
         #: Called with each frame that `decode` rejects.
         self.overhearers = [replica.seeking.overhear]
-        #: Readers for the headers that have passed all checks, by `beginning_of`.
-        self._known: dict[bytes, Reader] = {}
+        #: Readers for the headers that have passed all checks, by `header_key`.
+        self._known: dict[bytes, CachedDecoder] = {}
 
     def forget_headers(self) -> None:
         """Clear the cache of validated headers. Call this when this member's identity or the membership changes."""
@@ -96,7 +96,7 @@ class Inbox:
         """Handle the frames. Return True if every frame either came from a client or had a cached header."""
         routine = True
         for route, frame in frames:
-            reader = self._known.get(beginning_of(frame))
+            reader = self._known.get(header_key(frame))
             if reader is not None and (message := reader.read(frame)) is not None:
                 self._step_known(reader.sender, message)
             elif not self._replica.service.receive(route, frame):
@@ -119,13 +119,13 @@ class Inbox:
             for overhear in self.overhearers:
                 overhear(frame)
             return
-        if type(message) is Unknown and is_for_one(frame) and same_cluster(sender, replica.identity):
+        if type(message) is Unknown and names_incarnation(frame) and same_cluster(sender, replica.identity):
             replica.core.refused_by(replica.now, sender.name, sender.incarnation, message.reason)
         self._step(sender, message)
         if type(message) in _FREQUENT and self._is_settled(sender):
             if len(self._known) >= HEADERS_KEPT:
                 self.forget_headers()
-            self._known[beginning_of(frame)] = Reader(frame, replica.identity)
+            self._known[header_key(frame)] = CachedDecoder(frame, replica.identity)
 
     def _is_settled(self, sender: Identity) -> bool:
         """Return whether the sender's Raft messages need no further checks, so that its header can be cached."""
@@ -133,7 +133,7 @@ class Inbox:
         return (
             core.membership.pinned.get(sender.name) == sender.incarnation
             and core.speaks.get(sender.name) == sender.speaks >= core.membership.protocol
-            and not core.heard_as
+            and not core.provisional_senders
         )
 
     def _step_known(self, sender: Identity, message: Any) -> None:

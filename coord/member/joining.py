@@ -21,10 +21,10 @@ from coord.member.context import MemberContext
 from coord.member.membership_requests import MembershipRequests, Wish
 from coord.member.refusals import Refusals
 from coord.raft import sender_check
+from coord.raft.initial_state import InitialState
 from coord.raft.membership import REPLACE, MemberRecord, is_long, membership_of
 from coord.raft.messages import Message, Unknown
 from coord.raft.roles import LEADER
-from coord.raft.start import Start
 from coord.storage.base import Recovered
 from coord.system.logs import Log
 from coord.wire.frame import Identity, group_hash, same_cluster
@@ -43,7 +43,9 @@ def others(addresses: Mapping[str, str], name: str) -> dict[str, str]:
     return {each: address for each, address in addresses.items() if each != name}
 
 
-def start_of(recovered: Recovered, identity: Identity, addresses: Mapping[str, str], expect: int, join: bool) -> Start:
+def start_of(
+    recovered: Recovered, identity: Identity, addresses: Mapping[str, str], expect: int, join: bool
+) -> InitialState:
     """Return the initial state of the Raft core. A member may bootstrap a group from `addresses` only if it has never
     belonged to a group and `join` is False. Any other member starts outside the membership and learns its role from the
     log. Raises StorageError if an entry has a higher term than the stored term, which means that votes were lost."""
@@ -59,7 +61,7 @@ def start_of(recovered: Recovered, identity: Identity, addresses: Mapping[str, s
     membership = membership_of(addresses if founding else others(addresses, identity.name))
     if founding and any(map(is_long, addresses)):
         membership = replace(membership, protocol=features["long names"])
-    return Start(
+    return InitialState(
         snapshot.membership if snapshot else membership,
         snapshot.membership_index if snapshot else 0,
         recovered.hard_state,
@@ -126,7 +128,7 @@ class Joining:
         for name in [name for name, since in self._left_at.items() if since == self.former_since]:
             del self._left_at[name]
             # A leader or candidate may have become a member through entries that this member lacks.
-            if name != core.leader and (core.leader is not None or name not in core.heard_as):
+            if name != core.leader and (core.leader is not None or name not in core.provisional_senders):
                 self._former.pop(name, None)
                 self._introduced.pop(name, None)
         self._replica.connect()
@@ -170,11 +172,11 @@ class Joining:
         """Pass the message to the Raft core. If this makes the core accept the sender, connect to the address that the
         sender reported, instead of the previous member's address in the log."""
         replica, name = self._replica, sender.name
-        heard = replica.core.heard_as.get(name)
+        heard = replica.core.provisional_senders.get(name)
         replica.core.step(replica.now, name, sender.incarnation, message)
         if type(message) is Unknown and sender.group_number:
             self.found_nothing()
-        if replica.core.heard_as.get(name) != heard:
+        if replica.core.provisional_senders.get(name) != heard:
             replica.connect()
 
     def when_due(self) -> None:

@@ -91,7 +91,7 @@ class LeaderTasks:
 
     def when_due(self) -> None:
         core = self._core
-        if not core.leads_surely or not core.accepting:
+        if not core.is_established_leader or not core.accepting:
             return
         if not self._settled and self._settle():
             self._settled_for = self._machine.protocol
@@ -142,7 +142,7 @@ class LeaderTasks:
         core, due = self._core, self._tick_due()
         if self._settled and due is None:
             return math.inf
-        if not core.leads_surely or not core.accepting:
+        if not core.is_established_leader or not core.accepting:
             # Nothing can be proposed now. Any event that changes this triggers its own loop iteration.
             return math.inf
         if not self._settled or due is None:
@@ -213,7 +213,7 @@ class LeaderTasks:
         term, so an old leader's entry has no effect."""
         core, sessions = self._core, self._machine.sessions
         late, self._look_at = core.now - self._look_at, core.now + self._heartbeat
-        if not core.leads_surely:
+        if not core.is_established_leader:
             return
         if late > self._heartbeat:
             # This leader was paused, so it may not have read renewals that arrived in time.
@@ -243,7 +243,7 @@ class LeaderTasks:
     def _in_office(self) -> bool:
         """Return whether this member is still the leader in the same term. A successful read does not prove this,
         because the read may have been forwarded to another leader."""
-        return self._core.leads_surely and self._core.term == self._term
+        return self._core.is_established_leader and self._core.term == self._term
 
     def _tick_due(self) -> int | None:
         """Return the cluster time at which the next tick is due, or None if that is unknown or a tick is in flight."""

@@ -14,8 +14,8 @@ from coord.member import snapshots
 from coord.member.replay import Replayed
 from coord.options import Options
 from coord.raft.batch import Batch, read_batch
+from coord.raft.initial_state import InitialState
 from coord.raft.messages import SnapshotMeta
-from coord.raft.start import Start
 from coord.storage.base import Storage
 from coord.storage.extents import StoredBatch
 from coord.system.logs import Log
@@ -23,7 +23,7 @@ from coord.system.logs import Log
 _log = Log("coord.wal")
 
 
-def load_log(name: str, start: Start, storage: Storage, options: Options) -> Start:
+def load_log(name: str, start: InitialState, storage: Storage, options: Options) -> InitialState:
     """Return `start` with all batches in memory. If the committed batches that are still on disk are large enough to
     trigger a snapshot, a new snapshot replaces them.
 
@@ -50,7 +50,7 @@ def load_log(name: str, start: Start, storage: Storage, options: Options) -> Sta
 
 
 def _replay(
-    start: Start, batches: Sequence[StoredBatch], storage: Storage, options: Options
+    start: InitialState, batches: Sequence[StoredBatch], storage: Storage, options: Options
 ) -> tuple[Machine, SnapshotMeta]:
     """Apply `batches` one at a time. Return the resulting state and its snapshot metadata."""
     machine = Machine(history_revisions=0)

@@ -19,11 +19,11 @@ from coord.raft.membership import (
     PROMOTE,
     REMOVE,
     REPLACE,
-    Change,
+    MemberChange,
     MemberRecord,
     Membership,
-    ghost_of,
     is_name,
+    placeholder_of,
 )
 from coord.raft.membership_changes import Verdict, changed_by, objection, too_new
 from coord.raft.roles import LEADER
@@ -65,7 +65,7 @@ class Wish:
     #: Whether the change may have been applied, because a leader reported starting it or never responded.
     begun: bool = False
     #: The attempts, keyed by the log index of the membership each was based on, and whether one of them has committed.
-    asked: dict[int, Change] = field(default_factory=dict)
+    asked: dict[int, MemberChange] = field(default_factory=dict)
     made: bool = False
     #: The log index of the committed membership at the time of the request, and whether the request was already
     #: satisfied.
@@ -103,7 +103,11 @@ class Wish:
         if record.address != self.address:
             return False
         # A member that never connected has no incarnation to compare. Its placeholder voter shows that it was replaced.
-        anew = record.incarnation != self.replaces if self.replaces else ghost_of(self.name, 0) in membership.ghosts
+        anew = (
+            record.incarnation != self.replaces
+            if self.replaces
+            else placeholder_of(self.name, 0) in membership.placeholders
+        )
         return anew or (record != self.before and not record.incarnation)
 
 
@@ -230,7 +234,7 @@ class MembershipRequests:
         wish.number, wish.term, wish.asked_at, wish.index = self._number, core.term, replica.now, 0
         # A leader that never answered may have made the change, even if this member leads now.
         wish.begun = wish.begun or not wish.answered
-        change = Change(wish.kind, wish.name, index, wish.address, wish.learner, wish.force)
+        change = MemberChange(wish.kind, wish.name, index, wish.address, wish.learner, wish.force)
         wish.asked[index] = change
         if core.role == LEADER:
             self._take(wish, self.attempt(change))
@@ -238,7 +242,7 @@ class MembershipRequests:
             wish.sent, wish.answered = True, False
             replica.send(core.leader, ChangeRequest(core.term, wish.number, change))
 
-    def attempt(self, change: Change) -> Verdict:
+    def attempt(self, change: MemberChange) -> Verdict:
         """Start the change on the leader, or return the reason for rejecting it."""
         reason = self._roster.objection(change)
         return (

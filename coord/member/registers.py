@@ -25,10 +25,10 @@ from coord.system.interpreter import breathe
 from coord.system.logs import Log
 from coord.transports.base import Arrival
 from coord.wire.frame import KIND_AT, Identity, common_header
+from coord.wire.frame_templates import FrameTemplate, header_key
 from coord.wire.peer_codec import number_of
 from coord.wire.peer_messages import PaxosMessages
 from coord.wire.version import active
-from coord.wire.ways import Way, beginning_of
 
 _log = Log("coord.registers")
 
@@ -56,8 +56,8 @@ class Registers:
         self.changes = RosterChanges(member)
         #: Runs the resources in three-phase commits. Without it, this member only acts as a witness.
         self.host: Resources | None = None
-        self._ways: dict[str, Way] = {}
-        self._heard_as: dict[bytes, tuple[tuple[str, int], Way]] = {}
+        self._ways: dict[str, FrameTemplate] = {}
+        self._heard_as: dict[bytes, tuple[tuple[str, int], FrameTemplate]] = {}
         self._known: tuple[object, ...] = ()
         self._look_at = -math.inf
         #: No snapshot starts before this time, because one is in progress or has just failed.
@@ -110,8 +110,8 @@ class Registers:
         others = []
         for arrival in frames:
             frame = arrival[1]
-            found = self._heard_as.get(beginning_of(frame)) if frame[KIND_AT : KIND_AT + 1] == _KIND_BYTE else None
-            if found is not None and found[1].is_whole(frame, len(frame)):
+            found = self._heard_as.get(header_key(frame)) if frame[KIND_AT : KIND_AT + 1] == _KIND_BYTE else None
+            if found is not None and found[1].is_intact(frame, len(frame)):
                 self._member.counters.frames_received += 1
                 self._receive(paxos, found[0], frame[found[1].body :])
             else:
@@ -126,7 +126,7 @@ class Registers:
             self._receive(self.start(), who, message.body)
             if member.core.membership.has(*who):
                 begins = common_header(_KIND, sender, member.identity.name, ANY, 0)
-                self._heard_as[begins] = who, Way(member.core.membership.protocol, begins)
+                self._heard_as[begins] = who, FrameTemplate(member.core.membership.protocol, begins)
 
     def _receive(self, paxos: Paxos, who: tuple[str, int], body: bytes) -> None:
         try:
@@ -203,7 +203,7 @@ class Registers:
     def transmit(self, name: str, body: bytes) -> None:
         member, way = self._member, self._ways.get(name)
         if way is None:
-            way = self._ways[name] = Way(
+            way = self._ways[name] = FrameTemplate(
                 member.core.membership.protocol, common_header(_KIND, member.identity, name, ANY, 0)
             )
         member.counters.frames_sent += 1

@@ -76,7 +76,7 @@ from coord.raft.messages import (
     Unknown,
 )
 from coord.raft.roles import LEADER
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from coord.storage.base import Storage
 from coord.system.logs import Log
 from coord.transports.base import Arrival, PeerEvent
@@ -162,7 +162,7 @@ class Replica(Turn):
         )
         if start.snapshot is not None:
             self._restore(start.snapshot)
-        self.core = Core(identity.name, identity.incarnation, Settings.of(options), rng, start, now)
+        self.core = Core(identity.name, identity.incarnation, RaftSettings.of(options), rng, start, now)
         protocol.check(self.core.membership.protocol, identity.speaks)
         self.core.note_version(identity.name, identity.speaks)
         self.core.found(now)
@@ -497,7 +497,7 @@ class Replica(Turn):
         said = (self.identity.name, role, term, leader, command.reason)
         _raft_log.info("%s: %s in term %d, leader %s: %s", *said, role=role, term=term, leader=command.leader)
         self.leader_tasks = None
-        if self.core.heard_as:
+        if self.core.provisional_senders:
             self.connect()  # a leader has other addresses for those names: see `sender_check.stand_in`
         if command.role == LEADER:
             clock = self.wall_clock if self.elastic is not None else None

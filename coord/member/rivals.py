@@ -27,7 +27,7 @@ from coord.raft.quorum import majority
 from coord.transports.base import UNNAMED_PREFIX
 from coord.wire.frame import Identity, group_hash, same_cluster
 from coord.wire.peer_codec import encode
-from coord.wire.peer_messages import Seek, SeekResponse, Standing
+from coord.wire.peer_messages import SeedStatus, Seek, SeekResponse
 from coord.wire.version import features
 
 #: Probes are numbered from here, so that their responses differ from those of seeds.
@@ -36,7 +36,7 @@ FIRST_PROBE = 1 << 32
 _RECHECK_TIMEOUTS = 3
 #: With DNS: the interval for re-probing harmless addresses, in maximum election timeouts, and the connection limit.
 _HARMLESS_TIMEOUTS, _OUTSIDERS_MAX = 20, 32
-#: The texts of `Standing.APART` between groups of one name. Members compare them, so they must not change.
+#: The texts of `SeedStatus.APART` between groups of one name. Members compare them, so they must not change.
 _UNRELATED = "is of another group of this name"
 _RIVAL = "is of another group of this name, which lists this member"
 _SERVING = "serves another group of this name, which lists this member"
@@ -138,7 +138,7 @@ class Rivals:
         route = replica.refusals.route
 
         def reply(text: str) -> None:
-            response = SeekResponse(0, seek.seed, Standing.APART, text)
+            response = SeekResponse(0, seek.seed, SeedStatus.APART, text)
             to, version = sender.incarnation, features["seeds"]
             replica.reply(
                 route, encode(replica.identity, sender.name, response, recipient_incarnation=to, version=version)

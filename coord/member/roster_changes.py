@@ -9,11 +9,11 @@ from __future__ import annotations
 import math
 
 from coord.machine import commands
-from coord.machine.roster import Roster, Who
+from coord.machine.roster import MemberId, Roster
 from coord.member.context import MemberContext
 from coord.paxos.engine import Paxos
 from coord.raft.batch import encode_entry
-from coord.raft.membership import DEMOTE, REMOVE, REPLACE, Change, ghost_name
+from coord.raft.membership import DEMOTE, REMOVE, REPLACE, MemberChange, placeholder_name
 from coord.raft.membership_changes import objection
 
 #: Seconds for which a member is excluded from the acceptors after the last request to remove or demote it.
@@ -42,7 +42,7 @@ class RosterChanges:
         self._proposed = core.term, core.propose(member.now, [encode_entry(commands.set_roster(step))])
         return True
 
-    def objection(self, change: Change) -> str:
+    def objection(self, change: MemberChange) -> str:
         """Return why this membership change must wait, or "" if it can proceed."""
         member = self._member
         core, roster = member.core, member.machine.roster
@@ -52,7 +52,7 @@ class RosterChanges:
         if (
             not in_use
             or change.kind not in (DEMOTE, REMOVE, REPLACE)
-            or not core.leads_surely
+            or not core.is_established_leader
             or objection(core.membership, change)
         ):
             return ""
@@ -79,21 +79,21 @@ class RosterChanges:
             return False
         start = max(core.leading.term_start, core.history.latest_index)
         caught_up = applied >= start and (core.term, applied) >= self._proposed
-        return core.leads_surely and caught_up and not core.membership.outgoing
+        return core.is_established_leader and caught_up and not core.membership.outgoing
 
     def _step(self, leaving: str, rescanned: bool = False) -> Roster:
         members = self._member.core.membership.members
         known = [(name, record.incarnation) for name, record in members.items() if record.incarnation]
         return self._member.machine.roster.towards(known, self._voters(leaving) or self._voters(""), rescanned)
 
-    def _voters(self, without: str) -> list[Who]:
+    def _voters(self, without: str) -> list[MemberId]:
         """Return the voters except `without`. A placeholder voter keeps its seat until its successor is promoted."""
         membership = self._member.core.membership
         voters = [(name, record.incarnation) for name, record in membership.members.items() if record.voter]
-        voters += [(ghost_name(ghost), int(ghost.rpartition(" ")[2], 16)) for ghost in membership.ghosts]
+        voters += [(placeholder_name(ghost), int(ghost.rpartition(" ")[2], 16)) for ghost in membership.placeholders]
         return [who for who in voters if who[0] != without]
 
-    def _can_decide(self, acceptors: list[Who]) -> bool:
+    def _can_decide(self, acceptors: list[MemberId]) -> bool:
         member, patience = self._member, self._member.options.election_timeout[1]
         there = [who[0] for who in acceptors if member.core.membership.has(*who)]
         return 2 * sum(name == member.core.name or member.status.silence(name) <= patience for name in there) > len(

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
-from coord.raft.founding import Pledge
+from coord.raft.bootstrap import BootstrapRecord
 from coord.storage.bootstrap_record import load_bootstrap_record, save_bootstrap_record
 from coord.storage.directory import DataDirectory
 from coord.storage.promise import Promise, load_promise, save_promise
@@ -33,8 +33,8 @@ class Seeds(NamedTuple):
     #: How many seeds a bootstrap needs; 0: this member takes no part in a bootstrap.
     expect: int = 0
     #: The bootstrap record on this member's disk, and the function that replaces it.
-    pledge: Pledge = Pledge()
-    keep: Callable[[Pledge], None] = lambda pledge: None
+    pledge: BootstrapRecord = BootstrapRecord()
+    keep: Callable[[BootstrapRecord], None] = lambda pledge: None
     #: How many voters an elastic group keeps; 0: the group does not manage its members.
     voters: int = 0
     #: Whether the survivors recover from a lost majority automatically.

@@ -16,14 +16,14 @@ from coord.member.bootstrap import Bootstrap, is_fresh
 from coord.member.listing import DnsListing, Listing
 from coord.member.rivals import FIRST_PROBE, Probing, Rivals
 from coord.member.seeds import Seeds
-from coord.raft.founding import NO_BALLOT
+from coord.raft.bootstrap import NO_BALLOT
 from coord.raft.membership import ANY
 from coord.raft.membership_changes import note_address
 from coord.system.logs import Log
 from coord.transports.base import UNNAMED_PREFIX
 from coord.wire.frame import BadFrame, Identity, group_hash, read_header, same_cluster
 from coord.wire.peer_codec import decode, encode
-from coord.wire.peer_messages import AnyMessage, Founding, Introduction, Seek, SeekResponse, Standing
+from coord.wire.peer_messages import AnyMessage, BootstrapMessage, Introduction, SeedStatus, Seek, SeekResponse
 from coord.wire.version import features
 
 _log = Log("coord.raft")
@@ -75,7 +75,12 @@ class Seeking:
             asks = core.leader is None or bool(self._asked) or self._has_moved()
         else:
             # A single-member group may have started without an address. No member can be added until the log has one.
-            asks = len(core.membership.members) == 1 and core.leads_surely and bool(self._address) and self._has_moved()
+            asks = (
+                len(core.membership.members) == 1
+                and core.is_established_leader
+                and bool(self._address)
+                and self._has_moved()
+            )
         return self._ask_at if asks else math.inf
 
     def _has_moved(self) -> bool:
@@ -125,14 +130,14 @@ class Seeking:
         """Return the member addresses that were reported in responses to probes."""
         return list(self._leaders)
 
-    def step(self, sender: Identity, message: Seek | SeekResponse | Founding) -> None:
+    def step(self, sender: Identity, message: Seek | SeekResponse | BootstrapMessage) -> None:
         if isinstance(message, Seek):
             self._answer(sender, message)
         elif isinstance(message, SeekResponse) and message.seed >= FIRST_PROBE:
             self.rivals.on_response(sender, message)
         elif self._asked and isinstance(message, SeekResponse):
             self._on_response(sender, message)
-        elif self._asked and isinstance(message, Founding):
+        elif self._asked and isinstance(message, BootstrapMessage):
             self._bootstrap.on_pledge(sender, message.pledge)
 
     def overhear(self, frame: bytes) -> None:
@@ -186,16 +191,16 @@ class Seeking:
         replica, standing = self._replica, message.standing
         address = self._targets.get(message.seed, "")
         if address in self.listing.addresses:
-            if standing == Standing.EMPTY and admission.is_address(message.text):
+            if standing == SeedStatus.EMPTY and admission.is_address(message.text):
                 self._bootstrap.note_empty(address, sender, message.text)
             else:
-                self._bootstrap.note_other(address, message.text if standing == Standing.APART else None)
-        if standing == Standing.MEMBER:
+                self._bootstrap.note_other(address, message.text if standing == SeedStatus.APART else None)
+        if standing == SeedStatus.MEMBER:
             self._heard_of_group(sender, message.text)
-        elif standing == Standing.REFUSES:
+        elif standing == SeedStatus.REFUSES:
             self._heard_of_group(sender, "")
             replica.refusals.heard(sender.name, message.text)
-        elif standing == Standing.REMOVED and self._may_be_removed(sender):
+        elif standing == SeedStatus.REMOVED and self._may_be_removed(sender):
             replica.core.note_removal(replica.now, message.text)
 
     def _may_be_removed(self, sender: Identity) -> bool:
@@ -216,7 +221,7 @@ class Seeking:
         replica = self._replica
         number = replica.identity.group_number
         if seek.group != group_hash(self._group):
-            standing, text = Standing.APART, f"belongs to the group {self._group!r}"
+            standing, text = SeedStatus.APART, f"belongs to the group {self._group!r}"
         elif number and sender.group_number and not same_cluster(sender, replica.identity):
             self.rivals.answer(sender, seek)
             return
@@ -225,15 +230,15 @@ class Seeking:
         else:
             standing, text = self._without_group()
         self._reply(sender, SeekResponse(0, seek.seed, standing, text))
-        may_be_founder = standing not in (Standing.APART, Standing.SPARE) and not seek.belonged
+        may_be_founder = standing not in (SeedStatus.APART, SeedStatus.SPARE) and not seek.belonged
         if may_be_founder and self._bootstrap.pledge.promised != NO_BALLOT:
-            self._reply(sender, Founding(0, self._bootstrap.pledge))
+            self._reply(sender, BootstrapMessage(0, self._bootstrap.pledge))
 
-    def _without_group(self) -> tuple[Standing, str]:
+    def _without_group(self) -> tuple[SeedStatus, str]:
         """Return the response to send while this process does not belong to a group."""
         if self._bootstrap.is_possible:
-            return Standing.EMPTY, self._address
-        return Standing.APART, "is waiting for an existing group and will not bootstrap a new group"
+            return SeedStatus.EMPTY, self._address
+        return SeedStatus.APART, "is waiting for an existing group and will not bootstrap a new group"
 
     def _reply(self, to: Identity, message: AnyMessage) -> None:
         replica = self._replica

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import chain, groupby, islice
 
 from coord.machine.config_store import unpack
-from coord.machine.records import Record
+from coord.machine.records import KeyRecord
 from coord.machine.state_machine import Machine
 from coord.wire.owner_names import shown
 from coord.wire.shard_layout import KEYS
@@ -44,7 +44,7 @@ class ShardIndex:
         rows = [(key, row) for key, row in zip(keys, store.packed_rows(keys), strict=True) if row is not None]
         for name, group in groupby(rows, lambda row: row[0].removeprefix(KEYS).partition("/")[0]):
             packed = tuple(group)
-            records = ((key, Record(*unpack(row))) for key, row in packed)
+            records = ((key, KeyRecord(*unpack(row))) for key, row in packed)
             decoded[packed] = known[packed] if packed in known else read_set(name, records)
         self._decoded = decoded
         return list(filter(None, decoded.values()))

@@ -23,9 +23,9 @@ from coord.engine.counters import Counters
 from coord.errors import StorageError
 from coord.machine.config_store import Frozen
 from coord.machine.history import Difference
-from coord.machine.records import Change
+from coord.machine.records import KeyChange
 from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import State, nothing, read_state
+from coord.machine.state_snapshot import MachineState, nothing, read_state
 from coord.options import Options
 from coord.raft import snapshot_transfer as transfer
 from coord.raft.batch import Batch
@@ -60,7 +60,7 @@ class _Ready:
     """A downloaded and decoded snapshot, with its differences from the state that it will replace."""
 
     meta: SnapshotMeta
-    state: State
+    state: MachineState
     replaced: Frozen
     difference: Difference
 
@@ -100,7 +100,7 @@ class Snapshots:
         self._pulling: tuple[SnapshotMeta, SnapshotSink] | None = None
         self._ready: _Ready | None = None
         #: Changes not yet delivered to watches: those from an installed snapshot, followed by any later ones.
-        self._untold: deque[Difference | list[Change]] = deque()
+        self._untold: deque[Difference | list[KeyChange]] = deque()
         self._tell_at = float("inf")
         #: Rows of replaced states. They are kept while a snapshot is being written, because it may still use them.
         self._discarded: list[Frozen] = []
@@ -149,7 +149,7 @@ class Snapshots:
             self._counters.snapshots_installed += 1
             self._storage.compact(meta.index)
 
-    def changes(self, watches: int, now: float) -> list[Change]:
+    def changes(self, watches: int, now: float) -> list[KeyChange]:
         """Return the next changes to deliver to watches, oldest first. `watches` is the number of watches. The changes
         from an installed snapshot are returned in chunks, followed by any later changes. Call this method again at the
         time that `due` returns."""
@@ -162,7 +162,7 @@ class Snapshots:
         if now < self._tell_at:
             return []
         most = max(_TOLD_LEAST, _TOLD_AT_A_TIME // watches)
-        told: list[Change] = []
+        told: list[KeyChange] = []
         while untold and len(told) < most:
             first = untold[0]
             piece = first.take(most - len(told)) if isinstance(first, Difference) else first
@@ -418,7 +418,7 @@ def save(storage: Storage, meta: SnapshotMeta, chunks: Iterator[bytes], *, optio
     return finished
 
 
-def load(storage: Storage, meta: SnapshotMeta, chunk_bytes: int) -> State:
+def load(storage: Storage, meta: SnapshotMeta, chunk_bytes: int) -> MachineState:
     """Read the state from a stored snapshot. Raises StorageError if it is unreadable or does not match `meta`."""
     try:
         state = read_state(_pieces(meta.size, partial(storage.read_snapshot, meta.index), chunk_bytes))

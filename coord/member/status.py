@@ -76,16 +76,19 @@ class ReplicaStatus:
         """Return whether this member knows of a leader. On the leader, also require recent contact with a majority."""
         replica, core = self._replica, self._replica.core
         if core.role == LEADER:
-            return core.leads_surely and replica.now - core.quorum_contact() <= replica.options.election_timeout[1]
+            return (
+                core.is_established_leader
+                and replica.now - core.quorum_contact() <= replica.options.election_timeout[1]
+            )
         return core.leader is not None
 
     def may_decide(self) -> bool:
         """Return whether the group may still be able to commit. This is False if this member has stopped, or if a
         majority is known to be down."""
         core = self._replica.core
-        ghosts, gone = core.membership.ghosts, core.gone
+        placeholders, gone = core.membership.placeholders, core.gone
         return self._replica.failure is None and all(
-            sum(name not in gone and name not in ghosts for name in voters) >= majority(len(voters))
+            sum(name not in gone and name not in placeholders for name in voters) >= majority(len(voters))
             for voters in core.quorums
         )
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgpack
 
-from coord.machine.roster import Roster, Who, read_roster
+from coord.machine.roster import MemberId, Roster, read_roster
 from coord.paxos import messages
 from coord.paxos.acceptor import Acceptor
 from coord.paxos.messages import ARRAY_MAX, ROSTER, Message
@@ -47,7 +47,7 @@ class Driver(Protocol):
 class Paxos:
     def __init__(
         self,
-        who: Who,
+        who: MemberId,
         driver: Driver,
         host: Host,
         rng: random.Random,
@@ -64,7 +64,7 @@ class Paxos:
         self.sites, self.pages = Sites(post, host), Pages(post)
         self._collector = Collector(post, acceptor, proposer, tombstones)
         self._rescan: Rescan | None = None
-        self._numbers: dict[Who, int] = {}
+        self._numbers: dict[MemberId, int] = {}
         self._started = False
         self._pack: Callable[[object], bytes] = msgpack.Packer().pack
         self._handlers: dict[int, Callable[[int, Message], None]] = {
@@ -162,7 +162,7 @@ class Paxos:
     def add(self, call: Call) -> None:
         (self.pages if call.kind == LIST else self.proposer).add(call)
 
-    def receive(self, sender: Who, body: bytes) -> None:
+    def receive(self, sender: MemberId, body: bytes) -> None:
         """Handle a frame body from `Driver.transmit`. If it is invalid, raise ValueError without changing any state."""
         epoch, received = messages.decode(body)
         post = self.post

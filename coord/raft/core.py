@@ -30,7 +30,8 @@ from coord.raft import (
     sender_check,
     snapshot_transfer,
 )
-from coord.raft.membership import Change
+from coord.raft.initial_state import InitialState as InitialState
+from coord.raft.membership import MemberChange
 from coord.raft.membership_changes import Verdict
 from coord.raft.messages import (
     Append,
@@ -56,11 +57,10 @@ from coord.raft.messages import (
     VoteResponse,
 )
 from coord.raft.roles import CANDIDATE
-from coord.raft.start import Start as Start
-from coord.raft.state import State
+from coord.raft.state import RaftState
 
 
-class Core(State):
+class Core(RaftState):
     """The driver's interface to Raft: the input methods, and `take`, which returns the resulting commands."""
 
     def deadline(self) -> float:
@@ -115,7 +115,7 @@ class Core(State):
         else:
             self.forwarded.add(read_id)
 
-    def tell_commit(self, now: float, to: str | None = None) -> None:
+    def send_commit_index(self, now: float, to: str | None = None) -> None:
         """Send the commit index immediately to the follower `to`, or to all followers if `to` is None.
 
         Use this when a caller on the follower is waiting for the commit. Does nothing unless this member is the leader.
@@ -137,7 +137,7 @@ class Core(State):
         self.begin(now)
         return leadership_transfer.begin(self, to) if not self.halted else f"stopped: {self.halted}"
 
-    def change_members(self, now: float, change: Change) -> Verdict:
+    def change_members(self, now: float, change: MemberChange) -> Verdict:
         """Start a membership change by appending its first entry, or return the reason for rejecting it. The change is
         complete once a membership that satisfies it has committed. The leader performs the intermediate steps
         automatically."""
@@ -159,7 +159,7 @@ class Core(State):
     def forget_member(self, name: str) -> None:
         """Discard the state kept for member `name`, whose removal has committed."""
         self.gone.discard(name)
-        for records in (self.seen, self.heard_as, self.speaks, self.refusing):
+        for records in (self.seen, self.provisional_senders, self.speaks, self.refusing):
             records.pop(name, None)
         if self.leading is not None and name not in self.leading.progress:
             for table in (self.leading.proposed, self.leading.awaited, self.leading.notices.awaited):

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from coord.raft import leader, state
-from coord.raft.membership import ANY, ghost_of
+from coord.raft.membership import ANY, placeholder_of
 from coord.raft.messages import (
     Append,
     Heartbeat,
@@ -28,7 +28,7 @@ from coord.raft.messages import (
 )
 from coord.raft.quorum import LOST, PENDING, WON, joint_result
 from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
-from coord.raft.state import State
+from coord.raft.state import RaftState
 
 #: Number of election attempts that use a shortened timeout once the leader is known to be gone.
 HURRIED_ROUNDS = 7
@@ -51,7 +51,7 @@ _LEADERS_WORD = (
 )
 
 
-def found(core: State) -> None:
+def found(core: RaftState) -> None:
     """Schedule the first campaign of a new member, leaving the other members a short time to start.
 
     This member has never had a leader, so there is probably no leader to wait for. If a leader does exist, a pre-vote
@@ -60,7 +60,7 @@ def found(core: State) -> None:
     core.election.due = core.now + core.settings.heartbeat * core.rng.uniform(1, 3)
 
 
-def hurry(core: State) -> None:
+def hurry(core: RaftState) -> None:
     """Schedule an early campaign because the leader is known to be gone. Survivors are staggered to avoid a split
     vote."""
     survivors = [name for name in core.membership.electorate() if name not in core.gone]
@@ -69,7 +69,7 @@ def hurry(core: State) -> None:
     core.election.due = min(core.election.due, core.now + step * rank + core.rng.uniform(0, step / 2))
 
 
-def may_campaign(core: State) -> bool:
+def may_campaign(core: RaftState) -> bool:
     """Return whether this member may start an election.
 
     A member may not campaign if it is not a voter, may have lost durable state, has withdrawn, has a negative priority
@@ -85,7 +85,7 @@ def may_campaign(core: State) -> bool:
     )
 
 
-def _is_voter(core: State) -> bool:
+def _is_voter(core: RaftState) -> bool:
     """Return whether this member is a voter in either the latest membership or the last committed membership.
 
     A voter that is being removed may have the only complete log, in which case it must lead once more (dissertation
@@ -98,7 +98,7 @@ def _is_voter(core: State) -> bool:
     return any(each.has(core.name, core.incarnation) and core.name in each.electorate() for each in memberships)
 
 
-def timed_out(core: State) -> None:
+def timed_out(core: RaftState) -> None:
     """Handle an election timeout, which means that the leader has been silent or that a campaign did not finish in
     time."""
     state.reset_timer(core)
@@ -121,7 +121,7 @@ def timed_out(core: State) -> None:
         _ask(core, core.term + 1, pre=True, transfer=False)
 
 
-def campaign(core: State, reason: str, *, transfer: bool) -> None:
+def campaign(core: RaftState, reason: str, *, transfer: bool) -> None:
     """Start an election in the next term. If `reason` is empty, the reason for the pre-vote is kept.
 
     Vote requests are sent only after this member's own vote and its log are on disk. Otherwise a crash could lose
@@ -133,7 +133,7 @@ def campaign(core: State, reason: str, *, transfer: bool) -> None:
     _ask(core, core.term, pre=False, transfer=transfer)
 
 
-def leader_gone(core: State, peer: str, fate: str) -> None:
+def leader_gone(core: RaftState, peer: str, fate: str) -> None:
     """Schedule an early campaign if `peer`, whose process has exited or is paused, was the leader.
 
     With lease reads, the campaign does not start before the read lease expires. This member also becomes willing to
@@ -149,7 +149,7 @@ def leader_gone(core: State, peer: str, fate: str) -> None:
         core.election.due = max(core.election.due, core.leader_contact + core.settings.election_timeout[0])
 
 
-def on_vote_request(core: State, sender: str, message: VoteRequest) -> None:
+def on_vote_request(core: RaftState, sender: str, message: VoteRequest) -> None:
     if message.term < core.term:
         # Respond anyway, so that the sender learns the newer term (pitfall 9).
         core.send(sender, VoteResponse(core.term, False, message.pre))
@@ -180,7 +180,7 @@ def on_vote_request(core: State, sender: str, message: VoteRequest) -> None:
         core.election.due = min(core.election.due, core.now + core.settings.heartbeat)
 
 
-def on_vote_response(core: State, sender: str, message: VoteResponse) -> None:
+def on_vote_response(core: RaftState, sender: str, message: VoteResponse) -> None:
     if message.term > core.term and not (message.pre and message.granted):
         core.become_follower(message.term, None, f"{sender} is in a newer term")
         state.reset_timer(core)
@@ -194,7 +194,7 @@ def on_vote_response(core: State, sender: str, message: VoteResponse) -> None:
         count_vote(core, sender, message.granted)
 
 
-def count_vote(core: State, voter: str, granted: bool) -> None:
+def count_vote(core: RaftState, voter: str, granted: bool) -> None:
     """Record a vote and act on the election result. Votes are kept in sets, so a duplicate response counts once."""
     (core.election.granted if granted else core.election.refused).add(voter)
     result = _result(core)
@@ -209,9 +209,9 @@ def count_vote(core: State, voter: str, granted: bool) -> None:
         _retry_soon(core)
 
 
-def _result(core: State) -> str:
-    """Return the result of the election. A group's first leader needs `Start.expect` pre-votes. Otherwise some members
-    could bootstrap a second group while the others already have one (pitfall 50)."""
+def _result(core: RaftState) -> str:
+    """Return the result of the election. A group's first leader needs `InitialState.expect` pre-votes. Otherwise some
+    members could bootstrap a second group while the others already have one (pitfall 50)."""
     result = joint_result(core.quorums, core.election.granted, core.election.refused)
     if result != WON or core.role != PRE_CANDIDATE or core.log.last_index > 0:
         return result
@@ -220,7 +220,7 @@ def _result(core: State) -> str:
     return WON if len(core.election.granted) >= wanted else PENDING
 
 
-def _ask(core: State, term: int, *, pre: bool, transfer: bool) -> None:
+def _ask(core: RaftState, term: int, *, pre: bool, transfer: bool) -> None:
     request = VoteRequest(term, core.log.last_index, core.log.last_term, pre, transfer, core.settings.priority)
     for name in core.membership.electorate():
         if name != core.name:
@@ -230,7 +230,7 @@ def _ask(core: State, term: int, *, pre: bool, transfer: bool) -> None:
             core.send(name, request)
 
 
-def _retry_soon(core: State) -> None:
+def _retry_soon(core: RaftState) -> None:
     """Shorten the election timeout while the leader is known to be gone.
 
     A failed attempt most likely came before the other members detected the failure. The delay doubles each time and the
@@ -243,7 +243,7 @@ def _retry_soon(core: State) -> None:
         core.election.due = min(core.election.due, core.now + core.rng.uniform(wait, 2 * wait))
 
 
-def could_win(core: State, message: VoteRequest) -> bool:
+def could_win(core: RaftState, message: VoteRequest) -> bool:
     """Return whether the candidate that sent `message` could win, as far as this member knows.
 
     The candidate's identity, term and `transfer` flag are ignored. The term is ignored because a candidate with a stale
@@ -252,7 +252,7 @@ def could_win(core: State, message: VoteRequest) -> bool:
     return not _hears_a_leader(core, replace(message, transfer=False)) and _up_to_date(core, message)
 
 
-def _hears_a_leader(core: State, message: VoteRequest) -> bool:
+def _hears_a_leader(core: RaftState, message: VoteRequest) -> bool:
     """Return whether leader stickiness applies: a leader is alive and has not transferred leadership to the
     candidate."""
     if message.transfer:
@@ -266,7 +266,7 @@ def _hears_a_leader(core: State, message: VoteRequest) -> bool:
     return heard and core.leader is not None
 
 
-def _may_vote_for(core: State, sender: str, message: VoteRequest) -> bool:
+def _may_vote_for(core: RaftState, sender: str, message: VoteRequest) -> bool:
     # A learner votes when asked, because the candidate may learn of its promotion first (pitfall 12). A member that is
     # waiting to join a group does not vote, so that it cannot help bootstrap another group.
     waits = message.last_index == core.log.last_index == 0 and core.name not in core.membership.members
@@ -282,12 +282,12 @@ def _may_vote_for(core: State, sender: str, message: VoteRequest) -> bool:
     return free and _up_to_date(core, message)
 
 
-def _up_to_date(core: State, message: VoteRequest) -> bool:
+def _up_to_date(core: RaftState, message: VoteRequest) -> bool:
     """Return whether the candidate's log is at least as up to date as this member's (5.4.1)."""
     return (message.last_term, message.last_index) >= (core.log.last_term, core.log.last_index)
 
 
-def _prefers_itself(core: State, message: VoteRequest) -> bool:
+def _prefers_itself(core: RaftState, message: VoteRequest) -> bool:
     """Return whether this member should deny a pre-vote in order to become the leader itself.
 
     It does so if it has a higher priority than the candidate and its log is at least as recent. The number of denials
@@ -302,7 +302,7 @@ def _prefers_itself(core: State, message: VoteRequest) -> bool:
     )
 
 
-def is_ahead(core: State, message: Message) -> bool:
+def is_ahead(core: RaftState, message: Message) -> bool:
     """Return whether the sender may have been added to the group by log entries that this member has not received yet.
 
     A leader always qualifies. A candidate may qualify, and may need this member's vote. A candidate with an empty log
@@ -313,7 +313,7 @@ def is_ahead(core: State, message: Message) -> bool:
     return isinstance(message, VoteRequest) and message.last_index > 0 and could_win(core, message)
 
 
-def candidate(core: State, sender: str) -> str:
+def candidate(core: RaftState, sender: str) -> str:
     """Return the name under which a vote for `sender` is recorded.
 
     The name includes the sender's incarnation if this is not the expected incarnation. Otherwise two processes with the
@@ -322,10 +322,10 @@ def candidate(core: State, sender: str) -> str:
     record, incarnation = core.membership.members.get(sender), core.speaker
     expected = (record.incarnation or core.seen.get(sender, ANY)) if record is not None else ANY
     is_member = incarnation == expected and core.membership.has(sender, incarnation)
-    return sender if is_member else ghost_of(sender, incarnation)
+    return sender if is_member else placeholder_of(sender, incarnation)
 
 
-def on_timeout_now(core: State, sender: str, message: TimeoutNow) -> None:
+def on_timeout_now(core: RaftState, sender: str, message: TimeoutNow) -> None:
     if message.term != core.term or core.leader != sender:
         return
     if core.log.last_index != message.last_index:

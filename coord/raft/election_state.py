@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 @dataclass(slots=True, kw_only=True)
 class ElectionState:
-    """Volatile election state. The term and the vote are durable, and belong to `State`."""
+    """Volatile election state. The term and the vote are durable, and belong to `RaftState`."""
 
     #: When the election timeout expires.
     due: float
@@ -28,7 +28,7 @@ class ElectionState:
     #: What happened to that process, as text for the log.
     fate: str = "is gone"
 
-    #: How many pre-votes the group's first leader needs, or 0. See `Start.expect`.
+    #: How many pre-votes the group's first leader needs, or 0. See `InitialState.expect`.
     expect: int
     #: Without `expect`, the group's first leader needs the pre-votes of all members until this time.
     patient_until: float

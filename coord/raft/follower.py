@@ -18,10 +18,10 @@ from coord.raft.messages import (
     ReadResponse,
 )
 from coord.raft.roles import FOLLOWER
-from coord.raft.state import State
+from coord.raft.state import RaftState
 
 
-def follow(core: State, sender: str, term: int) -> bool:
+def follow(core: RaftState, sender: str, term: int) -> bool:
     """Accept `sender` as the leader of `term`.
 
     Returns False if this member has halted or if the term is stale. For a stale term, the caller must send the current
@@ -46,7 +46,7 @@ def follow(core: State, sender: str, term: int) -> bool:
     return True
 
 
-def on_append(core: State, sender: str, message: Append) -> None:
+def on_append(core: RaftState, sender: str, message: Append) -> None:
     if not follow(core, sender, message.term):
         if not core.halted:
             core.send(sender, AppendResponse(core.term, False, message.prev_index, 0))
@@ -76,7 +76,7 @@ def on_append(core: State, sender: str, message: Append) -> None:
     _acknowledge(core, sender, index, message.round)
 
 
-def _acknowledge(core: State, leader: str, index: int, round_number: int) -> None:
+def _acknowledge(core: RaftState, leader: str, index: int, round_number: int) -> None:
     """Acknowledge the entries up to `index` once they are durable. Appends that share a disk write get a single
     response."""
     riding = core.writes.riding
@@ -87,7 +87,7 @@ def _acknowledge(core: State, leader: str, index: int, round_number: int) -> Non
     core.send_when_durable(leader, AppendResponse(core.term, True, index, round_number, disk_slow=core.disk_stalled()))
 
 
-def on_heartbeat(core: State, sender: str, message: Heartbeat) -> None:
+def on_heartbeat(core: RaftState, sender: str, message: Heartbeat) -> None:
     if not follow(core, sender, message.term):
         if not core.halted:
             core.send(sender, HeartbeatResponse(core.term, 0, 0))
@@ -98,7 +98,7 @@ def on_heartbeat(core: State, sender: str, message: Heartbeat) -> None:
         core.send(sender, HeartbeatResponse(core.term, message.round, core.verified, core.disk_stalled()))
 
 
-def on_read_response(core: State, sender: str, message: ReadResponse) -> None:
+def on_read_response(core: RaftState, sender: str, message: ReadResponse) -> None:
     if message.term != core.term or core.leader != sender:
         return
     ids = core.forwarded.answered(message.number)
@@ -106,14 +106,14 @@ def on_read_response(core: State, sender: str, message: ReadResponse) -> None:
         core.command(ReadOk(ids, message.index) if message.index else ReadFailed(ids))
 
 
-def on_propose_response(core: State, sender: str, message: ProposeResponse) -> None:
+def on_propose_response(core: RaftState, sender: str, message: ProposeResponse) -> None:
     if message.term > core.term:
         core.become_follower(message.term, None, f"{sender} is in a newer term")
     elif message.term == core.term and core.leader == sender:
         core.command(ProposalsTaken(message.stream, message.expected, message.accepting))
 
 
-def forward_reads(core: State) -> None:
+def forward_reads(core: RaftState) -> None:
     """Send the leader a single request for all new local reads, or resend a request that has not been answered."""
     assert core.leader is not None
     number = core.forwarded.ask(core.now, core.read_retry)
@@ -121,7 +121,7 @@ def forward_reads(core: State) -> None:
         core.send(core.leader, ReadRequest(core.term, number))
 
 
-def _accept(core: State, batches: list[Batch]) -> None:
+def _accept(core: RaftState, batches: list[Batch]) -> None:
     """Append the new batches. Truncate the local log only where it conflicts, never just because it is longer (pitfall
     13)."""
     log = core.log
@@ -133,7 +133,7 @@ def _accept(core: State, batches: list[Batch]) -> None:
         core.append(batch)
 
 
-def follow_commit(core: State, committed: int, verified: int) -> None:
+def follow_commit(core: RaftState, committed: int, verified: int) -> None:
     """Advance the commit index towards the leader's commit index.
 
     Only whole batches are committed, and only entries that this member is known to share with the leader (pitfall 17).
@@ -146,7 +146,7 @@ def follow_commit(core: State, committed: int, verified: int) -> None:
             core.pull = None
 
 
-def _fits(core: State, batches: list[Batch], previous: int) -> bool:
+def _fits(core: RaftState, batches: list[Batch], previous: int) -> bool:
     """Return whether a correct leader could have sent these batches, given that both logs match at index `previous`.
 
     Members share whole batches, and a leader never retracts entries that it has sent in its term.

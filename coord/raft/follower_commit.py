@@ -6,7 +6,7 @@ that has them on disk too then knows of a quorum, and replies to its caller afte
 `docs/internals/design.md` has the safety argument.
 
 A caller may therefore see an entry before the leader has committed it. Anything that must include every committed entry
-uses `State.commit_bound`, not the leader's commit index.
+uses `RaftState.commit_bound`, not the leader's commit index.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from coord.raft.follower import follow_commit
 from coord.raft.leader_state import LeaderState
 from coord.raft.messages import LeaderPersisted
 from coord.raft.progress import REPLICATE
-from coord.raft.state import State
+from coord.raft.state import RaftState
 
 #: The protocol version that introduced `LeaderPersisted`.
 SINCE_PROTOCOL = 3
@@ -23,7 +23,7 @@ SINCE_PROTOCOL = 3
 _SILENT_HEARTBEATS = 3
 
 
-def announce(core: State, leading: LeaderState, before: int) -> None:
+def announce(core: RaftState, leading: LeaderState, before: int) -> None:
     """Notify the followers that forwarded entries after index `before` that those entries are now on the leader's
     disk."""
     persisted = core.log.persisted
@@ -36,7 +36,7 @@ def announce(core: State, leading: LeaderState, before: int) -> None:
             leading.announced = leading.progress[name].sent_commit = persisted
 
 
-def _is_allowed(core: State) -> bool:
+def _is_allowed(core: RaftState) -> bool:
     """Return whether followers may currently commit entries on their own.
 
     A follower commits any prefix that it has, so all uncommitted entries must be from this term (pitfall 1) and none
@@ -44,14 +44,14 @@ def _is_allowed(core: State) -> bool:
     entry first.
     """
     return (
-        core.leads_surely
+        core.is_established_leader
         and core.history.latest_index <= core.commit
         and core.membership.protocol >= SINCE_PROTOCOL
         and not core.settings.lease_reads
     )
 
 
-def _all_voters_keep_up(core: State, leading: LeaderState) -> bool:
+def _all_voters_keep_up(core: RaftState, leading: LeaderState) -> bool:
     """Return whether every voter is ready to acknowledge new entries.
 
     Reads wait until the leader has committed the entries that it announced, so this commit must not depend on a single
@@ -69,13 +69,13 @@ def _all_voters_keep_up(core: State, leading: LeaderState) -> bool:
     return True
 
 
-def on_leader_persisted(core: State, sender: str, message: LeaderPersisted) -> None:
+def on_leader_persisted(core: RaftState, sender: str, message: LeaderPersisted) -> None:
     if message.term == core.term and sender == core.leader:
         core.leader_persisted = max(core.leader_persisted, message.index)
         advance(core)
 
 
-def advance(core: State) -> bool:
+def advance(core: RaftState) -> bool:
     """Commit the entries that are durable on both this follower and the leader. Return whether the commit index
     advanced."""
     if core.damage:

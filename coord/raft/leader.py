@@ -26,7 +26,7 @@ from coord.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from coord.raft.quorum import held_by_all
 from coord.raft.read_index import Reader
 from coord.raft.roles import LEADER
-from coord.raft.state import State
+from coord.raft.state import RaftState
 
 #: Number of proposal streams tracked for each member.
 _STREAMS_KEPT = 4
@@ -34,7 +34,7 @@ _STREAMS_KEPT = 4
 _ENTRIES_PER_RESPONSE = 128
 
 
-def lead(core: State) -> None:
+def lead(core: RaftState) -> None:
     """Become the leader of the current term and append the term's first entry.
 
     That entry allows older entries to commit (5.4.2) and records the reason for the election. If the log is empty, the
@@ -60,7 +60,7 @@ def lead(core: State) -> None:
         core.append_entries(NOOP, [encode_entry(f"{core.name} {core.reason}".encode())])
 
 
-def tick_leader(core: State, leading: LeaderState) -> None:
+def tick_leader(core: RaftState, leading: LeaderState) -> None:
     if core.now >= leading.heartbeat_due:
         leadership_transfer.repeat(core, leading)
         _mind_the_host(core, leading, core.now - leading.heartbeat_due)
@@ -84,7 +84,7 @@ def tick_leader(core: State, leading: LeaderState) -> None:
         leading.stall_handled = True
 
 
-def _mind_the_host(core: State, leading: LeaderState, late: float) -> None:
+def _mind_the_host(core: RaftState, leading: LeaderState, late: float) -> None:
     """Transfer leadership after a long pause, because a machine that paused once is likely to pause again.
 
     The target must be a voter that responds promptly. If no voter does, the other machines are no healthier than this
@@ -99,7 +99,7 @@ def _mind_the_host(core: State, leading: LeaderState, late: float) -> None:
             leadership_transfer.begin(core, target)
 
 
-def replicate_all(core: State, leading: LeaderState) -> None:
+def replicate_all(core: RaftState, leading: LeaderState) -> None:
     """Send each follower its missing entries. Send a heartbeat if no append carries the latest round or commit
     index."""
     if leading.reads.gathering:
@@ -128,7 +128,7 @@ def replicate_all(core: State, leading: LeaderState) -> None:
             notices.waiting = True
 
 
-def _may_wait(core: State, leading: LeaderState, name: str, progress: Progress) -> bool:
+def _may_wait(core: RaftState, leading: LeaderState, name: str, progress: Progress) -> bool:
     """Return whether the deferred entries for this follower can wait longer, because nothing is due to be sent to it
     yet."""
     return (
@@ -141,7 +141,7 @@ def _may_wait(core: State, leading: LeaderState, name: str, progress: Progress) 
 
 
 def _replicate(
-    core: State, leading: LeaderState, name: str, progress: Progress, built: dict[tuple[int, int], Append]
+    core: RaftState, leading: LeaderState, name: str, progress: Progress, built: dict[tuple[int, int], Append]
 ) -> None:
     log, settings = core.log, core.settings
     while progress.may_send(settings.max_inflight_messages, settings.max_inflight_bytes):
@@ -167,7 +167,7 @@ def _replicate(
             return
 
 
-def on_append_response(core: State, sender: str, message: AppendResponse) -> None:
+def on_append_response(core: RaftState, sender: str, message: AppendResponse) -> None:
     leading = _leading_in(core, sender, message.term)
     if leading is None or (progress := leading.progress.get(sender)) is None:
         return
@@ -188,7 +188,7 @@ def on_append_response(core: State, sender: str, message: AppendResponse) -> Non
             progress.become_replicate()
 
 
-def on_heartbeat_response(core: State, sender: str, message: HeartbeatResponse) -> None:
+def on_heartbeat_response(core: RaftState, sender: str, message: HeartbeatResponse) -> None:
     leading = _leading_in(core, sender, message.term)
     if leading is None or (progress := leading.progress.get(sender)) is None:
         return
@@ -202,7 +202,9 @@ def on_heartbeat_response(core: State, sender: str, message: HeartbeatResponse) 
         _ask_again(core, leading, sender, progress, message)
 
 
-def _ask_again(core: State, leading: LeaderState, name: str, progress: Progress, message: HeartbeatResponse) -> None:
+def _ask_again(
+    core: RaftState, leading: LeaderState, name: str, progress: Progress, message: HeartbeatResponse
+) -> None:
     """Send an empty append to request a missing acknowledgement, at most once per heartbeat.
 
     The follower has received the entries, so its response is either waiting for the disk or lost. Nothing else would
@@ -223,14 +225,14 @@ def _ask_again(core: State, leading: LeaderState, name: str, progress: Progress,
     core.send(name, Append(core.term, last, term, core.commit, newest))
 
 
-def on_read_request(core: State, sender: str, message: ReadRequest) -> None:
+def on_read_request(core: RaftState, sender: str, message: ReadRequest) -> None:
     if core.leading is not None and message.term == core.term:
         add_read(core, core.leading, (sender, message.number))
     else:
         core.send(sender, ReadResponse(core.term, message.number, 0))
 
 
-def on_propose(core: State, sender: str, message: Propose) -> None:
+def on_propose(core: RaftState, sender: str, message: Propose) -> None:
     """Append a member's forwarded entries in order and without gaps, even if messages were lost or duplicated.
 
     No caller waits for the response, which only stops the sender from retrying after several heartbeats. So unless
@@ -264,7 +266,7 @@ def on_propose(core: State, sender: str, message: Propose) -> None:
         core.send(sender, ProposeResponse(core.term, message.stream, expected, core.accepting))
 
 
-def _defer_for_others(core: State, leading: LeaderState, sender: str, first: int) -> None:
+def _defer_for_others(core: RaftState, leading: LeaderState, sender: str, first: int) -> None:
     """Delay replication to the followers that are not needed to commit the new entries.
 
     The proposer needs its entries before it can reply. If it forms a quorum with the leader, the other followers
@@ -276,20 +278,20 @@ def _defer_for_others(core: State, leading: LeaderState, sender: str, first: int
                 progress.defer(first, core.log.last_index, core.now + core.settings.append_pause)
 
 
-def _acknowledge_proposals(core: State, leading: LeaderState) -> None:
+def _acknowledge_proposals(core: RaftState, leading: LeaderState) -> None:
     for (name, stream), expected in leading.unacknowledged.items():
         core.send(name, ProposeResponse(core.term, stream, expected, core.accepting))
     leading.unacknowledged.clear()
 
 
-def add_read(core: State, leading: LeaderState, reader: Reader) -> None:
+def add_read(core: RaftState, leading: LeaderState, reader: Reader) -> None:
     if core.now < core.lease_until():
         _answer_read(core, leading, core.commit, [reader])
     else:
-        leading.reads.add(reader, parked=not core.leads_surely)
+        leading.reads.add(reader, parked=not core.is_established_leader)
 
 
-def confirm_reads(core: State, leading: LeaderState) -> None:
+def confirm_reads(core: RaftState, leading: LeaderState) -> None:
     newest, progress = leading.rounds.newest, leading.progress
 
     def answered(name: str) -> int:
@@ -302,7 +304,7 @@ def confirm_reads(core: State, leading: LeaderState) -> None:
         _answer_read(core, leading, index, readers)
 
 
-def advance_commit(core: State, leading: LeaderState) -> bool:
+def advance_commit(core: RaftState, leading: LeaderState) -> bool:
     """Commit the entries that a quorum has on disk, and return whether the commit index advanced.
 
     The last of these entries must be from the current term (5.4.2, pitfall 1). The leader's own copy counts only once
@@ -322,17 +324,17 @@ def advance_commit(core: State, leading: LeaderState) -> bool:
     return True
 
 
-def _settle_members(core: State, leading: LeaderState) -> None:
+def _settle_members(core: RaftState, leading: LeaderState) -> None:
     """Append a membership entry if the leader has learned new details about members. Otherwise, continue the pending
     membership change."""
-    pin = membership_to_pin(core, leading) if core.leads_surely else None
+    pin = membership_to_pin(core, leading) if core.is_established_leader else None
     if pin is not None:
         core.append_membership(pin)
     else:
         membership_changes.advance(core, leading)
 
 
-def membership_to_pin(core: State, leading: LeaderState) -> Membership | None:
+def membership_to_pin(core: RaftState, leading: LeaderState) -> Membership | None:
     """Return the current membership, updated with the details that the leader has learned.
 
     These are the group number, each member's incarnation and supported protocol version, and the resulting cluster
@@ -356,7 +358,7 @@ def membership_to_pin(core: State, leading: LeaderState) -> Membership | None:
     return pinned if pinned is not membership else None
 
 
-def _as_heard(core: State, name: str, record: MemberRecord) -> MemberRecord:
+def _as_heard(core: RaftState, name: str, record: MemberRecord) -> MemberRecord:
     incarnation, speaks = core.seen.get(name, 0), core.speaks.get(name, 0)
     if name == core.name:
         # While this leader is being replaced, the record belongs to its successor.
@@ -368,7 +370,7 @@ def _as_heard(core: State, name: str, record: MemberRecord) -> MemberRecord:
     return replace(record, protocol=speaks) if news else record
 
 
-def _introduce(core: State, leading: LeaderState) -> None:
+def _introduce(core: RaftState, leading: LeaderState) -> None:
     """Send an `Introduction` to each member that has not responded recently.
 
     Such a member may not know this leader, the leader's address, or even which group it belongs to.
@@ -378,7 +380,7 @@ def _introduce(core: State, leading: LeaderState) -> None:
             core.command(Introduce(name))
 
 
-def _leading_in(core: State, sender: str, term: int) -> LeaderState | None:
+def _leading_in(core: RaftState, sender: str, term: int) -> LeaderState | None:
     """Return the leader state if this member is the leader of `term`, or else None. Step down if `term` is newer."""
     if term > core.term:
         core.become_follower(term, None, f"{sender} is in a newer term")
@@ -388,12 +390,12 @@ def _leading_in(core: State, sender: str, term: int) -> LeaderState | None:
     return core.leading
 
 
-def _ends_a_batch(core: State, index: int) -> bool:
+def _ends_a_batch(core: RaftState, index: int) -> bool:
     """Return whether a follower may acknowledge `index`, which must be the end of a batch or already compacted."""
     return index < core.log.base or core.log.ends_batch(index)
 
 
-def _refused(core: State, leading: LeaderState, sender: str, progress: Progress, message: AppendResponse) -> None:
+def _refused(core: RaftState, leading: LeaderState, sender: str, progress: Progress, message: AppendResponse) -> None:
     """Handle a log mismatch at `message.index`, using the follower's hint to skip back in one step (5.3)."""
     if progress.state == REPLICATE:
         # Ignore rejections of appends sent before the current attempt started. When messages are reordered, a whole
@@ -418,7 +420,7 @@ def _refused(core: State, leading: LeaderState, sender: str, progress: Progress,
     progress.next = max(progress.match, index) + 1
 
 
-def note_round(core: State, leading: LeaderState, progress: Progress, number: int) -> None:
+def note_round(core: RaftState, leading: LeaderState, progress: Progress, number: int) -> None:
     if progress.acked_round < number <= leading.rounds.newest:
         progress.acked_round = number
         sent_at = leading.rounds.sent_at(number)
@@ -429,7 +431,7 @@ def note_round(core: State, leading: LeaderState, progress: Progress, number: in
             confirm_reads(core, leading)
 
 
-def _answer_read(core: State, leading: LeaderState, index: int, readers: list[Reader]) -> None:
+def _answer_read(core: RaftState, leading: LeaderState, index: int, readers: list[Reader]) -> None:
     local = []
     for reader in readers:
         if isinstance(reader, int):

@@ -11,14 +11,14 @@ from coord.raft.batch import NOOP, encode_entry
 from coord.raft.leader_state import LeaderState
 from coord.raft.messages import TimeoutNow, TransferRefused
 from coord.raft.progress import PROBE, REPLICATE
-from coord.raft.state import State
+from coord.raft.state import RaftState
 from coord.raft.transfers import Transfer
 
 #: Transfer attempts per target for a leader with a negative priority. Limited because transfers block writes.
 _TRIES_MAX = 3
 
 
-def begin(core: State, to: str | None) -> str:
+def begin(core: RaftState, to: str | None) -> str:
     """Start a leadership transfer. Return "" on success, or the reason why the transfer cannot start."""
     leading = core.leading
     if leading is None:
@@ -39,7 +39,7 @@ def begin(core: State, to: str | None) -> str:
     return ""
 
 
-def best_target(core: State, leading: LeaderState, since: float) -> str | None:
+def best_target(core: RaftState, leading: LeaderState, since: float) -> str | None:
     """Return the best voter to transfer leadership to, or None.
 
     This is the voter with the longest log among those that have a healthy disk and responded to a message sent after
@@ -60,7 +60,7 @@ def best_target(core: State, leading: LeaderState, since: float) -> str | None:
     return max(fit, key=lambda name: (-leading.progress[name].declined, leading.progress[name].match), default=None)
 
 
-def proceed(core: State) -> None:
+def proceed(core: RaftState) -> None:
     """Send `TimeoutNow` to the target once it has the whole log."""
     state = core.leading.transfer_state if core.leading is not None else None
     if state is None or state.told or core.match(state.target) < core.log.last_index:
@@ -69,13 +69,13 @@ def proceed(core: State) -> None:
     _tell(core, state)
 
 
-def tick(core: State) -> None:
+def tick(core: RaftState) -> None:
     leading = core.leading
     if leading is not None and leading.transfer_state is not None and core.now >= leading.transfer_state.deadline:
         abort(core, leading, f"{leading.transfer_state.target} did not take over in time")
 
 
-def repeat(core: State, leading: LeaderState) -> None:
+def repeat(core: RaftState, leading: LeaderState) -> None:
     """Resend `TimeoutNow` on each heartbeat, in case it was lost. If no transfer is in progress and this leader has a
     negative priority, look for a successor."""
     if leading.transfer_state is not None:
@@ -88,7 +88,7 @@ def repeat(core: State, leading: LeaderState) -> None:
             begin(core, target)
 
 
-def abort(core: State, leading: LeaderState, reason: str) -> None:
+def abort(core: RaftState, leading: LeaderState, reason: str) -> None:
     """Abort the transfer and remain the leader. A new entry invalidates any delayed `TimeoutNow`, and the read lease is
     suspended until no election started by that message can succeed."""
     assert leading.transfer_state is not None
@@ -103,7 +103,7 @@ def abort(core: State, leading: LeaderState, reason: str) -> None:
         leading.lease_after_index = core.log.last_index
 
 
-def on_transfer_refused(core: State, sender: str, message: TransferRefused) -> None:
+def on_transfer_refused(core: RaftState, sender: str, message: TransferRefused) -> None:
     leading = core.leading
     if leading is None or message.term != core.term:
         return
@@ -111,5 +111,5 @@ def on_transfer_refused(core: State, sender: str, message: TransferRefused) -> N
         abort(core, leading, f"{sender} refused: {message.reason}")
 
 
-def _tell(core: State, state: Transfer) -> None:
+def _tell(core: RaftState, state: Transfer) -> None:
     core.send(state.target, TimeoutNow(core.term, core.log.last_index))

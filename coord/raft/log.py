@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from coord.raft.batch import Batch
 
 
-class Log:
+class RaftLog:
     """A sequence of consecutive batches that covers the log indexes from `base + 1` to `last_index`. Terms never
     decrease.
 

@@ -23,7 +23,7 @@ NAME_BYTES_MAX, SHORT_NAME_BYTES = 253, 63
 FIRST_PROTOCOL = 1
 _PROTOCOL_LIMIT = 256
 
-#: The kinds of `Change`.
+#: The kinds of `MemberChange`.
 ADD, PROMOTE, DEMOTE, REMOVE, REPLACE = "add", "promote", "demote", "remove", "replace"
 CHANGES = (ADD, PROMOTE, REMOVE, REPLACE, DEMOTE)
 
@@ -54,15 +54,16 @@ class MemberRecord:
 class Membership:
     """The members, sorted by name, and the group's random ID (0 until the first leader sets it).
 
-    A placeholder voter (see `ghosts`) stands in for a voter that lost its disk, until the successor has caught up. It
-    counts as a voter that never responds, so the quorum size does not change. Its ID is never a valid member name.
+    A placeholder voter (see `placeholders`) stands in for a voter that lost its disk, until the successor has caught
+    up. It counts as a voter that never responds, so the quorum size does not change. Its ID is never a valid member
+    name.
     """
 
     members: Mapping[str, MemberRecord]
     group_number: int = 0
     #: The previous voters during joint consensus.
     outgoing: tuple[str, ...] = ()
-    ghosts: tuple[str, ...] = ()
+    placeholders: tuple[str, ...] = ()
     #: The cluster protocol version, which all members support. It never decreases.
     protocol: int = FIRST_PROTOCOL
     voters: tuple[str, ...] = field(init=False, compare=False, repr=False)
@@ -72,14 +73,14 @@ class Membership:
     pinned: dict[str, int] = field(init=False, compare=False, repr=False)
 
     def __post_init__(self) -> None:
-        voters = (*(name for name, member in self.members.items() if member.voter), *self.ghosts)
+        voters = (*(name for name, member in self.members.items() if member.voter), *self.placeholders)
         object.__setattr__(self, "voters", voters)
         object.__setattr__(self, "quorums", (voters, self.outgoing) if self.outgoing else (voters,))
         recorded = ((name, member.incarnation) for name, member in self.members.items() if member.incarnation)
         object.__setattr__(self, "pinned", dict(member for member in recorded if self.has(*member)))
 
     def __hash__(self) -> int:
-        return hash((tuple(self.members.items()), self.group_number, self.outgoing, self.ghosts, self.protocol))
+        return hash((tuple(self.members.items()), self.group_number, self.outgoing, self.placeholders, self.protocol))
 
     def electorate(self) -> list[str]:
         """Return the names of all current and outgoing voters."""
@@ -101,7 +102,10 @@ class Membership:
         record = self.members.get(name)
         if record is None:
             return False
-        if (self.ghosts or self.outgoing) and ghost_of(name, incarnation) in (*self.ghosts, *self.outgoing):
+        if (self.placeholders or self.outgoing) and placeholder_of(name, incarnation) in (
+            *self.placeholders,
+            *self.outgoing,
+        ):
             return False
         return record.incarnation in (ANY, incarnation)
 
@@ -110,11 +114,11 @@ class Membership:
             [name, m.address, m.incarnation, m.voter, m.promote, m.leaving, m.protocol, *([True] if m.away else [])]
             for name, m in self.members.items()
         ]
-        encoded: bytes = msgpack.packb([self.group_number, rows, self.outgoing, self.ghosts, self.protocol])
+        encoded: bytes = msgpack.packb([self.group_number, rows, self.outgoing, self.placeholders, self.protocol])
         return encoded
 
 
-class Change(NamedTuple):
+class MemberChange(NamedTuple):
     """A request to change the membership.
 
     `expected` is the log index of the membership that the request was based on. The request is rejected if the
@@ -132,7 +136,7 @@ class Change(NamedTuple):
     force: bool = False
 
 
-def ghost_of(name: str, incarnation: int) -> str:
+def placeholder_of(name: str, incarnation: int) -> str:
     """Return the ID of the placeholder voter for `name` and `incarnation`. The ID contains a space, so it cannot
     collide with a member name."""
     return f"{name} {incarnation:016x}"
@@ -149,9 +153,9 @@ def is_long(name: str) -> bool:
     return len(name) > SHORT_NAME_BYTES
 
 
-def ghost_name(ghost: str) -> str:
+def placeholder_name(placeholder: str) -> str:
     """Return the name of the member that a placeholder voter stands in for."""
-    return ghost.partition(" ")[0]
+    return placeholder.partition(" ")[0]
 
 
 def membership_of(addresses: Mapping[str, str]) -> Membership:
@@ -163,9 +167,9 @@ def read_membership(payload: bytes) -> Membership:
     """Decode the output of `Membership.encode`. Raise ValueError for any other input."""
     try:
         decoded = msgpack.unpackb(payload, strict_map_key=True)
-        group_number, rows, outgoing, ghosts, protocol = decoded
+        group_number, rows, outgoing, placeholders, protocol = decoded
         members = {name: MemberRecord(*fields) for name, *fields in rows}
-        membership = Membership(members, group_number, tuple(outgoing), tuple(ghosts), protocol)
+        membership = Membership(members, group_number, tuple(outgoing), tuple(placeholders), protocol)
     except (ValueError, TypeError, AttributeError, msgpack.UnpackException) as error:
         raise ValueError(f"invalid membership: {error}") from error
     whole = len(members) == len(rows) and all(len(row) == 7 or (len(row) == 8 and row[7] is True) for row in rows)
@@ -192,18 +196,18 @@ def _is_record(name: object, record: MemberRecord) -> bool:
 
 
 def _is_whole(membership: Membership) -> bool:
-    members, outgoing, ghosts = membership.members, membership.outgoing, membership.ghosts
+    members, outgoing, placeholders = membership.members, membership.outgoing, membership.placeholders
     return (
         type(membership.group_number) is int
         and 0 <= membership.group_number < 1 << 64
         and type(membership.protocol) is int
         and 0 < membership.protocol < _PROTOCOL_LIMIT
-        and all(isinstance(id, str) for id in (*outgoing, *ghosts))
-        # The outgoing voters may still include a placeholder voter that is no longer in `ghosts`.
-        and all(id in members or _is_ghost(id) for id in outgoing)
-        and all(map(_is_ghost, ghosts))
+        and all(isinstance(id, str) for id in (*outgoing, *placeholders))
+        # The outgoing voters may still include a placeholder voter that is no longer in `placeholders`.
+        and all(id in members or _is_placeholder(id) for id in outgoing)
+        and all(map(_is_placeholder, placeholders))
         and len(set(outgoing)) == len(outgoing)
-        and len(set(ghosts)) == len(ghosts)
+        and len(set(placeholders)) == len(placeholders)
         and any(member.voter for member in members.values())
         and not any(m.leaving and (m.voter or name not in outgoing) for name, m in members.items())
         # Members are sorted so that equal memberships have identical encodings.
@@ -211,7 +215,7 @@ def _is_whole(membership: Membership) -> bool:
     )
 
 
-def _is_ghost(id: str) -> bool:
+def _is_placeholder(id: str) -> bool:
     name, _, incarnation = id.partition(" ")
     return is_name(name) and len(incarnation) == 16 and set(incarnation) <= set("0123456789abcdef")
 

@@ -20,16 +20,16 @@ from coord.raft.membership import (
     PROMOTE,
     REPLACE,
     SHORT_NAME_BYTES,
-    Change,
+    MemberChange,
     MemberRecord,
     Membership,
-    ghost_name,
-    ghost_of,
     is_long,
+    placeholder_name,
+    placeholder_of,
 )
 from coord.raft.progress import REPLICATE, Progress
 from coord.raft.quorum import majority
-from coord.raft.state import State
+from coord.raft.state import RaftState
 
 #: Every membership is one entry, read and written whole, so its size is limited.
 MEMBERS_MAX = 99
@@ -54,13 +54,13 @@ class Verdict:
     again: bool = False
 
 
-def begin(core: State, change: Change) -> Verdict:
+def begin(core: RaftState, change: MemberChange) -> Verdict:
     """Append the first entry of `change` to the leader's log, or return the reason for rejecting the change."""
     leading = core.leading
     if leading is None:
         return Verdict(0, "not the leader", again=True)
     membership, index = core.membership, core.history.latest_index
-    if not core.leads_surely or leading.transfer_state is not None:
+    if not core.is_established_leader or leading.transfer_state is not None:
         # Until an entry of this term commits, other members may have a different membership in their logs (pitfall 22).
         return Verdict(0, "a leader change is in progress", again=True)
     if index > core.commit or membership.outgoing:
@@ -93,7 +93,7 @@ def begin(core: State, change: Change) -> Verdict:
     return Verdict(core.history.latest_index)
 
 
-def objection(membership: Membership, change: Change) -> str:
+def objection(membership: Membership, change: MemberChange) -> str:
     """Return the reason why `change` is invalid for `membership`, or "" if it is valid. Whether members are alive is
     not considered."""
     record = membership.members.get(change.name)
@@ -148,11 +148,11 @@ def too_new(membership: Membership, kind: str, name: str) -> str:
     return f"{what} needs protocol version 2, which is enabled once all members have run a release that supports it"
 
 
-def _keeps_vote(membership: Membership, change: Change) -> str:
+def _keeps_vote(membership: Membership, change: MemberChange) -> str:
     name, record = change.name, membership.members[change.name]
     if changed_by(membership, change) == membership or not (record.voter or record.promote or record.away):
         return f"{name!r} is already a learner"
-    if name in map(ghost_name, membership.ghosts):
+    if name in map(placeholder_name, membership.placeholders):
         return f"{name!r} is still catching up to replace a lost voter. Wait until it becomes a voter, or remove it"
     if record.voter and sum(member.voter for member in membership.members.values()) <= VOTERS_MIN:
         return f"demoting {name!r} would leave fewer than {VOTERS_MIN} voters. Add another member first"
@@ -161,7 +161,7 @@ def _keeps_vote(membership: Membership, change: Change) -> str:
     return ""
 
 
-def changed_by(membership: Membership, change: Change) -> Membership:
+def changed_by(membership: Membership, change: MemberChange) -> Membership:
     """Return the membership that results from the first step of `change`. This does not modify any state."""
     name, record = change.name, membership.members.get(change.name)
     if change.kind == ADD:
@@ -175,23 +175,31 @@ def changed_by(membership: Membership, change: Change) -> Membership:
     if change.kind == REPLACE:
         becomes = (record.voter or record.promote or record.away) and not change.learner
         fresh = MemberRecord(change.address or record.address, voter=False, promote=becomes)
-        ghosts = (*membership.ghosts, ghost_of(name, record.incarnation)) if record.voter else membership.ghosts
-        return replace(membership, ghosts=ghosts).with_record(name, fresh)
-    ghosts = tuple(ghost for ghost in membership.ghosts if ghost_name(ghost) != name)
-    if not record.voter and ghosts == membership.ghosts:
+        placeholders = (
+            (*membership.placeholders, placeholder_of(name, record.incarnation))
+            if record.voter
+            else membership.placeholders
+        )
+        return replace(membership, placeholders=placeholders).with_record(name, fresh)
+    placeholders = tuple(
+        placeholder for placeholder in membership.placeholders if placeholder_name(placeholder) != name
+    )
+    if not record.voter and placeholders == membership.placeholders:
         return membership.without(name)
     if record.voter:
         leaving = membership.with_record(name, replace(record, voter=False, promote=False, leaving=True))
     else:
         leaving = membership.without(name)
-    return replace(leaving, ghosts=ghosts, outgoing=membership.voters)
+    return replace(leaving, placeholders=placeholders, outgoing=membership.voters)
 
 
 def promoted(membership: Membership, name: str) -> Membership:
     """Return the joint membership that promotes the learner `name` and drops its placeholder voter, if any."""
     record = replace(membership.members[name], voter=True, promote=False)
-    ghosts = tuple(ghost for ghost in membership.ghosts if ghost_name(ghost) != name)
-    return replace(membership.with_record(name, record), ghosts=ghosts, outgoing=membership.voters)
+    placeholders = tuple(
+        placeholder for placeholder in membership.placeholders if placeholder_name(placeholder) != name
+    )
+    return replace(membership.with_record(name, record), placeholders=placeholders, outgoing=membership.voters)
 
 
 def settled(membership: Membership) -> Membership:
@@ -215,11 +223,11 @@ def under_way(membership: Membership) -> str:
 # Steps that the leader performs automatically.
 
 
-def advance(core: State, leading: LeaderState) -> None:
+def advance(core: RaftState, leading: LeaderState) -> None:
     """Perform the next step of the pending membership change, once the previous step has committed. The leader calls
     this after commits and on each heartbeat."""
     membership, index = core.membership, core.history.latest_index
-    if not core.leads_surely or index > core.commit or leading.transfer_state is not None:
+    if not core.is_established_leader or index > core.commit or leading.transfer_state is not None:
         return
     if membership.outgoing:
         core.append_membership(settled(membership))
@@ -233,7 +241,7 @@ def advance(core: State, leading: LeaderState) -> None:
                 return
 
 
-def note_address(core: State, now: float, name: str, incarnation: int, address: str) -> None:
+def note_address(core: RaftState, now: float, name: str, incarnation: int, address: str) -> None:
     """Append a membership entry with the new address of a member that has moved with its data directory.
 
     Does nothing unless this member is the leader and no other membership change is in progress.
@@ -243,12 +251,12 @@ def note_address(core: State, now: float, name: str, incarnation: int, address: 
         return
     moved = membership.with_record(name, replace(record, address=address))
     calm = core.history.latest_index <= core.commit and not membership.outgoing
-    if core.leads_surely and core.accepting and calm and fits(moved):
+    if core.is_established_leader and core.accepting and calm and fits(moved):
         core.begin(now)
         core.append_membership(moved)
 
 
-def drop_departed(core: State, leading: LeaderState) -> None:
+def drop_departed(core: RaftState, leading: LeaderState) -> None:
     """Stop replicating to removed members once they have been notified of their removal, or the notification has timed
     out."""
     index = core.history.latest_index
@@ -260,7 +268,7 @@ def drop_departed(core: State, leading: LeaderState) -> None:
                 leading.removed_members.pop(name, None)
 
 
-def note_catch_up(core: State, progress: Progress) -> None:
+def note_catch_up(core: RaftState, progress: Progress) -> None:
     """Update whether a follower has caught up. A catch-up round ends when the follower has every entry that existed
     when the round started. If that took less than an election timeout, the remaining entries will take no longer, so
     the follower will not delay commits."""
@@ -271,7 +279,7 @@ def note_catch_up(core: State, progress: Progress) -> None:
         progress.round_began, progress.round_target = core.now, core.log.last_index
 
 
-def _caught_up(core: State) -> list[str]:
+def _caught_up(core: RaftState) -> list[str]:
     """Return the learners that are ready for promotion: they have caught up, and their incarnations are committed."""
     found = []
     for name, record in core.membership.members.items():
@@ -285,7 +293,7 @@ def _caught_up(core: State) -> list[str]:
     return found
 
 
-def _resign(core: State) -> None:
+def _resign(core: RaftState) -> None:
     """Transfer leadership or step down, now that this leader's removal or demotion is complete (pitfall 28)."""
     if leadership_transfer.begin(core, None):
         if core.name in core.membership.members:
@@ -294,7 +302,7 @@ def _resign(core: State) -> None:
             core.become_follower(core.term, None, "removed from the group")
 
 
-def _answers(core: State, name: str, since: float) -> bool:
+def _answers(core: RaftState, name: str, since: float) -> bool:
     """Return whether `name` has responded to a message sent after `since`. A placeholder voter never responds."""
     if name == core.name:
         return True
@@ -303,14 +311,14 @@ def _answers(core: State, name: str, since: float) -> bool:
     return progress is not None and progress.acked_round > 0 and progress.contact >= since
 
 
-def _can_decide(core: State, membership: Membership, since: float) -> bool:
+def _can_decide(core: RaftState, membership: Membership, since: float) -> bool:
     """Return whether the voters that responded to messages sent after `since` form a quorum of `membership`."""
     return all(
         sum(_answers(core, name, since) for name in voters) >= majority(len(voters)) for voters in membership.quorums
     )
 
 
-def _too_few(core: State, membership: Membership, change: Change, since: float) -> str:
+def _too_few(core: RaftState, membership: Membership, change: MemberChange, since: float) -> str:
     silent = [name for name, record in membership.members.items() if record.voter and not _answers(core, name, since)]
     return (
         f"cannot {change.kind} {change.name!r}, because too few responsive voters would remain: "

@@ -1,4 +1,4 @@
-"""Changes to a member's durable state that are not on disk yet. `State` collects them into `Persist` commands."""
+"""Changes to a member's durable state that are not on disk yet. `RaftState` collects them into `Persist` commands."""
 
 from __future__ import annotations
 
@@ -26,5 +26,6 @@ class PendingWrites:
     saved: HardState
     #: Sequence number of the last `Persist`.
     seq: int = 0
-    #: Unconfirmed writes, oldest first, as (command, time issued minus `State.overslept`, log epoch, last log index).
+    #: Unconfirmed writes, oldest first, as (command, time issued minus `RaftState.overslept`, log epoch, last log
+    #: index).
     in_flight: deque[tuple[Persist, float, int, int]] = field(default_factory=deque)

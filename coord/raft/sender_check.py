@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from coord.raft import election, state
 from coord.raft.leader_state import LeaderState
-from coord.raft.membership import ANY, Membership, ghost_of
+from coord.raft.membership import ANY, Membership, placeholder_of
 from coord.raft.messages import (
     AppendResponse,
     HeartbeatResponse,
@@ -16,7 +16,7 @@ from coord.raft.messages import (
 from coord.raft.progress import Progress
 from coord.raft.quorum import majority
 from coord.raft.roles import LEADER
-from coord.raft.state import State
+from coord.raft.state import RaftState
 
 #: Responses required from a new member that already has entries. See `is_awaited`.
 _ANSWERS = 3
@@ -24,25 +24,25 @@ _ANSWERS = 3
 _REFUSAL_COUNTS = 4
 
 
-def known(core: State, sender: str, incarnation: int, message: Message) -> bool:
+def known(core: RaftState, sender: str, incarnation: int, message: Message) -> bool:
     """Return whether to handle this message. A sender that is not recognized under its name, for example after losing
     its disk, gets an `Unknown` response and is otherwise ignored."""
     if sender == core.name or incarnation == ANY:
         # Reject messages in this member's own name, or its vote could count before it is on disk (pitfall 2).
         return False
-    if core.membership.pinned.get(sender) == incarnation and not core.heard_as:
+    if core.membership.pinned.get(sender) == incarnation and not core.provisional_senders:
         return True
     expected = ANY
     if may_be := core.membership.has(sender, incarnation):
         expected = _expected(core, sender, incarnation, message)
         if expected == incarnation:
-            core.heard_as.pop(sender, None)
+            core.provisional_senders.pop(sender, None)
             return True
     # Only a committed replacement counts: a leader without that entry must be answered, or it could never truncate it.
-    replaced = ghost_of(sender, incarnation) in core.history.at(core.commit)[1].ghosts
+    replaced = placeholder_of(sender, incarnation) in core.history.at(core.commit)[1].placeholders
     if election.is_ahead(core, message) or _removed_as(core, sender) == incarnation:
         if not replaced:
-            core.heard_as[sender] = incarnation
+            core.provisional_senders[sender] = incarnation
         return True
     if (may_be and not expected) or _follows_for_another(core, sender, message):
         # The sender counts towards no quorum until it has proved its identity. If its data directory is an old one, the
@@ -53,13 +53,13 @@ def known(core: State, sender: str, incarnation: int, message: Message) -> bool:
     return False
 
 
-def _removed_as(core: State, name: str) -> int:
+def _removed_as(core: RaftState, name: str) -> int:
     """Return the incarnation of the removed member `name` if the leader has not notified it yet. Otherwise, return
     ANY."""
     return core.leading.removed_members.get(name, ANY) if core.leading is not None else ANY
 
 
-def _follows_for_another(core: State, sender: str, message: Message) -> bool:
+def _follows_for_another(core: RaftState, sender: str, message: Message) -> bool:
     """Return whether this leader has received a response from a replaced member that is still running at its
     replacement's address.
 
@@ -71,7 +71,7 @@ def _follows_for_another(core: State, sender: str, message: Message) -> bool:
     return awaited and core.role == LEADER and isinstance(message, AppendResponse | HeartbeatResponse)
 
 
-def _expected(core: State, sender: str, incarnation: int, message: Message) -> int:
+def _expected(core: RaftState, sender: str, incarnation: int, message: Message) -> int:
     """Return the incarnation of the member `sender`, or ANY if it is not known yet."""
     record = core.membership.members[sender]
     expected = record.incarnation or core.seen.get(sender, ANY)
@@ -91,7 +91,7 @@ def _expected(core: State, sender: str, incarnation: int, message: Message) -> i
     return core.seen.get(sender, ANY)
 
 
-def is_awaited(core: State, leading: LeaderState, sender: str, incarnation: int, message: Message) -> bool:
+def is_awaited(core: RaftState, leading: LeaderState, sender: str, incarnation: int, message: Message) -> bool:
     """Return whether the sender has proved that it is the newly added or replacement member named `sender`.
 
     The leader's decision is final once it is in the log. Old data directories may still use the name without knowing
@@ -122,7 +122,7 @@ def is_awaited(core: State, leading: LeaderState, sender: str, incarnation: int,
     return answers == _ANSWERS
 
 
-def why_not(core: State, sender: str, incarnation: int) -> str:
+def why_not(core: RaftState, sender: str, incarnation: int) -> str:
     """Return a user-facing explanation of why the sender is not accepted as a member."""
     record = core.membership.members.get(sender)
     if record is None:
@@ -140,14 +140,14 @@ def why_not(core: State, sender: str, incarnation: int) -> str:
     )
 
 
-def on_unknown(core: State, sender: str, message: Unknown) -> None:
+def on_unknown(core: RaftState, sender: str, message: Unknown) -> None:
     if core.removed and core.role == LEADER and message.term > core.term:
         # A new leader has been elected, and it does not respond to removed members.
         core.become_follower(core.term, None, "removed from the group, which has another leader")
     core.command(Refused(sender, message.reason))
 
 
-def refused_by(core: State, name: str, reason: str) -> None:
+def refused_by(core: RaftState, name: str, reason: str) -> None:
     """Record that member `name` has rejected this data directory, and halt once a majority of voters has rejected it.
 
     A majority means that this member was removed or replaced while it was out of contact. A single member that lags or
@@ -165,27 +165,27 @@ def refused_by(core: State, name: str, reason: str) -> None:
         )
 
 
-def incarnation_of(core: State, name: str) -> int:
+def incarnation_of(core: RaftState, name: str) -> int:
     """Return the incarnation to which messages for member `name` should be addressed.
 
     This is the incarnation in the membership, unless this member has accepted another sender with that name.
     """
-    if core.heard_as and (heard := stand_in(core, name)) is not None:
+    if core.provisional_senders and (heard := stand_in(core, name)) is not None:
         return heard
     record = core.membership.members.get(name)
     return record.incarnation if record is not None else _removed_as(core, name)
 
 
-def stand_in(core: State, name: str) -> int | None:
+def stand_in(core: RaftState, name: str) -> int | None:
     """Return the incarnation that is provisionally accepted as member `name`, or None.
 
     A sender that the membership does not list is accepted provisionally if its log may be ahead of this member's log. A
     leader always returns None, because its own log is authoritative and it must reach the member listed there.
     """
-    return None if core.role == LEADER else core.heard_as.get(name)
+    return None if core.role == LEADER else core.provisional_senders.get(name)
 
 
-def join(core: State, now: float, others: Membership) -> None:
+def join(core: RaftState, now: float, others: Membership) -> None:
     """Join the group whose other members are `others`. The log must be empty. This member later learns its own role
     from the log."""
     core.begin(now)
@@ -193,6 +193,6 @@ def join(core: State, now: float, others: Membership) -> None:
     core.become_follower(core.term, None, "taken into a group")
     core.history.reset(0, others)
     core.membership = others
-    core.seen, core.heard_as, core.lone = {}, {}, False
+    core.seen, core.provisional_senders, core.lone = {}, {}, False
     state.reset_timer(core)
     core.command(MembershipChange(others, 0, False))

@@ -7,7 +7,7 @@ from dataclasses import dataclass, fields
 
 
 @dataclass(slots=True, frozen=True, eq=False, repr=False)
-class Settings:
+class RaftSettings:
     heartbeat: float = 0.15
     #: The timeout is chosen at random from this range.
     election_timeout: tuple[float, float] = (1.5, 3.0)
@@ -38,7 +38,7 @@ class Settings:
     snapshot_bytes_per_second: int = 0
 
     @classmethod
-    def of(cls, options: object) -> Settings:
+    def of(cls, options: object) -> RaftSettings:
         """Create settings from the attributes of the same names in `options`."""
         names = {field.name for field in fields(cls)} - {"commit_pause", "append_pause"}
         return cls(**{name: getattr(options, name) for name in names})

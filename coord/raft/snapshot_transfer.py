@@ -23,7 +23,7 @@ from coord.raft.messages import (
     StoreSnapshot,
 )
 from coord.raft.progress import SNAPSHOT, Progress
-from coord.raft.state import State
+from coord.raft.state import RaftState
 from coord.raft.transfers import Pull
 
 #: Chunks sent per loop iteration. Each needs a disk read. Further requests wait for the next iteration.
@@ -36,7 +36,7 @@ _NEXT_TURN = 0.001
 _LOG_PER_SNAPSHOT = 4
 
 
-def offer(core: State, leading: LeaderState, name: str, progress: Progress) -> None:
+def offer(core: RaftState, leading: LeaderState, name: str, progress: Progress) -> None:
     """Offer a snapshot to member `name`, which needs entries that the leader has compacted.
 
     If the member is already pulling a snapshot that still exists, the same snapshot is offered again. A slow member
@@ -52,7 +52,7 @@ def offer(core: State, leading: LeaderState, name: str, progress: Progress) -> N
     core.send(name, SnapshotOffer(core.term, leading.rounds.newest, meta))
 
 
-def on_offer(core: State, sender: str, message: SnapshotOffer) -> None:
+def on_offer(core: RaftState, sender: str, message: SnapshotOffer) -> None:
     if not follower.follow(core, sender, message.term):
         if not core.halted:
             core.send(sender, AppendResponse(core.term, False, 0, 0))
@@ -80,7 +80,7 @@ def on_offer(core: State, sender: str, message: SnapshotOffer) -> None:
         _ask(core)
 
 
-def on_pull(core: State, sender: str, message: SnapshotPull) -> None:
+def on_pull(core: RaftState, sender: str, message: SnapshotPull) -> None:
     """Serve a snapshot request, regardless of either member's term. A snapshot contains committed state, which is the
     same in every term, and the receiver verifies all bytes before using them. `sender_check` has already verified that
     the sender is a member."""
@@ -111,7 +111,7 @@ def on_pull(core: State, sender: str, message: SnapshotPull) -> None:
         core.command(RenewSnapshot())
 
 
-def on_chunk(core: State, sender: str, message: SnapshotChunk) -> None:
+def on_chunk(core: RaftState, sender: str, message: SnapshotChunk) -> None:
     """Handle a snapshot chunk, which may come from any member and may arrive late."""
     pull = core.pull
     if pull is None or pull.storing or message.index != pull.meta.index or sender in pull.bad:
@@ -133,7 +133,7 @@ def on_chunk(core: State, sender: str, message: SnapshotChunk) -> None:
     core.command(StoreSnapshot(pull.meta, message.offset, message.data))
 
 
-def progressed(core: State, index: int, held: int) -> None:
+def progressed(core: RaftState, index: int, held: int) -> None:
     pull = core.pull
     if pull is None or pull.meta.index != index:
         return
@@ -148,7 +148,7 @@ def progressed(core: State, index: int, held: int) -> None:
         _ask(core)
 
 
-def unreadable(core: State, name: str, index: int) -> None:
+def unreadable(core: RaftState, name: str, index: int) -> None:
     """Stop offering the snapshot that `name` is pulling, because it is missing or unreadable on this member."""
     progress = core.progress_of(name)
     if progress is not None and progress.snapshot_index == index:
@@ -161,7 +161,7 @@ def unreadable(core: State, name: str, index: int) -> None:
         core.command(RenewSnapshot())
 
 
-def failed(core: State, index: int, *, doubted: bool) -> None:
+def failed(core: RaftState, index: int, *, doubted: bool) -> None:
     """Handle a failure to store a downloaded snapshot.
 
     `doubted` means that the snapshot is complete but does not match the offer. If all bytes came from one member, that
@@ -185,7 +185,7 @@ def failed(core: State, index: int, *, doubted: bool) -> None:
         _look_up(core, again)
 
 
-def install(core: State, meta: SnapshotMeta) -> None:
+def install(core: RaftState, meta: SnapshotMeta) -> None:
     """Replace the log with the durable snapshot, unless the log has caught up in the meantime."""
     if core.pull is not None and core.pull.meta.index <= meta.index:
         core.pull = None
@@ -201,7 +201,7 @@ def install(core: State, meta: SnapshotMeta) -> None:
         core.send_when_durable(core.leader, AppendResponse(core.term, True, meta.index, 0))
 
 
-def tick(core: State) -> None:
+def tick(core: RaftState) -> None:
     """Retry an overdue chunk request, repeat the offer to members that stopped pulling, and send queued chunks."""
     pull = core.pull
     if pull is not None and core.leader is not None and core.now >= pull.retry_at:
@@ -216,7 +216,7 @@ def tick(core: State) -> None:
                 offer(core, leading, name, progress)
 
 
-def due(core: State) -> float:
+def due(core: RaftState) -> float:
     """Return when `tick` must next be called for a snapshot transfer."""
     deadline = core.handouts.turn + _NEXT_TURN if core.handouts.waiting else float("inf")
     if core.pull is not None and core.leader is not None and not core.pull.storing:
@@ -224,7 +224,7 @@ def due(core: State) -> float:
     return deadline
 
 
-def wanted(core: State) -> bool:
+def wanted(core: RaftState) -> bool:
     """Return whether the leader should postpone taking a snapshot because a member is still downloading the latest
     snapshot."""
     leading, meta = core.leading, core.snapshot
@@ -235,7 +235,7 @@ def wanted(core: State) -> bool:
     return pulled and core.log.bytes_after(meta.index) < _LOG_PER_SNAPSHOT * meta.size
 
 
-def _kept(core: State, index: int) -> SnapshotMeta | None:
+def _kept(core: RaftState, index: int) -> SnapshotMeta | None:
     """Return the snapshot at `index`, if it is one of the two retained snapshots."""
     for meta in (core.snapshot, core.older_snapshot):
         if meta is not None and meta.index == index:
@@ -243,7 +243,7 @@ def _kept(core: State, index: int) -> SnapshotMeta | None:
     return None
 
 
-def _serve(core: State, name: str, message: SnapshotPull) -> None:
+def _serve(core: RaftState, name: str, message: SnapshotPull) -> None:
     """Send a chunk now, or queue it for a later loop iteration. At most one chunk is queued per member."""
     handouts = core.handouts
     if core.now > handouts.turn:
@@ -255,7 +255,7 @@ def _serve(core: State, name: str, message: SnapshotPull) -> None:
     core.command(SendSnapshot(name, message.index, message.offset))
 
 
-def _serve_waiting(core: State) -> None:
+def _serve_waiting(core: RaftState) -> None:
     handouts = core.handouts
     if handouts.waiting and core.now > handouts.turn:
         waiting, handouts.waiting = handouts.waiting, {}
@@ -263,18 +263,18 @@ def _serve_waiting(core: State) -> None:
             _serve(core, name, message)
 
 
-def _not_here(core: State, name: str, index: int, offset: int) -> None:
+def _not_here(core: RaftState, name: str, index: int, offset: int) -> None:
     """Send an empty chunk to member `name`, so that it immediately tries another source."""
     core.send(name, SnapshotChunk(core.term, index, offset, b""))
 
 
-def _look_up(core: State, pull: Pull) -> None:
+def _look_up(core: RaftState, pull: Pull) -> None:
     """Ask the driver how many bytes of this snapshot it has from an earlier download, by storing an empty chunk."""
     pull.storing = True
     core.command(StoreSnapshot(pull.meta, 0, b""))
 
 
-def _choose(core: State, pull: Pull) -> str:
+def _choose(core: RaftState, pull: Pull) -> str:
     """Return the member to pull from: the previous source if it still responds, then any other follower, then the
     leader. Return "" if there is none."""
     leader = core.leader or ""
@@ -287,7 +287,7 @@ def _choose(core: State, pull: Pull) -> str:
     return leader if leader not in pull.bad else ""
 
 
-def _ask(core: State) -> None:
+def _ask(core: RaftState) -> None:
     pull = core.pull
     assert pull is not None
     if pull.storing or core.leader is None or core.now < pull.retry_at:

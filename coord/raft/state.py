@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING
 
 from coord.raft.batch import COMMANDS, MEMBERSHIP, Batch, encode_entry, make_batch
 from coord.raft.election_state import ElectionState
+from coord.raft.initial_state import InitialState as InitialState
+from coord.raft.initial_state import history_of, log_of
 from coord.raft.leader_state import LeaderState
 from coord.raft.membership import ANY, MemberRecord, Membership, membership_in
 from coord.raft.messages import (
@@ -34,9 +36,7 @@ from coord.raft.progress import Progress
 from coord.raft.quorum import held_by_all
 from coord.raft.read_index import ForwardedReads
 from coord.raft.roles import ALLOWED, CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
-from coord.raft.settings import Settings
-from coord.raft.start import Start as Start
-from coord.raft.start import history_of, log_of
+from coord.raft.settings import RaftSettings
 from coord.raft.transfers import Handouts, Pull
 
 if TYPE_CHECKING:
@@ -46,19 +46,19 @@ if TYPE_CHECKING:
 _NANOSECONDS = 1_000_000_000
 
 
-def reset_timer(core: State) -> None:
+def reset_timer(core: RaftState) -> None:
     """Restart the election timer with a new random timeout (5.2)."""
     low, high = core.settings.election_timeout
     core.election.due = core.now + core.rng.uniform(low, high)
 
 
-def may_have_promised(core: State) -> bool:
+def may_have_promised(core: RaftState) -> bool:
     """Return whether this member may have granted a read lease to an earlier leader. Even a sole voter may have,
     because that leader may not know yet that it was removed (pitfall 33)."""
     return core.settings.lease_reads and core.history.electorate() != {core.name}
 
 
-class State:
+class RaftState:
     """One member's Raft state.
 
     Invariants: the term never decreases, a vote never changes within a term (pitfall 3), the commit index never
@@ -66,7 +66,7 @@ class State:
     """
 
     def __init__(
-        self, name: str, incarnation: int, settings: Settings, rng: random.Random, start: Start, now: float
+        self, name: str, incarnation: int, settings: RaftSettings, rng: random.Random, start: InitialState, now: float
     ) -> None:
         self.name = name
         self.incarnation = incarnation
@@ -124,7 +124,7 @@ class State:
         if not self.lone or may_have_promised(self):
             reset_timer(self)
 
-    def _restore(self, start: Start) -> None:
+    def _restore(self, start: InitialState) -> None:
         """Initialize the fields that are restored from disk."""
         self.damage = start.damage
         self.term = start.hard_state.term
@@ -157,7 +157,7 @@ class State:
         #: Incarnations of members as first received, until the log has them (pitfall 46).
         self.seen: dict[str, int] = {}
         #: Incarnations of senders that are accepted although the membership does not name them.
-        self.heard_as: dict[str, int] = {}
+        self.provisional_senders: dict[str, int] = {}
         #: Incarnation of the current message's sender.
         self.speaker = 0
         #: The newest protocol version that each member supports.
@@ -195,7 +195,7 @@ class State:
         )
 
     @property
-    def leads_surely(self) -> bool:
+    def is_established_leader(self) -> bool:
         """Whether this member is a leader that has committed an entry in its own term. Only then does `commit_bound`
         cover every committed entry."""
         leading = self.leading
@@ -240,7 +240,7 @@ class State:
         leading = self.leading
         if (
             leading is None
-            or not (self.settings.lease_reads and self.leads_surely)
+            or not (self.settings.lease_reads and self.is_established_leader)
             or leading.transfer_state is not None
         ):
             return -math.inf
@@ -481,7 +481,7 @@ class State:
             self.command(ReadFailed(failed))
 
 
-def came_into_force(core: State, before: Membership) -> None:
+def came_into_force(core: RaftState, before: Membership) -> None:
     """Update the state after the membership has changed through an append, a truncation or a snapshot. `before` is the
     previous membership."""
     core.membership = core.history.latest
@@ -494,7 +494,7 @@ def came_into_force(core: State, before: Membership) -> None:
             if leading is not None and not record.has_vote:
                 leading.awaited[name] = (ANY, leading.rounds.begin(core.now) - 1, 0)
         if record != old:
-            core.heard_as.pop(name, None)
+            core.provisional_senders.pop(name, None)
     if leading is None:
         return
     for name in core.others:
@@ -517,7 +517,7 @@ def _is_replaced(old: MemberRecord, record: MemberRecord) -> bool:
     return (old.address, old.has_vote) != (record.address, record.has_vote)
 
 
-def note_membership(core: State, index: int, membership: Membership) -> None:
+def note_membership(core: RaftState, index: int, membership: Membership) -> None:
     """Check whether a committed membership removes this member.
 
     A member that the membership excludes must stop, but only if it belonged to the group before. A new member also
@@ -536,7 +536,7 @@ def note_membership(core: State, index: int, membership: Membership) -> None:
         )
 
 
-def _names(membership: Membership, core: State) -> bool:
+def _names(membership: Membership, core: RaftState) -> bool:
     """Return whether `membership` lists this member with its own incarnation."""
     record = membership.members.get(core.name)
     return record is not None and record.incarnation == core.incarnation

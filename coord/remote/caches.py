@@ -22,7 +22,7 @@ from coord.remote.engine import Remote
 from coord.remote.queries import Query
 from coord.remote.subscriptions import BEGINNING, Mirror, Subscription
 from coord.system.threads import Highest
-from coord.wire.client_messages import OK, Answer
+from coord.wire.client_messages import OK, QueryResponse
 
 
 class Cache:
@@ -146,7 +146,7 @@ class Caches:
             self._is_asking = True
             self._remote.queries.add(Query("revision", (), self._on_revision, min_index=self._answered_at.value))
 
-    def _on_revision(self, answer: Answer | CoordError) -> None:
+    def _on_revision(self, answer: QueryResponse | CoordError) -> None:
         self._is_asking = False
         if isinstance(answer, CoordError) or answer.status != OK:
             return  # the doubt lasts until a change takes the copy past the index

@@ -17,7 +17,7 @@ from coord.system.logs import Log
 from coord.system.processes import Process
 from coord.system.threads import Highest
 from coord.transports.base import DENIED, DOWN, GONE, PeerEvent
-from coord.wire.client_codec import decode_from_home, encode
+from coord.wire.client_codec import decode_from_member, encode
 from coord.wire.client_messages import (
     ATTACHED,
     CLIENT,
@@ -27,12 +27,12 @@ from coord.wire.client_messages import (
     OK,
     PINGS,
     Alive,
-    Answer,
-    Ask,
     Busy,
     Bye,
     Declined,
     Hello,
+    QueryRequest,
+    QueryResponse,
     Renew,
     Renewed,
     RenewedWithAge,
@@ -194,7 +194,7 @@ class HomeConnection:
         self._pings[self._ping_number] = now
         if len(self._pings) > _PINGS_MAX:
             del self._pings[next(iter(self._pings))]
-        self.send(Ask(self._ping_number, "revision", min_index=self._home_revision))
+        self.send(QueryRequest(self._ping_number, "revision", min_index=self._home_revision))
 
     def _dial(self) -> None:
         home = [] if self.selector.home is None else [self.selector.home]
@@ -240,7 +240,7 @@ class HomeConnection:
         if address != selector.home and address not in selector.dialled:
             return None  # it was in flight from a member that this client has left
         try:
-            sender, message = decode_from_home(frame, self.identity)
+            sender, message = decode_from_member(frame, self.identity)
         except BadFrame as error:
             if error.reason != "cluster" or not self._change_group(address, frame):
                 self._on_bad_frame(address, error)
@@ -275,7 +275,7 @@ class HomeConnection:
         if address == selector.home or not number or not selector.may_change_group(address, number):
             return False
         try:
-            sender, message = decode_from_home(frame, unbound)
+            sender, message = decode_from_member(frame, unbound)
         except BadFrame:
             return False
         if type(message) is not Welcome or (message.group_hash, message.state) != (self._group_hash, ATTACHED):
@@ -371,7 +371,7 @@ class HomeConnection:
         if not self._home_is_behind():
             self.selector.stay(self._owner.now)
 
-    def take_ping_response(self, message: Answer) -> bool:
+    def take_ping_response(self, message: QueryResponse) -> bool:
         """Record the response to a ping. Return False if `message` answers a query instead."""
         sent_at = self._pings.pop(message.number, None)
         if sent_at is not None and message.status == OK:

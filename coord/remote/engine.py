@@ -31,28 +31,28 @@ from coord.remote.subscriptions import Subscriptions
 from coord.system.threads import Highest
 from coord.transports.base import UP, Arrival, PeerEvent
 from coord.wire.client_messages import (
-    ASK,
     BYTES,
     HELD,
     OVER,
+    QUERY,
     SUBMIT,
     WATCH,
-    Answer,
     Attach,
-    Attached,
+    AttachResponse,
     Busy,
     Bye,
-    Changes,
-    Leader,
-    LockNews,
+    CommandResults,
+    HolderUpdate,
+    LeaderUpdate,
     LockRow,
-    Outcomes,
+    LockUpdate,
+    QueryResponse,
     Renewed,
     RenewedWithAge,
     Replies,
-    Sighted,
     Submit,
     Taken,
+    WatchUpdate,
 )
 from coord.wire.frame import Identity
 
@@ -124,7 +124,7 @@ class Remote(Turn):
         self.subscriptions = Subscriptions(self.connection.send, self.seen.raise_to, max(1.0, options.keepalive))
 
         self._events: list[LockEvent] = []
-        self._parts: list[Attached] = []
+        self._parts: list[AttachResponse] = []
         self._parked: dict[int, Any] = {}
         #: The session that is attached at the member (0 if none), and when to resend Attach.
         self._attached_to = 0
@@ -252,14 +252,14 @@ class Remote(Turn):
     def _on_busy(self, message: Busy) -> None:
         self.shed_reason = message.reason
         until = self.now + self._pause * self._rng.uniform(0.5, 1.0)
-        if message.what == ASK:
+        if message.what == QUERY:
             self.queries.shed(message.number, until)
         elif message.what == WATCH:
             self.subscriptions.shed(message, self.now)
         elif message.what == SUBMIT or message.reason == BYTES:
             self._hold_until = until
 
-    def _on_leader(self, message: Leader) -> None:
+    def _on_leader(self, message: LeaderUpdate) -> None:
         self.connection.learn(message.name, message.members)
 
     def _on_taken(self, message: Taken) -> None:
@@ -278,7 +278,7 @@ class Remote(Turn):
         for sequence, reply in message.replies:
             self._settle(sequence, reply, sure=message.index <= known.complete)
 
-    def _on_news(self, message: LockNews) -> None:
+    def _on_news(self, message: LockUpdate) -> None:
         known = self.machine
         if message.session != known.session or message.index < known.news:
             return
@@ -296,7 +296,7 @@ class Remote(Turn):
                 known.locks.answered(request)
         self._tell_of_grants(message.locks)
 
-    def _on_outcomes(self, message: Outcomes) -> None:
+    def _on_outcomes(self, message: CommandResults) -> None:
         for part in message.parts():
             _HANDLERS[type(part)](self, part)
 
@@ -312,7 +312,7 @@ class Remote(Turn):
         if message.session == self.machine.session and (message.news > self.machine.news or not message.alive):
             self._attach()
 
-    def _on_answer(self, message: Answer) -> None:
+    def _on_answer(self, message: QueryResponse) -> None:
         if self.connection.take_ping_response(message):
             return
         question = self.queries.answered(message, self.now)
@@ -320,10 +320,10 @@ class Remote(Turn):
             self.seen.raise_to(message.index)
             self._answers.append((question.done, message))
 
-    def _on_changes(self, message: Changes) -> None:
+    def _on_changes(self, message: WatchUpdate) -> None:
         self.subscriptions.on_changes(message)
 
-    def _on_sighted(self, message: Sighted) -> None:
+    def _on_sighted(self, message: HolderUpdate) -> None:
         self.subscriptions.on_sighted(message, self.defer)
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -366,7 +366,7 @@ class Remote(Turn):
         self._attach_at = self.now + max(1.0, self.options.keepalive)
         self.connection.send(Attach(session, self.seen.value, wanted[: commands.WINDOW]))
 
-    def _on_attached(self, message: Attached) -> None:
+    def _on_attached(self, message: AttachResponse) -> None:
         if message.session != self.numbering.session:
             return
         parts = self._parts
@@ -379,7 +379,7 @@ class Remote(Turn):
             self._parts = []
             self._take_attached(message, parts)
 
-    def _take_attached(self, message: Attached, parts: list[Attached]) -> None:
+    def _take_attached(self, message: AttachResponse, parts: list[AttachResponse]) -> None:
         known, index = self.machine, message.index
         self.seen.raise_to(index)
         if message.state == OVER:
@@ -441,7 +441,7 @@ class Remote(Turn):
             if reply[0] == replies.WAITING and not sure:
                 locks.waits(sequence)
             elif reply[0] == replies.GRANTED and not sure and not locks.is_known(sequence):
-                # LockNews of the grant was sent before the reply, and is lost.
+                # LockUpdate of the grant was sent before the reply, and is lost.
                 self._parked[sequence] = reply
                 self._attach()
                 return
@@ -546,15 +546,15 @@ class Remote(Turn):
 
 _HANDLERS: dict[type[Any], Callable[[Remote, Any], None]] = {
     Busy: Remote._on_busy,
-    Leader: Remote._on_leader,
+    LeaderUpdate: Remote._on_leader,
     Taken: Remote._on_taken,
     Replies: Remote._on_replies,
-    Attached: Remote._on_attached,
-    LockNews: Remote._on_news,
-    Outcomes: Remote._on_outcomes,
+    AttachResponse: Remote._on_attached,
+    LockUpdate: Remote._on_news,
+    CommandResults: Remote._on_outcomes,
     Renewed: Remote._on_renewed,
     RenewedWithAge: Remote._on_renewed,
-    Answer: Remote._on_answer,
-    Changes: Remote._on_changes,
-    Sighted: Remote._on_sighted,
+    QueryResponse: Remote._on_answer,
+    WatchUpdate: Remote._on_changes,
+    HolderUpdate: Remote._on_sighted,
 }

@@ -13,7 +13,7 @@ from typing import Any
 
 from coord.errors import CoordError, OutcomeUnknown
 from coord.wire.client_codec import ARGUMENT_BYTES_MAX
-from coord.wire.client_messages import LATE, PATIENCE_MAX, Answer, Ask, LongAsk
+from coord.wire.client_messages import LATE, QUERY_TIMEOUT_MS_MAX, LongQueryRequest, QueryRequest, QueryResponse
 
 #: The maximum number of queries in flight. Further queries wait in a local queue.
 WINDOW = 64
@@ -35,8 +35,8 @@ class Query:
         expires_at: float = float("inf"),
         once: bool = False,
     ) -> None:
-        """Create a query. `done` is called once, on the loop thread, with an `Answer` or an exception. If `once` is
-        set, the query is never retried."""
+        """Create a query. `done` is called once, on the loop thread, with a `QueryResponse` or an exception. If `once`
+        is set, the query is never retried."""
         self.number = 0
         self.arguments = (question, arguments)
         self.done = done
@@ -48,10 +48,14 @@ class Query:
         self.sent: float | None = None
         self.abandoned = False
 
-    def message(self, now: float) -> Ask:
+    def message(self, now: float) -> QueryRequest:
         question, arguments = self.arguments
-        patience = min(PATIENCE_MAX, max(1, int(1000 * min(self.expires_at - now, PATIENCE_MAX))))
-        kind = LongAsk if any(type(one) is bytes and len(one) > ARGUMENT_BYTES_MAX for one in arguments) else Ask
+        patience = min(QUERY_TIMEOUT_MS_MAX, max(1, int(1000 * min(self.expires_at - now, QUERY_TIMEOUT_MS_MAX))))
+        kind = (
+            LongQueryRequest
+            if any(type(one) is bytes and len(one) > ARGUMENT_BYTES_MAX for one in arguments)
+            else QueryRequest
+        )
         return kind(self.number, question, arguments, self.linearizable, self.min_index, patience)
 
 
@@ -110,7 +114,7 @@ class Queries:
             question.sent = now
         return found
 
-    def answered(self, answer: Answer, now: float) -> Query | None:
+    def answered(self, answer: QueryResponse, now: float) -> Query | None:
         """Return the query that `answer` belongs to, or None if the query was abandoned or will be retried."""
         question = self._asked.get(answer.number)
         if question is None:

@@ -17,8 +17,15 @@ from coord.engine.proposals import Proposal
 from coord.machine import commands, replies
 from coord.remote.engine import Remote
 from coord.remote.queries import Query
-from coord.wire.client_codec import decode_from_home, encode
-from coord.wire.client_messages import LATE, SIDE_ENTRY_BYTES_MAX, Answer, Replies, SideAsk, SideSubmit
+from coord.wire.client_codec import decode_from_member, encode
+from coord.wire.client_messages import (
+    INLINE_ENTRY_BYTES_MAX,
+    LATE,
+    InlineQueryRequest,
+    InlineSubmit,
+    QueryResponse,
+    Replies,
+)
 from coord.wire.frame import BadFrame
 from coord.wire.version import active
 
@@ -36,7 +43,7 @@ def home_for(remote: Remote, call: Proposal | Query) -> str | None:
         fits = call.arguments[0] in _READS
     else:
         # The oldest open command overtakes no other.
-        is_plain = call.kind in _WRITES and len(call.entry) <= SIDE_ENTRY_BYTES_MAX
+        is_plain = call.kind in _WRITES and len(call.entry) <= INLINE_ENTRY_BYTES_MAX
         fits = is_plain and remote.session_open and remote.numbering.is_oldest(call)
     # The loop's thread is woken for a watch's changes anyway, and no call may run ahead of them.
     return remote.connection.address if fits and not _is_watched(call, remote.subscriptions.watched) else None
@@ -57,24 +64,25 @@ def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:
         call.number = next(remote.queries.numbers)
         ask = call.message(now)
         asked = ask.number, ask.question, ask.arguments, ask.linearizable, ask.min_index, ask.patience
-        return encode(remote.identity, "", SideAsk(*asked, remote.numbering.session))
+        return encode(remote.identity, "", InlineQueryRequest(*asked, remote.numbering.session))
     call.may_be_sent()
     remote.side_writes[call] = now
-    return encode(remote.identity, "", SideSubmit(call.session, call.entry))
+    return encode(remote.identity, "", InlineSubmit(call.session, call.entry))
 
 
 def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
     """Complete `call` from the response in `frame`, and return the result.
 
-    The result is the reply to a write or the `Answer` to a query. None means that the caller must use the general path.
+    The result is the reply to a write or the `QueryResponse` to a query. None means that the caller must use the
+    general path.
     """
     try:
-        message = decode_from_home(frame, remote.identity).message
+        message = decode_from_member(frame, remote.identity).message
     except BadFrame:
         return None
     if isinstance(call, Proposal):
         return _settle(remote, call, message) if type(message) is Replies else None
-    if type(message) is not Answer or message.number != call.number or message.status == LATE:
+    if type(message) is not QueryResponse or message.number != call.number or message.status == LATE:
         return None
     remote.seen.raise_to(message.index)
     return message

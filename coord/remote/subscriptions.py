@@ -18,25 +18,25 @@ from coord.engine.view import Sighting, sighting_of
 from coord.engine.watches import DELETE, PUT, Watch
 from coord.errors import Compacted, CoordError, IdentityError, QueueFull
 from coord.machine.config_store import ConfigStore
-from coord.machine.records import Change, Record, Row
+from coord.machine.records import KeyChange, KeyRecord, Row
 from coord.security.permissions import not_allowed
 from coord.wire.client_messages import (
     FORBIDDEN,
     WATCHES,
     WATCHES_MAX,
     Busy,
-    Changes,
+    HolderUpdate,
     KeyRow,
     Observe,
-    Place,
-    Seen,
-    Sighted,
     Unwatch,
+    WatchAck,
+    WatchPosition,
+    WatchRequest,
+    WatchUpdate,
 )
-from coord.wire.client_messages import Watch as WatchFrom
 
 #: The position of a new subscription that starts by receiving all current keys.
-BEGINNING: Place = (0, "", True)
+BEGINNING: WatchPosition = (0, "", True)
 
 
 class Sink(Protocol):
@@ -47,21 +47,21 @@ class Sink(Protocol):
         """Whether the changes still have a consumer."""
         ...
 
-    def begin(self, changes: list[Change], revision: int | None) -> None:
+    def begin(self, changes: list[KeyChange], revision: int | None) -> None:
         """Receive the initial keys as of `revision`.
 
         If the subscription starts at a past revision, `changes` is empty and `revision` is None.
         """
         ...
 
-    def changed(self, changes: list[Change], revision: int | None) -> None:
+    def changed(self, changes: list[KeyChange], revision: int | None) -> None:
         """Receive the next batch of changes, which is complete up to `revision`.
 
         `revision` is None if the batch ends partway through a revision.
         """
         ...
 
-    def jumped(self, changes: list[Change], revision: int) -> bool:
+    def jumped(self, changes: list[KeyChange], revision: int) -> bool:
         """Receive the net difference up to `revision`, without the intermediate changes.
 
         Return False to end the subscription if the sink needs every change.
@@ -78,7 +78,7 @@ class Subscription:
     the past, because the keys of that time are not known.
     """
 
-    def __init__(self, number: int, prefix: str, place: Place, sink: Sink) -> None:
+    def __init__(self, number: int, prefix: str, place: WatchPosition, sink: Sink) -> None:
         self.number = number
         self.prefix = prefix
         self.place = place
@@ -108,7 +108,7 @@ class Subscription:
         if self.known is not None:
             self.known = dict.fromkeys(self.known, -1)
 
-    def take(self, message: Changes) -> bool:
+    def take(self, message: WatchUpdate) -> bool:
         """Process a message from the attached member. Return False if the subscription has ended."""
         if not self._fits(message):
             return True
@@ -120,13 +120,13 @@ class Subscription:
         self._found.update((row[0], row) for row in message.rows)
         return self._take_all(message.upto[0]) if message.upto[1] == "" else True
 
-    def _fits(self, message: Changes) -> bool:
+    def _fits(self, message: WatchUpdate) -> bool:
         revision, _, resetting = self.place
         if message.reset and message.after[1] == "":
             return message.upto[0] > revision or (resetting and message.upto[0] == revision)
         return message.after == self.place
 
-    def _take_changes(self, message: Changes) -> bool:
+    def _take_changes(self, message: WatchUpdate) -> bool:
         changes = [_change(row) for row in message.rows]
         if self.known is not None:
             for change in changes:
@@ -147,7 +147,7 @@ class Subscription:
             self.sink.end(_compacted(self.prefix, revision))
             return False
         puts = [_change(row) for key, row in found.items() if known.get(key) != row[2]]
-        gone = [Change(DELETE, key, None, revision, True) for key in sorted(known) if key not in found]
+        gone = [KeyChange(DELETE, key, None, revision, True) for key in sorted(known) if key not in found]
         self.known = {key: row[2] for key, row in found.items()}
         changes = sorted(puts, key=lambda change: change.revision) + gone
         if self.ready:
@@ -184,18 +184,18 @@ class WatchSink:
         watch = self._find()
         return watch is not None and not watch.closed
 
-    def begin(self, changes: list[Change], revision: int | None) -> None:
+    def begin(self, changes: list[KeyChange], revision: int | None) -> None:
         watch = self._find()
         if watch is not None and self._initial:
             watch.put(changes, bounded=False)
         self._tell(None)
 
-    def changed(self, changes: list[Change], revision: int | None) -> None:
+    def changed(self, changes: list[KeyChange], revision: int | None) -> None:
         watch = self._find()
         if watch is not None and changes:
             watch.put(changes)
 
-    def jumped(self, changes: list[Change], revision: int) -> bool:
+    def jumped(self, changes: list[KeyChange], revision: int) -> bool:
         if not self._conflates:
             return False
         self.changed(changes, revision)
@@ -227,21 +227,21 @@ class Mirror:
         self.wanted = True
         self._changed = changed
         self._ended = ended
-        self._pending: dict[str, Change] = {}
+        self._pending: dict[str, KeyChange] = {}
         #: (revision, end) of keys that this client has renewed at a revision that the copy does not include yet.
         self._renewed: dict[str, tuple[int, int]] = {}
 
-    def begin(self, changes: list[Change], revision: int | None) -> None:
+    def begin(self, changes: list[KeyChange], revision: int | None) -> None:
         assert revision is not None, "a copy must start with the full set of keys"
         self.changed(changes, revision)
 
-    def changed(self, changes: list[Change], revision: int | None) -> None:
+    def changed(self, changes: list[KeyChange], revision: int | None) -> None:
         for change in changes:
             self._pending[change.key] = change
         if revision is not None:
             self._commit(revision)
 
-    def jumped(self, changes: list[Change], revision: int) -> bool:
+    def jumped(self, changes: list[KeyChange], revision: int) -> bool:
         self._pending = {}
         self.changed(changes, revision)
         return True
@@ -330,7 +330,7 @@ class Subscriptions:
 
     # -- subscribing and unsubscribing
 
-    def watch(self, prefix: str, place: Place, sink: Sink) -> Subscription | None:
+    def watch(self, prefix: str, place: WatchPosition, sink: Sink) -> Subscription | None:
         """Subscribe to the keys with `prefix`. If the client has stopped, notify the sink and return None."""
         if self._error is not None:
             sink.end(self._error)
@@ -404,7 +404,7 @@ class Subscriptions:
             if each.asked_at is None or now >= each.asked_at + self._retry_after:
                 each.asked_at = now
                 if isinstance(each, Subscription):
-                    self._say(WatchFrom(each.number, each.prefix, each.place))
+                    self._say(WatchRequest(each.number, each.prefix, each.place))
                 else:
                     self._say(Observe(each.number, each.name))
 
@@ -412,7 +412,7 @@ class Subscriptions:
         each.asked_at = float("inf")
         self._unanswered.pop(each.number, None)
 
-    def on_changes(self, message: Changes) -> None:
+    def on_changes(self, message: WatchUpdate) -> None:
         stream = self._streams.get(message.number)
         if stream is None:
             self._say(Unwatch(message.number))
@@ -424,15 +424,15 @@ class Subscriptions:
         if not stream.sink.wanted or not stream.take(message):
             self.drop(stream.number)
             return
-        self._say(Seen(stream.number, stream.place))
+        self._say(WatchAck(stream.number, stream.place))
 
-    def on_sighted(self, message: Sighted, defer: Callable[..., None]) -> None:
+    def on_sighted(self, message: HolderUpdate, defer: Callable[..., None]) -> None:
         observed = self._observed.get(message.number)
         if observed is None:
             self._say(Unwatch(message.number))
             return
         self._answered(observed)
-        self._say(Seen(message.number, (max(message.index, observed.index), "", False)))
+        self._say(WatchAck(message.number, (max(message.index, observed.index), "", False)))
         if observed.ready and message.index <= observed.index:
             return
         observed.ready, observed.index = True, message.index
@@ -476,11 +476,11 @@ class Subscriptions:
             each.ended(error)
 
 
-def _change(row: KeyRow) -> Change:
+def _change(row: KeyRow) -> KeyChange:
     key, value, revision, created, version, session, expires_at = row
     if value is None:
-        return Change(DELETE, key, None, revision, False)
-    return Change(PUT, key, Record(value, revision, created, version, session, expires_at, 0), revision, False)
+        return KeyChange(DELETE, key, None, revision, False)
+    return KeyChange(PUT, key, KeyRecord(value, revision, created, version, session, expires_at, 0), revision, False)
 
 
 def _compacted(prefix: str, revision: int) -> Compacted:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import zlib
 
 from coord.errors import StorageError
-from coord.raft.founding import PLEDGE_BYTES_MAX, Pledge, read_pledge
+from coord.raft.bootstrap import RECORD_BYTES_MAX, BootstrapRecord, read_bootstrap_record
 from coord.storage.directory import DataDirectory
 
 BOOTSTRAP_FILE = "pledge"
@@ -16,25 +16,25 @@ _MAGIC = b"coordpl1"
 _HEADER_BYTES = len(_MAGIC) + 4
 
 
-def load_bootstrap_record(directory: DataDirectory) -> Pledge:
+def load_bootstrap_record(directory: DataDirectory) -> BootstrapRecord:
     """Return the bootstrap record, which is empty if the file is missing. Raises StorageError for a damaged file."""
     try:
-        data = directory.files.read(f"{directory.path}/{BOOTSTRAP_FILE}", 0, _HEADER_BYTES + PLEDGE_BYTES_MAX)
+        data = directory.files.read(f"{directory.path}/{BOOTSTRAP_FILE}", 0, _HEADER_BYTES + RECORD_BYTES_MAX)
         if data != _framed(data[_HEADER_BYTES:]):
             raise ValueError("the file's checksum does not match")
-        return read_pledge(data[_HEADER_BYTES:])
+        return read_bootstrap_record(data[_HEADER_BYTES:])
     except FileNotFoundError:
-        return Pledge()
+        return BootstrapRecord()
     except (OSError, ValueError) as error:
         if directory.group_number:
-            return Pledge()  # the group is already bootstrapped, so the record no longer matters
+            return BootstrapRecord()  # the group is already bootstrapped, so the record no longer matters
         raise StorageError(
             f"The file {BOOTSTRAP_FILE!r} in data_dir {directory.path!r} is damaged or unreadable: {error}. Nothing "
             "was changed. The directory contains no data yet, so empty it and start again."
         ) from error
 
 
-def save_bootstrap_record(directory: DataDirectory, pledge: Pledge) -> None:
+def save_bootstrap_record(directory: DataDirectory, pledge: BootstrapRecord) -> None:
     """Store the bootstrap record durably. Blocks on disk I/O and may raise OSError."""
     directory.write(BOOTSTRAP_FILE, _framed(pledge.encode()))
 

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Any
 
 from coord.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch
-from coord.raft.log import Log
-from coord.raft.membership import MemberRecord, Membership, ghost_name
+from coord.raft.log import RaftLog
+from coord.raft.membership import MemberRecord, Membership, placeholder_name
 from coord.raft.messages import (
     Append,
     AppendResponse,
@@ -49,12 +49,12 @@ from coord.raft.messages import (
 )
 from coord.raft.progress import PROBE, REPLICATE, Progress
 from coord.raft.roles import LEADER
-from coord.raft.state import State
+from coord.raft.state import RaftState
 from coord.wire.peer_messages import (
     AnyMessage,
+    BootstrapMessage,
     ChangeRequest,
     ChangeResponse,
-    Founding,
     IndexedKeepaliveResponse,
     Introduction,
     Keepalive,
@@ -78,7 +78,7 @@ def describe_batch(batch: Batch) -> str:
     return f"{span}/{batch.term}{_KINDS[batch.kind]}"
 
 
-def describe_log(log: Log) -> str:
+def describe_log(log: RaftLog) -> str:
     """Describe the whole log, including the last durable index if some entries are not durable yet."""
     start = [] if log.base == 0 else [f"(from {log.base}/{'?' if log.base_term is None else log.base_term})"]
     batches = [describe_batch(batch) for batch in log.between(log.first_index, log.last_index)]
@@ -88,7 +88,7 @@ def describe_log(log: Log) -> str:
 
 def describe_membership(membership: Membership) -> str:
     members = [name + _describe_status(member) for name, member in membership.members.items()]
-    places = [f"the place of {ghost_name(ghost)}" for ghost in membership.ghosts]
+    places = [f"the place of {placeholder_name(ghost)}" for ghost in membership.placeholders]
     text = ", ".join([*members, *places])
     if membership.outgoing:
         text += f"; outgoing voters {', '.join(membership.outgoing)}"
@@ -114,7 +114,7 @@ def describe_progress(progress: Progress) -> str:
     return text + (" disk-slow" if progress.disk_slow else "")
 
 
-def describe_core(core: State) -> str:
+def describe_core(core: RaftState) -> str:
     """Describe a member's name, role, leader and log position in one line."""
     text = f"{core.name} {core.role} term {core.term}"
     if core.role != LEADER and core.leader is not None:
@@ -222,7 +222,7 @@ _MESSAGES: dict[type, Callable[[Any], str]] = {
     Unknown: lambda m: m.reason,
     Seek: lambda m: f"seed {m.seed} from {m.address}",
     SeekResponse: lambda m: f"seed {m.seed} standing {m.standing} {m.text}",
-    Founding: lambda m: f"promised {m.pledge.promised} accepted {m.pledge.accepted}",
+    BootstrapMessage: lambda m: f"promised {m.pledge.promised} accepted {m.pledge.accepted}",
     Introduction: lambda m: f"at {m.address}",
     MemberAlive: lambda m: f"session {m.session:x} in process {m.pid}",
     PaxosMessages: lambda m: f"{len(m.body)} bytes",

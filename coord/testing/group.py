@@ -445,7 +445,7 @@ class Group:
         """Return whether there is a leader that can reach a majority, and that every reachable member follows. Store
         the leader's name as a side effect."""
         awake = self._unpaused()
-        leading = [name for name in awake if self._core(name).leads_surely]
+        leading = [name for name in awake if self._core(name).is_established_leader]
         if not leading:
             return False
         leader = max(leading, key=lambda name: self._core(name).term)
@@ -527,7 +527,7 @@ def _options(
 
 
 def _leads(replica: Replica) -> bool:
-    return replica.failure is None and replica.core.leads_surely
+    return replica.failure is None and replica.core.is_established_leader
 
 
 def _has_applied_or_resigned(replica: Replica, index: int) -> bool:

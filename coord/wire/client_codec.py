@@ -29,52 +29,52 @@ from coord.machine.replies import is_reply
 from coord.machine.values import pack
 from coord.raft.membership import ANY, NAME_BYTES_MAX
 from coord.wire.client_messages import (
-    ASK,
     CLIENT,
     FRAME,
     GONE,
     HELD,
+    INLINE_ENTRY_BYTES_MAX,
     OPEN,
     OVER,
-    PATIENCE_MAX,
+    QUERY,
+    QUERY_TIMEOUT_MS_MAX,
     REASON_BYTES_MAX,
     REASONS,
     REFERRALS_MAX,
     ROWS_MAX,
-    SIDE_ENTRY_BYTES_MAX,
     STATUSES,
     SUBMIT,
     WAITING,
     WATCH,
     WELCOMES,
     Alive,
-    Answer,
-    Ask,
     Attach,
-    Attached,
+    AttachResponse,
     Busy,
     Bye,
-    Changes,
     ClientMessage,
+    CommandResults,
     Declined,
     Hello,
-    Leader,
-    LockNews,
-    LongAsk,
+    HolderUpdate,
+    InlineQueryRequest,
+    InlineSubmit,
+    LeaderUpdate,
+    LockUpdate,
+    LongQueryRequest,
     Observe,
-    Outcomes,
+    QueryRequest,
+    QueryResponse,
     Renew,
     Renewed,
     RenewedWithAge,
     Replies,
-    Seen,
-    SideAsk,
-    SideSubmit,
-    Sighted,
     Submit,
     Taken,
     Unwatch,
-    Watch,
+    WatchAck,
+    WatchRequest,
+    WatchUpdate,
     Welcome,
 )
 from coord.wire.frame import (
@@ -102,7 +102,7 @@ UNSIGNED_MAX = (1 << 64) - 1
 SIGNED_MAX = NUMBER_LIMIT - 1
 #: The maximum length of a member's address.
 ADDRESS_BYTES_MAX = 300
-QUESTION_BYTES_MAX = 32
+QUERY_NAME_BYTES_MAX = 32
 #: The maximum number of arguments of a query. Each can be as long as a key, which is enough for any address.
 ARGUMENTS_MAX = 16
 ARGUMENT_BYTES_MAX = KEY_BYTES_MAX
@@ -117,7 +117,7 @@ _PLAIN_BYTES_MAX = ARGUMENTS_MAX * ARGUMENT_BYTES_MAX + 1024
 _HARMLESS_BYTES = 256
 
 
-class Envelope(NamedTuple):
+class ClientEnvelope(NamedTuple):
     """A decoded message and its sender."""
 
     sender: Identity
@@ -225,7 +225,7 @@ def _long_arguments(field: Any) -> Any:
 
 
 def _plain(field: Any, depth: int = 0) -> Any:
-    """Validate the value of an `Answer`, which may contain only scalars and arrays of limited depth."""
+    """Validate the value of a `QueryResponse`, which may contain only scalars and arrays of limited depth."""
     if type(field) is tuple and depth < _DEPTH_MAX:
         for part in field:
             _plain(part, depth + 1)
@@ -247,8 +247,8 @@ _session = _number(UNSIGNED_MAX, 1)
 _key_or_none = _text(KEY_BYTES_MAX, 0)
 _name = _text(NAME_BYTES_MAX)
 _lock_name = _text(LOCK_NAME_BYTES_MAX)
-_ask = _count, _text(QUESTION_BYTES_MAX), _arguments, _flag, _count, _number(PATIENCE_MAX)
-_place = _row(_count, _key_or_none, _flag)
+_query_fields = _count, _text(QUERY_NAME_BYTES_MAX), _arguments, _flag, _count, _number(QUERY_TIMEOUT_MS_MAX)
+_position = _row(_count, _key_or_none, _flag)
 _members = _list(_row(_name, _text(ADDRESS_BYTES_MAX, 0), _flag))
 _replies = _list(_row(_count, _reply))
 _locks = _list(_row(_id, _one_of(HELD, WAITING, GONE), _count, _count, _flag))
@@ -261,7 +261,7 @@ _holder = _optional(_row(_text(OWNER_BYTES_MAX), _count, _bytes(LOCK_VALUE_BYTES
 
 
 @dataclass(slots=True, frozen=True, eq=False, repr=False)
-class _Kind:
+class _ClientKind:
     number: int
     build: Callable[..., ClientMessage]
     #: All of the message's fields, as one tuple.
@@ -269,7 +269,7 @@ class _Kind:
     readers: tuple[_Read, ...]
 
 
-def _kind(number: int, message: type[Any], *readers: _Read) -> _Kind:
+def _kind(number: int, message: type[Any], *readers: _Read) -> _ClientKind:
     names = [field.name for field in fields(message)]
     assert len(names) == len(readers), message
     assert _FIRST_KIND <= number <= _LAST_KIND, number
@@ -278,11 +278,11 @@ def _kind(number: int, message: type[Any], *readers: _Read) -> _Kind:
         return tuple([getattr(value, name) for name in names])
 
     # attrgetter returns a tuple only for two or more names.
-    return _Kind(number, message, attrgetter(*names) if len(names) > 1 else values, readers)
+    return _ClientKind(number, message, attrgetter(*names) if len(names) > 1 else values, readers)
 
 
 #: Kind numbers are permanent. A new message must use a new number.
-_FROM_CLIENT: dict[int, _Kind] = {
+_FROM_CLIENT: dict[int, _ClientKind] = {
     kind.number: kind
     for kind in (
         _kind(32, Hello, _unsigned, _one_of(CLIENT)),
@@ -290,18 +290,27 @@ _FROM_CLIENT: dict[int, _Kind] = {
         _kind(34, Submit, _unsigned, _count, _list(_bytes())),
         _kind(35, Attach, _session, _count, _list(_count)),
         _kind(36, Renew, _session, _count),
-        _kind(37, Ask, *_ask),
-        _kind(38, Watch, _count, _key_or_none, _place),
+        _kind(37, QueryRequest, *_query_fields),
+        _kind(38, WatchRequest, _count, _key_or_none, _position),
         _kind(39, Observe, _count, _lock_name),
-        _kind(40, Seen, _count, _place),
+        _kind(40, WatchAck, _count, _position),
         _kind(41, Unwatch, _count),
         _kind(42, Alive, _text(128), _count, _count),
-        _kind(43, LongAsk, _count, _text(QUESTION_BYTES_MAX), _long_arguments, _flag, _count, _number(PATIENCE_MAX)),
-        _kind(44, SideSubmit, _session, _bytes(SIDE_ENTRY_BYTES_MAX)),
-        _kind(45, SideAsk, *_ask, _session),
+        _kind(
+            43,
+            LongQueryRequest,
+            _count,
+            _text(QUERY_NAME_BYTES_MAX),
+            _long_arguments,
+            _flag,
+            _count,
+            _number(QUERY_TIMEOUT_MS_MAX),
+        ),
+        _kind(44, InlineSubmit, _session, _bytes(INLINE_ENTRY_BYTES_MAX)),
+        _kind(45, InlineQueryRequest, *_query_fields, _session),
     )
 }
-_FROM_HOME: dict[int, _Kind] = {
+_FROM_MEMBER: dict[int, _ClientKind] = {
     kind.number: kind
     for kind in (
         _kind(
@@ -310,18 +319,18 @@ _FROM_HOME: dict[int, _Kind] = {
             *(_unsigned, _one_of(*WELCOMES), _text(NAME_BYTES_MAX, 0), _count, _members),
             *(_number(255, 1), _settings, _count),
         ),
-        _kind(65, Leader, _text(NAME_BYTES_MAX, 0), _count, _members),
+        _kind(65, LeaderUpdate, _text(NAME_BYTES_MAX, 0), _count, _members),
         _kind(66, Taken, _unsigned, _count, _flag),
         _kind(67, Replies, _session, _count, _replies),
-        _kind(68, Attached, _session, _count, _one_of(OPEN, OVER), _replies, _locks, _count, _flag),
-        _kind(69, LockNews, _session, _count, _count, _locks),
+        _kind(68, AttachResponse, _session, _count, _one_of(OPEN, OVER), _replies, _locks, _count, _flag),
+        _kind(69, LockUpdate, _session, _count, _count, _locks),
         _kind(70, Renewed, _session, _count, _flag, _count, _count),
-        _kind(71, Answer, _count, _count, _one_of(*STATUSES), _plain),
-        _kind(72, Changes, _count, _place, _place, _keys),
-        _kind(73, Sighted, _count, _count, _holder),
-        _kind(74, Busy, _one_of(FRAME, SUBMIT, ASK, WATCH), _unsigned, _one_of(*REASONS)),
+        _kind(71, QueryResponse, _count, _count, _one_of(*STATUSES), _plain),
+        _kind(72, WatchUpdate, _count, _position, _position, _keys),
+        _kind(73, HolderUpdate, _count, _count, _holder),
+        _kind(74, Busy, _one_of(FRAME, SUBMIT, QUERY, WATCH), _unsigned, _one_of(*REASONS)),
         _kind(75, RenewedWithAge, _session, _count, _flag, _count, _count, _count),
-        _kind(76, Outcomes, _session, _count, _count, _locks, _replies, _unsigned, _count),
+        _kind(76, CommandResults, _session, _count, _count, _locks, _replies, _unsigned, _count),
         _kind(
             77,
             Declined,
@@ -329,13 +338,13 @@ _FROM_HOME: dict[int, _Kind] = {
         ),
     )
 }
-_KIND_OF: dict[type[Any], _Kind] = {
+_KIND_OF: dict[type[Any], _ClientKind] = {
     kind.build: kind  # type: ignore[misc]
-    for kind in (*_FROM_CLIENT.values(), *_FROM_HOME.values())
+    for kind in (*_FROM_CLIENT.values(), *_FROM_MEMBER.values())
 }
 SUBMIT_KIND = _KIND_OF[Submit].number
-SIDE_SUBMIT_KIND = _KIND_OF[SideSubmit].number
-_LONG_ASK_KIND = _KIND_OF[LongAsk].number
+INLINE_SUBMIT_KIND = _KIND_OF[InlineSubmit].number
+_LONG_QUERY_KIND = _KIND_OF[LongQueryRequest].number
 HELLO_KIND = _KIND_OF[Hello].number
 _DECLINED_KIND = _KIND_OF[Declined].number
 #: Messages whose last field is a long list of plain values.
@@ -383,28 +392,28 @@ def encode(
     return b"".join((PREAMBLES[version], CRC.pack(zlib.crc32(summed, PREAMBLE_CRCS[version])), summed))
 
 
-def decode_from_client(frame: bytes, receiver: Identity) -> Envelope:
+def decode_from_client(frame: bytes, receiver: Identity) -> ClientEnvelope:
     """Decode a client's frame for the member `receiver`. Only a Hello may have a fingerprint of 0.
 
     Raises BadFrame, and never another error, if the frame is damaged, invalid or addressed to another recipient.
     """
-    if len(frame) > MESSAGE_BYTES_MAX and kind_number(frame) not in (SUBMIT_KIND, _LONG_ASK_KIND):
+    if len(frame) > MESSAGE_BYTES_MAX and kind_number(frame) not in (SUBMIT_KIND, _LONG_QUERY_KIND):
         raise BadFrame("length", f"the frame is too long ({len(frame)} bytes) for a message without commands")
-    return _decode(frame, receiver, from_home=False)
+    return _decode(frame, receiver, from_member=False)
 
 
-def decode_from_home(frame: bytes, receiver: Identity) -> Envelope:
+def decode_from_member(frame: bytes, receiver: Identity) -> ClientEnvelope:
     """Decode a member's frame for the client `receiver`, with the same errors as `decode_from_client`. Before the first
     Welcome, `receiver.fingerprint` is 0 and frames of any group are accepted."""
-    return _decode(frame, receiver, from_home=True)
+    return _decode(frame, receiver, from_member=True)
 
 
-def _decode(frame: bytes, receiver: Identity, *, from_home: bool) -> Envelope:
+def _decode(frame: bytes, receiver: Identity, *, from_member: bool) -> ClientEnvelope:
     header = read_header(frame, receiver.speaks)
     view = memoryview(frame)
     if zlib.crc32(view[CRC_END:], PREAMBLE_CRCS[header.version]) != CRC.unpack_from(frame, CRC_START)[0]:
         raise BadFrame("checksum", "the checksum does not match the frame's contents")
-    kind = _check_header(header, receiver, from_home)
+    kind = _check_header(header, receiver, from_member)
     try:
         values = _unpack(view[header.body :], kind)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
@@ -415,14 +424,14 @@ def _decode(frame: bytes, receiver: Identity, *, from_home: bool) -> Envelope:
         message = kind.build(*[read(value) for read, value in zip(kind.readers, values, strict=True)])
     except ValueError as error:
         raise BadFrame("field", f"invalid message of kind {kind.number}: {error}") from error
-    return Envelope(header.sender, message)
+    return ClientEnvelope(header.sender, message)
 
 
 @lru_cache(HEADERS_KEPT)
-def _check_header(header: Header, receiver: Identity, from_home: bool) -> _Kind:
+def _check_header(header: Header, receiver: Identity, from_member: bool) -> _ClientKind:
     """Return the kind of the message. Raises BadFrame unless `receiver` accepts a frame with this header."""
     version, number, sender, recipient, recipient_incarnation, term, _ = header
-    kind = (_FROM_HOME if from_home else _FROM_CLIENT).get(number)
+    kind = (_FROM_MEMBER if from_member else _FROM_CLIENT).get(number)
     if kind is None:
         raise BadFrame("kind", f"message kind {number} is not valid in this direction")
     if not is_sender(sender.name) or sender.incarnation == ANY:
@@ -443,14 +452,14 @@ def _check_header(header: Header, receiver: Identity, from_home: bool) -> _Kind:
     return kind
 
 
-def _unpack(body: memoryview, kind: _Kind) -> Any:
-    if kind.number in _FROM_HOME:  # a member is trusted
+def _unpack(body: memoryview, kind: _ClientKind) -> Any:
+    if kind.number in _FROM_MEMBER:  # a member is trusted
         longest = ROWS_MAX
     elif kind.number in _LONG:
         if len(body) > _HARMLESS_BYTES:
             return _unpack_long(body, len(kind.readers))
         longest = ROWS_MAX
-    elif len(body) > _PLAIN_BYTES_MAX + MESSAGE_BYTES_MAX * (kind.number in (_LONG_ASK_KIND, SIDE_SUBMIT_KIND)):
+    elif len(body) > _PLAIN_BYTES_MAX + MESSAGE_BYTES_MAX * (kind.number in (_LONG_QUERY_KIND, INLINE_SUBMIT_KIND)):
         raise ValueError(f"the body is too long ({len(body)} bytes) for this kind of message")
     else:
         longest = ARGUMENTS_MAX

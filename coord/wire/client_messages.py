@@ -7,14 +7,14 @@ Any message can be lost, duplicated or reordered, and both sides must tolerate t
 - Commands: Submit and Taken work like Propose and ProposeResponse between a follower and its leader. Entries are
   accepted in order, without gaps, and are resent until accepted. The member pushes Replies once it has applied a
   command. The client requests a missing reply, or any other missed update, with Attach, which is idempotent.
-- Lock updates: the member pushes LockNews. The client detects a lost update from `after` in the next update, or from
+- Lock updates: the member pushes LockUpdate. The client detects a lost update from `after` in the next update, or from
   `Renewed.news`, and then fetches the current state with Attach.
-- Queries: the client resends an unanswered Ask with the same number.
-- Inline calls: SideSubmit and SideAsk use a second connection, which needs no Hello, and are answered on it. After Busy
-  or a timeout, the client resends the request as Submit or Ask.
-- Watches: each Changes has a start and an end position. The client accepts it only if it starts at the client's current
-  position, and acknowledges its new position with Seen. The member continues from that position, and rewinds to it if
-  no further Seen arrives.
+- Queries: the client resends an unanswered QueryRequest with the same number.
+- Inline calls: InlineSubmit and InlineQueryRequest use a second connection, which needs no Hello, and are answered on
+  it. After Busy or a timeout, the client resends the request as Submit or QueryRequest.
+- Watches: each WatchUpdate has a start and an end position. The client accepts it only if it starts at the client's
+  current position, and acknowledges its new position with WatchAck. The member continues from that position, and
+  rewinds to it if no further WatchAck arrives.
 
 A member can therefore lose all of its state for a client. To move to another member, the client sends Hello and Attach,
 starts a new stream, and restarts its watches from their current positions.
@@ -41,15 +41,16 @@ CLIENT_NAME_BYTES_MAX = 63 - 1 - INSTANCE_DIGITS
 ROWS_MAX = WINDOW
 #: No more rows are added to a message of this size. The last row can exceed it, up to `max_frame_bytes` per frame.
 PAGE_BYTES = 128 << 10
-#: The longest entry of a SideSubmit.
-SIDE_ENTRY_BYTES_MAX = 16 << 10
+#: The longest entry of an InlineSubmit.
+INLINE_ENTRY_BYTES_MAX = 16 << 10
 #: The longest `Declined.reason`, and the most `Declined.addresses`.
 REASON_BYTES_MAX, REFERRALS_MAX = 4096, 32
 #: The most watches and observations of one client.
 WATCHES_MAX = 1024
-#: The maximum query timeout (`Ask.patience`), in milliseconds.
-PATIENCE_MAX = 600_000
-#: An Ask for "revision" with a number above this is a ping. Its `min_index` is the revision in the last answer to one.
+#: The maximum query timeout (`QueryRequest.patience`), in milliseconds.
+QUERY_TIMEOUT_MS_MAX = 600_000
+#: A QueryRequest for "revision" with a number above this is a ping. Its `min_index` is the revision in the last answer
+#: to one.
 PINGS = 1 << 62
 
 #: The only valid value of `Hello.wants`.
@@ -59,43 +60,43 @@ CLIENT = "client"
 ATTACHED, FULL, OTHER_GROUP = "client", "full", "other"
 WELCOMES = (ATTACHED, FULL, OTHER_GROUP)
 
-#: `Attached.state`. OVER: the session is not open as of `index`; if it ever was, it has ended.
+#: `AttachResponse.state`. OVER: the session is not open as of `index`; if it ever was, it has ended.
 OPEN, OVER = "open", "over"
 #: State of a request in a lock row.
 HELD, WAITING, GONE = "held", "waiting", "gone"
 
-#: `Answer.status`. LATE: the query timed out. COMPACTED: the state at that revision is no longer available, so start
-#: again without a revision. NOT_LEADER: only the leader can do that; `value` is its name, or "" if unknown.
+#: `QueryResponse.status`. LATE: the query timed out. COMPACTED: the state at that revision is no longer available, so
+#: start again without a revision. NOT_LEADER: only the leader can do that; `value` is its name, or "" if unknown.
 #: REFUSED: `value` is the reason. UNSUPPORTED: this member's release does not support the query. DENIED: this client
 #: lacks permission; `value` describes the denied action.
 OK, LATE, COMPACTED, NOT_LEADER, REFUSED, UNSUPPORTED = "ok", "late", "compacted", "leader", "refused", "unsupported"
 DENIED = "denied"
 STATUSES = (OK, LATE, COMPACTED, NOT_LEADER, REFUSED, UNSUPPORTED, DENIED)
 
-#: Values of `Busy.what`. `Busy.number` is 0 for FRAME, the stream for SUBMIT, the number of the Ask for ASK, and the
-#: number of the Watch or Observe for WATCH.
-FRAME, SUBMIT, ASK, WATCH = "frame", "submit", "ask", "watch"
+#: Values of `Busy.what`. `Busy.number` is 0 for FRAME, the stream for SUBMIT, the number of the QueryRequest for QUERY,
+#: and the number of the WatchRequest or Observe for WATCH.
+FRAME, SUBMIT, QUERY, WATCH = "frame", "submit", "ask", "watch"
 #: `Busy.reason`. HELLO: the member does not know this client, which must send Hello. CLIENTS: too many clients, so try
-#: another member. WINDOW_FULL: this client has too much in flight. BYTES: all clients together do. QUESTIONS, WATCHES:
+#: another member. WINDOW_FULL: this client has too much in flight. BYTES: all clients together do. QUERIES, WATCHES:
 #: this client has too many concurrent queries or watches. FORBIDDEN: the message or watch is not permitted.
-HELLO, CLIENTS, WINDOW_FULL, BYTES, QUESTIONS, WATCHES, FORBIDDEN = (
+HELLO, CLIENTS, WINDOW_FULL, BYTES, QUERIES, WATCHES, FORBIDDEN = (
     *("hello", "clients", "window", "bytes"),
     *("questions", "watches", "forbidden"),
 )
-REASONS = (HELLO, CLIENTS, WINDOW_FULL, BYTES, QUESTIONS, WATCHES, FORBIDDEN)
+REASONS = (HELLO, CLIENTS, WINDOW_FULL, BYTES, QUERIES, WATCHES, FORBIDDEN)
 #: The option that sets the limit, for each reason that has a configurable limit.
-LIMITS = {BYTES: "max_clients_bytes", QUESTIONS: "max_client_questions"}
+LIMITS = {BYTES: "max_clients_bytes", QUERIES: "max_client_questions"}
 
 #: (request, HELD | WAITING | GONE, token, slot, shared): the status of a lock request. `request` is the sequence number
 #: of the acquire command. The token and slot are 0 unless the status is HELD. A downgrade changes the token.
 LockRow = tuple[int, str, int, int, bool]
-#: (key, value, revision, created, version, session, expires_at), as in `coord.machine.records.Record`. A key that was
-#: deleted at `revision` is (key, None, revision, 0, 0, 0, 0).
+#: (key, value, revision, created, version, session, expires_at), as in `coord.machine.records.KeyRecord`. A key that
+#: was deleted at `revision` is (key, None, revision, 0, 0, 0, 0).
 KeyRow = tuple[str, "bytes | None", int, int, int, int, int]
 #: (revision, key, reset): a watch's position. If `key` is "", all changes up to `revision` were delivered. Otherwise
 #: all earlier revisions were delivered, plus the changes of `revision` up to `key` in key order. With `reset`, the
 #: watch is receiving the existing keys at that revision instead of changes, and has received them up to `key`.
-Place = tuple[int, str, bool]
+WatchPosition = tuple[int, str, bool]
 
 
 def owner_of(name: str, instance: int) -> str:
@@ -152,8 +153,8 @@ class Submit:
 class Attach:
     """Requests the status of the client's `session`, and subscribes to its updates.
 
-    The member answers with Attached once it has applied `applied_index`, the highest log index that the client has
-    seen. A client has one session, so each Attach replaces the previous one. The client resends it to recover lost
+    The member answers with AttachResponse once it has applied `applied_index`, the highest log index that the client
+    has seen. A client has one session, so each Attach replaces the previous one. The client resends it to recover lost
     updates.
     """
 
@@ -167,8 +168,8 @@ class Attach:
 class Renew:
     """A request to renew `session`.
 
-    The member answers with `Renewed` if the leader acknowledges the renewal, or with `Attached` if it knows that the
-    session has ended. Otherwise there is no answer.
+    The member answers with `Renewed` if the leader acknowledges the renewal, or with `AttachResponse` if it knows that
+    the session has ended. Otherwise there is no answer.
     """
 
     session: int
@@ -177,13 +178,13 @@ class Renew:
 
 
 @dataclass(slots=True)
-class Ask:
+class QueryRequest:
     """A query that the attached member answers from its replica, once it has applied the log up to `min_index`.
 
     With `linearizable`, the replica must also include everything that was committed when the query arrived. The client
     chooses `number`, and the answer echoes it.
 
-    The queries, their arguments and `Answer.value` are listed below. Times are in nanoseconds.
+    The queries, their arguments and `QueryResponse.value` are listed below. Times are in nanoseconds.
 
     - "revision" (): (the config map's revision, age of this copy).
     - "get" (key): a KeyRow, or None.
@@ -194,8 +195,8 @@ class Ask:
     - "count" (prefix): the number of keys with the prefix.
     - "lock" (name): (cluster time, whether the group can grant anything yet, permits or 0, holders, queue, delays,
       number of holders, length of the queue). At most ROWS_MAX of each. Holders have the fields of
-      `coord.machine.lock_table.Hold`, those in the queue the fields of `Waiting`, all with b"" as `value`. Delays are
-      (slot, not before, not before for shared requests, owner).
+      `coord.machine.lock_table.HoldRecord`, those in the queue the fields of `Waiting`, all with b"" as `value`. Delays
+      are (slot, not before, not before for shared requests, owner).
     - "locks" (prefix, after): (names, whether there are more). In order, from the first above `after` on.
     - "leader" (lock): the holder of an election's lock: (owner, token, value, for how long it has held it), or None.
     - "hold" (lock, session, request, token, shared): whether exactly this hold exists.
@@ -210,7 +211,8 @@ class Ask:
     - "history" (): rows of (how long ago or -1, term, leader, reason): see `coord.LeaderChange`; oldest first.
     - "report" (): the contents of the status page, as JSON: see `coord.member.report`.
     - "readiness" (): why the member of a `coord.open` host is not ready, or "".
-    - "confirm" (): None. With `linearizable`, `Answer.index` includes everything that was committed when it was asked.
+    - "confirm" (): None. With `linearizable`, `QueryResponse.index` includes everything that was committed when it was
+      asked.
     - "transfer" (to): None, once leadership is handed to `to` ("": the best follower). NOT_LEADER, or REFUSED.
     - "change" (kind, name, address, flags): None, once the membership change is done. REFUSED, or UNSUPPORTED.
     """
@@ -226,12 +228,12 @@ class Ask:
 
 
 @dataclass(slots=True)
-class LongAsk(Ask):
+class LongQueryRequest(QueryRequest):
     """A query that carries a register value, which may be longer than other arguments. Requires protocol version 2."""
 
 
 @dataclass(slots=True)
-class SideAsk(Ask):
+class InlineQueryRequest(QueryRequest):
     """A query that a caller's thread sends directly, on a second connection. `session` identifies the client. Requires
     protocol version 2."""
 
@@ -239,7 +241,7 @@ class SideAsk(Ask):
 
 
 @dataclass(slots=True)
-class SideSubmit:
+class InlineSubmit:
     """A single command that a caller's thread sends directly, on a second connection. Requires protocol version 2.
 
     `session` identifies the client. All of the client's earlier commands must have completed. The member answers with
@@ -251,37 +253,38 @@ class SideSubmit:
 
 
 @dataclass(slots=True)
-class Watch:
+class WatchRequest:
     """Starts a watch on the keys with `prefix` at position `place`.
 
     Position (0, "", True) requests all existing keys and then their changes. Position (r, "", False) requests the
     changes after revision r, or all existing keys if those changes were compacted. Reusing a `number` restarts that
-    watch. The member always answers with Changes, even if it is empty.
+    watch. The member always answers with WatchUpdate, even if it is empty.
     """
 
     number: int
     prefix: str
-    place: Place
+    place: WatchPosition
 
 
 @dataclass(slots=True)
 class Observe:
-    """Subscribes to the current and future holders of the election lock `name`. The member answers with `Sighted`."""
+    """Subscribes to the current and future holders of the election lock `name`. The member answers with
+    `HolderUpdate`."""
 
     number: int
     name: str
 
 
 @dataclass(slots=True)
-class Seen:
+class WatchAck:
     """Acknowledges the client's position in a watch, which allows the member to send more.
 
-    The client sends it for every Changes or Sighted, even one that it could not accept, and the member continues from
-    this position. For an observation, the position is (`Sighted.index`, "", False).
+    The client sends it for every WatchUpdate or HolderUpdate, even one that it could not accept, and the member
+    continues from this position. For an observation, the position is (`HolderUpdate.index`, "", False).
     """
 
     number: int
-    place: Place
+    place: WatchPosition
 
 
 @dataclass(slots=True)
@@ -303,7 +306,7 @@ class Welcome:
     group_hash: int
     #: One of WELCOMES.
     state: str
-    #: As in Leader.
+    #: As in LeaderUpdate.
     leader: str
     term: int
     members: list[tuple[str, str, bool]]
@@ -335,7 +338,7 @@ class Declined:
 
 
 @dataclass(slots=True)
-class Leader:
+class LeaderUpdate:
     """Reports the current leader ("" if unknown) and the members. The attached member sends it whenever either
     changes."""
 
@@ -362,7 +365,7 @@ class Taken:
 class Replies:
     """Replies to commands of `session` that the attached member has applied.
 
-    `index` is at least the log index of the last command, and all LockNews up to it were sent earlier. Only a reply
+    `index` is at least the log index of the last command, and all LockUpdate up to it were sent earlier. Only a reply
     reports that a request is waiting. The reply to a retried acquire may be older than the request's current status.
     """
 
@@ -373,7 +376,7 @@ class Replies:
 
 
 @dataclass(slots=True)
-class Attached:
+class AttachResponse:
     """The status of `session` as of `index`. The member also pushes this message when the session ends.
 
     A long answer is split into parts, numbered from 0 by `part`, with `more` set on all but the last. The client needs
@@ -395,11 +398,11 @@ class Attached:
 
 
 @dataclass(slots=True)
-class LockNews:
+class LockUpdate:
     """Reports the status of the session's lock requests that changed between the log indexes `after` and `index`.
 
-    `after` is the log index of the previous LockNews or Attached. A client that missed that message should send Attach
-    again. A client that has seen a newer index ignores this message.
+    `after` is the log index of the previous LockUpdate or AttachResponse. A client that missed that message should send
+    Attach again. A client that has seen a newer index ignores this message.
     """
 
     session: int
@@ -409,13 +412,13 @@ class LockNews:
 
 
 @dataclass(slots=True)
-class Outcomes:
-    """Combines `LockNews`, `Replies` and `Taken` in a single frame, so that a command costs only one socket write and
+class CommandResults:
+    """Combines `LockUpdate`, `Replies` and `Taken` in a single frame, so that a command costs only one socket write and
     one wake-up. Requires protocol version 3."""
 
     session: int
     index: int
-    #: As in LockNews. If `locks` is empty, this message includes no LockNews.
+    #: As in LockUpdate. If `locks` is empty, this message includes no LockUpdate.
     after: int
     locks: list[LockRow]
     #: As in Replies.
@@ -424,11 +427,11 @@ class Outcomes:
     stream: int
     expected: int
 
-    def parts(self) -> list[LockNews | Replies | Taken]:
+    def parts(self) -> list[LockUpdate | Replies | Taken]:
         """Return the individual messages that this message combines, in order."""
-        parts: list[LockNews | Replies | Taken] = [Replies(self.session, self.index, self.replies)]
+        parts: list[LockUpdate | Replies | Taken] = [Replies(self.session, self.index, self.replies)]
         if self.locks:
-            parts.insert(0, LockNews(self.session, self.after, self.index, self.locks))
+            parts.insert(0, LockUpdate(self.session, self.after, self.index, self.locks))
         if self.expected:
             parts.append(Taken(self.stream, self.expected, True))
         return parts
@@ -443,8 +446,8 @@ class Renewed:
     alive: bool
     #: Cluster time, nanoseconds.
     time: int
-    #: The log index of the last LockNews or Attached sent to this client, or 0. A client that missed that message
-    #: should send Attach again.
+    #: The log index of the last LockUpdate or AttachResponse sent to this client, or 0. A client that missed that
+    #: message should send Attach again.
     news: int
 
 
@@ -462,18 +465,18 @@ class RenewedWithAge(Renewed):
 
 
 @dataclass(slots=True)
-class Answer:
+class QueryResponse:
     """The answer to the query with the same `number`, as of log index `index`."""
 
     number: int
     index: int
     status: str
-    #: See Ask.
+    #: See QueryRequest.
     value: Any
 
 
 @dataclass(slots=True)
-class Changes:
+class WatchUpdate:
     """The changes under a watch's prefix between two positions, in revision order. `rows` may be empty.
 
     A client accepts the message only if `after` is its current position. With `reset`, the rows are the existing keys
@@ -483,8 +486,8 @@ class Changes:
     """
 
     number: int
-    after: Place
-    upto: Place
+    after: WatchPosition
+    upto: WatchPosition
     rows: list[KeyRow]
 
     @property
@@ -494,7 +497,7 @@ class Changes:
 
 
 @dataclass(slots=True)
-class Sighted:
+class HolderUpdate:
     """Reports the holder of an observed election lock as of log index `index`.
 
     `holder` is (owner, token, value, nanoseconds since the grant), or None. A client that has seen a newer index
@@ -526,32 +529,32 @@ FromClient = (
     | Submit
     | Attach
     | Renew
-    | Ask
-    | LongAsk
-    | SideAsk
-    | SideSubmit
-    | Watch
+    | QueryRequest
+    | LongQueryRequest
+    | InlineQueryRequest
+    | InlineSubmit
+    | WatchRequest
     | Observe
-    | Seen
+    | WatchAck
     | Unwatch
 )
-FromHome = (
+FromMember = (
     Welcome
     | Declined
-    | Leader
+    | LeaderUpdate
     | Taken
     | Replies
-    | Attached
-    | LockNews
-    | Outcomes
+    | AttachResponse
+    | LockUpdate
+    | CommandResults
     | Renewed
     | RenewedWithAge
-    | Answer
-    | Changes
-    | Sighted
+    | QueryResponse
+    | WatchUpdate
+    | HolderUpdate
     | Busy
 )
-ClientMessage = FromClient | FromHome
+ClientMessage = FromClient | FromMember
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -133,7 +133,7 @@ def sender_name(frame: bytes) -> str:
     return frame[HEADER_BYTES:end].decode("latin-1")
 
 
-def is_for_one(frame: bytes) -> bool:
+def names_incarnation(frame: bytes) -> bool:
     """Return whether a decoded frame is addressed to a specific incarnation, rather than only to a name."""
     return any(frame[_RECIPIENT_AT : _RECIPIENT_AT + 8])
 
@@ -203,14 +203,14 @@ def _read_common(preamble: bytes, common: bytes, speaks: int) -> Header:
         recipient_length,
         newest,
         slot,
-        founding,
+        group_fingerprint,
         group_number,
         incarnation,
         recipient_incarnation,
         term,
     ) = _COMMON.unpack_from(common)
     names = common[_COMMON.size :].decode("latin-1")
-    sender = Identity(names[:sender_length], incarnation, founding, group_number, slot, newest)
+    sender = Identity(names[:sender_length], incarnation, group_fingerprint, group_number, slot, newest)
     body = HEADER_BYTES + sender_length + recipient_length
     return Header(version, kind, sender, names[sender_length:], recipient_incarnation, term, body)
 

@@ -21,8 +21,8 @@ from typing import Any, NamedTuple
 import msgpack
 
 from coord.raft.batch import DamagedBatch, read_batch
-from coord.raft.founding import Pledge, read_pledge
-from coord.raft.membership import ANY, CHANGES, NAME_BYTES_MAX, Change, Membership, read_membership
+from coord.raft.bootstrap import BootstrapRecord, read_bootstrap_record
+from coord.raft.membership import ANY, CHANGES, NAME_BYTES_MAX, MemberChange, Membership, read_membership
 from coord.raft.membership import is_name as is_name
 from coord.raft.messages import (
     Append,
@@ -59,11 +59,12 @@ from coord.wire.frame import (
     read_header,
     same_cluster,
 )
+from coord.wire.frame_templates import FrameTemplate, header_key
 from coord.wire.peer_messages import (
     AnyMessage,
+    BootstrapMessage,
     ChangeRequest,
     ChangeResponse,
-    Founding,
     IndexedKeepaliveResponse,
     Introduction,
     Keepalive,
@@ -79,7 +80,6 @@ from coord.wire.peer_messages import (
     SeekResponse,
 )
 from coord.wire.version import OLDEST
-from coord.wire.ways import Way, beginning_of
 
 #: The maximum bytes that a frame adds to the batches, entries or snapshot data that it carries.
 FRAME_OVERHEAD_BYTES = HEADER_BYTES + 2 * NAME_BYTES_MAX + 64
@@ -89,7 +89,7 @@ TEXT_BYTES_MAX = 512
 MEMBERSHIP_BYTES_MAX = 16 << 10
 
 
-class Envelope(NamedTuple):
+class PeerEnvelope(NamedTuple):
     """A decoded message and its sender."""
 
     sender: Identity
@@ -114,7 +114,7 @@ class _Tail:
         return frame[offset:]
 
 
-class _Text(_Tail):
+class _TextTail(_Tail):
     def write(self, value: str) -> list[bytes]:
         encoded = value.encode(errors="replace")
         if len(encoded) > TEXT_BYTES_MAX:
@@ -127,14 +127,14 @@ class _Text(_Tail):
         return frame[offset:].decode()
 
 
-class _Change(_Tail):
+class _ChangeTail(_Tail):
     """A membership change, encoded as msgpack."""
 
-    def write(self, value: Change) -> list[bytes]:
+    def write(self, value: MemberChange) -> list[bytes]:
         row = [value.kind, value.name, value.expected, value.address, value.learner, value.force]
         return [msgpack.packb(row)]
 
-    def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> Change:
+    def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> MemberChange:
         encoded = frame[offset:]
         if len(encoded) > TEXT_BYTES_MAX + NAME_BYTES_MAX:
             raise BadFrame("length", f"a membership change is too long ({len(encoded)} bytes)")
@@ -147,18 +147,18 @@ class _Change(_Tail):
             raise BadFrame("field", f"invalid membership change: {row!r}")
         if not 0 <= row[2] < NUMBER_LIMIT or msgpack.packb(row) != encoded:
             raise BadFrame("field", f"a membership change is out of range or not canonically encoded: {row!r}")
-        return Change(*row)
+        return MemberChange(*row)
 
 
-class _Pledge(_Tail):
-    def write(self, value: Pledge) -> list[bytes]:
+class _BootstrapRecordTail(_Tail):
+    def write(self, value: BootstrapRecord) -> list[bytes]:
         return [value.encode()]
 
-    def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> Pledge:
-        return read_pledge(frame[offset:])
+    def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> BootstrapRecord:
+        return read_bootstrap_record(frame[offset:])
 
 
-class _Batches(_Tail):
+class _BatchesTail(_Tail):
     own_crc = True
 
     def write(self, value: Any) -> list[bytes]:
@@ -182,7 +182,7 @@ class _Batches(_Tail):
         return batches
 
 
-class _Entries(_Tail):
+class _EntriesTail(_Tail):
     def write(self, value: list[bytes]) -> list[bytes]:
         return value
 
@@ -197,7 +197,7 @@ class _Entries(_Tail):
         return entries
 
 
-class _Rows(_Tail):
+class _RowsTail(_Tail):
     """A list of rows, each with a session, a number and an optional flag."""
 
     def __init__(self, row: str) -> None:
@@ -216,7 +216,7 @@ class _Rows(_Tail):
         return rows
 
 
-class _Meta(_Tail):
+class _SnapshotMetaTail(_Tail):
     """Snapshot metadata: index, term, time, membership index, size, state hash, SHA-256, and the membership."""
 
     _FIXED = struct.Struct("<QQQQQQ32s")
@@ -250,7 +250,7 @@ def _read_membership(encoded: bytes) -> Membership:
 
 
 @dataclass(slots=True, frozen=True, eq=False, repr=False)
-class _Kind:
+class _PeerKind:
     number: int
     build: Callable[..., AnyMessage]
     #: All of the message's fields, as one tuple.
@@ -265,14 +265,14 @@ class _Kind:
     since: int
 
 
-def _kind(number: int, message: type[Any], formats: str, tail: _Tail | None = None, since: int = 1) -> _Kind:
+def _kind(number: int, message: type[Any], formats: str, tail: _Tail | None = None, since: int = 1) -> _PeerKind:
     """Define a message kind. `formats` has one `struct` code per fixed field, or N for a number below NUMBER_LIMIT."""
     names = [field.name for field in fields(message)]
     assert len(names) == 1 + len(formats) + (tail is not None), message
     limited = [place for place, letter in enumerate(formats) if letter == "N"]
     numbers = itemgetter(*limited, limited[0]) if limited else _none
     fixed = struct.Struct("<" + formats.replace("N", "Q"))
-    return _Kind(number, message, attrgetter(*names), fixed, numbers, "?" in formats, tail, since)
+    return _PeerKind(number, message, attrgetter(*names), fixed, numbers, "?" in formats, tail, since)
 
 
 def _none(fixed: tuple[Any, ...]) -> tuple[int, ...]:
@@ -281,37 +281,37 @@ def _none(fixed: tuple[Any, ...]) -> tuple[int, ...]:
 
 
 #: Kind numbers are permanent. A new or changed message gets a new number, and `since` is the version that added it.
-_KINDS: dict[int, _Kind] = {
+_KINDS: dict[int, _PeerKind] = {
     kind.number: kind
     for kind in (
         _kind(1, VoteRequest, "NN??i"),
         _kind(2, VoteResponse, "??"),
-        _kind(3, Append, "NNNN", _Batches()),
+        _kind(3, Append, "NNNN", _BatchesTail()),
         _kind(4, AppendResponse, "?NNNN?"),
         _kind(5, Heartbeat, "NN"),
         _kind(6, HeartbeatResponse, "NN?"),
         _kind(7, ReadRequest, "N"),
         _kind(8, ReadResponse, "NN"),
-        _kind(9, Propose, "QN", _Entries()),
+        _kind(9, Propose, "QN", _EntriesTail()),
         _kind(10, ProposeResponse, "QN?"),
         _kind(11, TimeoutNow, "N"),
-        _kind(12, TransferRefused, "", _Text()),
-        _kind(13, SnapshotOffer, "N", _Meta()),
+        _kind(12, TransferRefused, "", _TextTail()),
+        _kind(13, SnapshotOffer, "N", _SnapshotMetaTail()),
         _kind(14, SnapshotPull, "NN"),
         _kind(15, SnapshotChunk, "NN", _Tail()),
-        _kind(16, Unknown, "", _Text()),
+        _kind(16, Unknown, "", _TextTail()),
         _kind(17, Keepalive, "QN"),
         _kind(18, KeepaliveResponse, "QNN?"),
-        _kind(19, Introduction, "Q?", _Text()),
-        _kind(21, Keepalives, "", _Rows("<QQ")),
-        _kind(22, KeepaliveResponses, "N", _Rows("<QQ?")),
-        _kind(23, ChangeRequest, "N", _Change()),
-        _kind(24, ChangeResponse, "NN?", _Text()),
-        _kind(25, MemberAlive, "QNN", _Text(), since=2),
+        _kind(19, Introduction, "Q?", _TextTail()),
+        _kind(21, Keepalives, "", _RowsTail("<QQ")),
+        _kind(22, KeepaliveResponses, "N", _RowsTail("<QQ?")),
+        _kind(23, ChangeRequest, "N", _ChangeTail()),
+        _kind(24, ChangeResponse, "NN?", _TextTail()),
+        _kind(25, MemberAlive, "QNN", _TextTail(), since=2),
         _kind(26, PaxosMessages, "", _Tail(), since=2),
-        _kind(27, Seek, "QNQN", _Text(), since=2),
-        _kind(28, SeekResponse, "NB", _Text(), since=2),
-        _kind(29, Founding, "", _Pledge(), since=2),
+        _kind(27, Seek, "QNQN", _TextTail(), since=2),
+        _kind(28, SeekResponse, "NB", _TextTail(), since=2),
+        _kind(29, BootstrapMessage, "", _BootstrapRecordTail(), since=2),
         _kind(30, IndexedKeepaliveResponse, "QNN?N", since=3),
         _kind(31, LeaderPersisted, "N", since=3),
         _kind(100, RecoveryProbe, "QN", since=3),
@@ -319,7 +319,7 @@ _KINDS: dict[int, _Kind] = {
         _kind(110, Leave, "B", since=3),
     )
 }
-_KIND_OF: dict[Callable[..., AnyMessage], _Kind] = {kind.build: kind for kind in _KINDS.values()}
+_KIND_OF: dict[Callable[..., AnyMessage], _PeerKind] = {kind.build: kind for kind in _KINDS.values()}
 
 
 def number_of(message: type[AnyMessage]) -> int:
@@ -346,26 +346,28 @@ def encode(
     struct.error if a field is out of range, and ValueError if the message or version cannot be used yet.
     """
     kind = _KIND_OF[type(message)]
-    way, tail = _way(kind, sender, recipient, recipient_incarnation, message.term, version), kind.tail
+    template, tail = _template(kind, sender, recipient, recipient_incarnation, message.term, version), kind.tail
     if tail is None:
-        return way.write(kind.fixed.pack(*kind.values(message)[1:]))
+        return template.write(kind.fixed.pack(*kind.values(message)[1:]))
     _, *fixed, last = kind.values(message)
     if tail.own_crc:
-        return way.write(kind.fixed.pack(*fixed), b"".join(tail.write(last)))
-    return way.write(b"".join((kind.fixed.pack(*fixed), *tail.write(last))))
+        return template.write(kind.fixed.pack(*fixed), b"".join(tail.write(last)))
+    return template.write(b"".join((kind.fixed.pack(*fixed), *tail.write(last))))
 
 
 @lru_cache(HEADERS_KEPT)
-def _way(kind: _Kind, sender: Identity, recipient: str, recipient_incarnation: int, term: int, version: int) -> Way:
+def _template(
+    kind: _PeerKind, sender: Identity, recipient: str, recipient_incarnation: int, term: int, version: int
+) -> FrameTemplate:
     if not kind.since <= version <= sender.speaks:
         raise ValueError(
             f"Cannot send {kind.build.__name__} from {sender!r} using protocol version {version}. "
             f"This message was added in version {kind.since}."
         )
-    return Way(version, common_header(kind.number, sender, recipient, recipient_incarnation, term))
+    return FrameTemplate(version, common_header(kind.number, sender, recipient, recipient_incarnation, term))
 
 
-def decode(frame: bytes, receiver: Identity) -> Envelope:
+def decode(frame: bytes, receiver: Identity) -> PeerEnvelope:
     """Decode `frame` and return its sender and message. The message shares no memory with `frame`.
 
     Raises BadFrame, and never another error, if the frame is damaged, invalid or not addressed to `receiver`. The time
@@ -378,18 +380,18 @@ def decode(frame: bytes, receiver: Identity) -> Envelope:
     if kind is None or kind.since > version:
         raise BadFrame("kind", f"message kind {number} does not exist in version {version}")
     _check_header(header, receiver)
-    return Envelope(sender, _read_message(frame, kind, body, term))
+    return PeerEnvelope(sender, _read_message(frame, kind, body, term))
 
 
-class Reader:
+class CachedDecoder:
     """A fast decoder for frames whose header matches a frame that `decode` has already accepted."""
 
-    __slots__ = ("_end", "_kind", "_term", "_way", "sender")
+    __slots__ = ("_end", "_kind", "_term", "_template", "sender")
 
     def __init__(self, accepted: bytes, receiver: Identity) -> None:
         header = read_header(accepted, receiver.speaks)
         self.sender, self._term = header.sender, header.term
-        self._kind, self._way = _KINDS[header.kind], Way(header.version, beginning_of(accepted))
+        self._kind, self._template = _KINDS[header.kind], FrameTemplate(header.version, header_key(accepted))
         #: The end of the fixed fields.
         self._end = header.body + self._kind.fixed.size
 
@@ -399,10 +401,10 @@ class Reader:
         kind, size = self._kind, len(frame)
         if size < self._end or (size > self._end and kind.tail is None):
             return None
-        if not self._way.is_whole(frame, self._end if kind.tail is None or kind.tail.own_crc else size):
+        if not self._template.is_intact(frame, self._end if kind.tail is None or kind.tail.own_crc else size):
             return None
         try:
-            return _read_message(frame, kind, self._way.body, self._term)
+            return _read_message(frame, kind, self._template.body, self._term)
         except BadFrame:
             return None
 
@@ -417,7 +419,7 @@ def _check_header(header: Header, receiver: Identity) -> None:
         )
 
 
-def _check_crc(frame: bytes, kind: _Kind | None, version: int, body: int) -> None:
+def _check_crc(frame: bytes, kind: _PeerKind | None, version: int, body: int) -> None:
     end = len(frame)
     if kind is not None:
         fixed_end = body + kind.fixed.size
@@ -430,7 +432,7 @@ def _check_crc(frame: bytes, kind: _Kind | None, version: int, body: int) -> Non
 
 
 def _check_parties(
-    kind: _Kind, sender: Identity, recipient: str, recipient_incarnation: int, receiver: Identity
+    kind: _PeerKind, sender: Identity, recipient: str, recipient_incarnation: int, receiver: Identity
 ) -> None:
     """Check that the frame is addressed to `receiver` and comes from the same group. Some message kinds may come from
     other groups."""
@@ -439,7 +441,7 @@ def _check_parties(
     if kind.build in (Seek, RecoveryProbe) and not recipient and recipient_incarnation == ANY:
         return  # its sender knows only an address
     if not same_cluster(sender, receiver):
-        if kind.build in (Unknown, SeekResponse, RecoveryReport, Founding):
+        if kind.build in (Unknown, SeekResponse, RecoveryReport, BootstrapMessage):
             # Accept a response to our own frame: only its recipient knows our incarnation. Never answer a response.
             admitted, stranger = recipient_incarnation == receiver.incarnation != ANY, None
         else:
@@ -456,7 +458,7 @@ def _check_parties(
         )
 
 
-def _read_message(frame: bytes, kind: _Kind, body: int, term: int) -> AnyMessage:
+def _read_message(frame: bytes, kind: _PeerKind, body: int, term: int) -> AnyMessage:
     fixed = kind.fixed.unpack_from(frame, body)
     tail_start = body + kind.fixed.size
     if fixed and max(kind.numbers(fixed)) >= NUMBER_LIMIT:

@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import IntEnum
 
-from coord.raft.founding import Pledge
-from coord.raft.membership import Change
+from coord.raft.bootstrap import BootstrapRecord
+from coord.raft.membership import MemberChange
 from coord.raft.messages import Message
 
 
@@ -74,7 +74,7 @@ class Seek:
     address: str
 
 
-class Standing(IntEnum):
+class SeedStatus(IntEnum):
     """The status that a seed reports in a `SeekResponse`."""
 
     #: The seed has no data and is willing to bootstrap a group. The text is its address.
@@ -95,18 +95,18 @@ class Standing(IntEnum):
 class SeekResponse:
     term: int
     seed: int
-    #: A `Standing`; any other number is ignored.
+    #: A `SeedStatus`; any other number is ignored.
     standing: int
     text: str
 
 
 @dataclass(slots=True)
-class Founding:
+class BootstrapMessage:
     """Carries a seed's bootstrap record. It is sent after the `SeekResponse` if the record is not empty. See
-    `coord.raft.founding`."""
+    `coord.raft.bootstrap`."""
 
     term: int
-    pledge: Pledge
+    pledge: BootstrapRecord
 
 
 @dataclass(slots=True)
@@ -193,7 +193,7 @@ class ChangeRequest:
 
     term: int
     number: int
-    change: Change
+    change: MemberChange
 
 
 @dataclass(slots=True)
@@ -229,7 +229,7 @@ class KeepaliveResponses:
 
 
 SessionMessage = Keepalive | KeepaliveResponse | IndexedKeepaliveResponse | Keepalives | KeepaliveResponses
-SeedMessage = Seek | SeekResponse | Founding
+SeedMessage = Seek | SeekResponse | BootstrapMessage
 RecoveryMessage = RecoveryProbe | RecoveryReport
 #: Every message between members.
 AnyMessage = (

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from coord.errors import UnstorableValue
 from coord.machine.commands import LOCK_NAME_BYTES_MAX
-from coord.machine.records import Record
+from coord.machine.records import KeyRecord
 from coord.machine.values import decode_value, encode_value
 
 #: The prefixes of all keys, of the items' locks, and of the planners' elections.
@@ -30,7 +30,7 @@ _CHUNKS = 32
 Item = int | str
 #: The count, or the prefix.
 Layout = int | str
-Rows = Iterable[tuple[str, Record]]
+Rows = Iterable[tuple[str, KeyRecord]]
 
 
 class StoredPlan(NamedTuple):
@@ -129,7 +129,7 @@ def read_workers(name: str, rows: Rows) -> list[StoredWorker]:
     ]
 
 
-def _valid_fields(record: Record | None) -> Mapping[str, Any]:
+def _valid_fields(record: KeyRecord | None) -> Mapping[str, Any]:
     """Return the fields of a record, or an empty mapping if the record is missing or has no valid layout."""
     fields = None if record is None else _decode(record)
     if not isinstance(fields, dict):
@@ -138,7 +138,7 @@ def _valid_fields(record: Record | None) -> Mapping[str, Any]:
     return fields if (type(layout) is int and 0 < layout <= ITEMS_MAX) or (type(layout) is str and layout) else {}
 
 
-def _decode(record: Record) -> Any:
+def _decode(record: KeyRecord) -> Any:
     try:
         return decode_value(record.value)
     except UnstorableValue:

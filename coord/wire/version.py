@@ -34,36 +34,36 @@ features: dict[str, int] = {
 }
 
 
-def active(feature: str, version_in_force: int) -> bool:
+def active(feature: str, cluster_version: int) -> bool:
     """Return whether `feature` may be used. Raises KeyError if it is not in `features`.
 
     Pass a committed version, or the version at the index being applied. An uncommitted version can be rolled back, and
     by then a member may have been downgraded to a release that lacks the feature.
     """
-    return version_in_force >= features[feature]
+    return cluster_version >= features[feature]
 
 
-def objection(version_in_force: int, speaks: int, oldest: int = OLDEST) -> str:
+def objection(cluster_version: int, speaks: int, oldest: int = OLDEST) -> str:
     """Return the reason why a release that supports versions `oldest` to `speaks` cannot join the group, or "" if it
     can."""
-    if speaks < version_in_force:
+    if speaks < cluster_version:
         return (
-            f"the group uses protocol version {version_in_force}, but this member supports only up to {speaks}. "
+            f"the group uses protocol version {cluster_version}, but this member supports only up to {speaks}. "
             "The protocol version cannot be lowered. Install a release that supports version "
-            f"{version_in_force}, like the other members, and restart this member"
+            f"{cluster_version}, like the other members, and restart this member"
         )
-    if version_in_force < oldest:
+    if cluster_version < oldest:
         return (
-            f"the group uses protocol version {version_in_force}, but this member supports only version {oldest} and "
-            f"later. First upgrade all members to the newest release that still supports version {version_in_force}, "
+            f"the group uses protocol version {cluster_version}, but this member supports only version {oldest} and "
+            f"later. First upgrade all members to the newest release that still supports version {cluster_version}, "
             "then install this release"
         )
     return ""
 
 
-def check(version_in_force: int, speaks: int | None = None) -> None:
+def check(cluster_version: int, speaks: int | None = None) -> None:
     """Raise IdentityError if the cluster protocol version is not supported. `speaks` overrides the newest version that
     this release supports."""
-    problem = objection(version_in_force, NEWEST if speaks is None else speaks)
+    problem = objection(cluster_version, NEWEST if speaks is None else speaks)
     if problem:
         raise IdentityError(problem)

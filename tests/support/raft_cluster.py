@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from coord.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch, encode_entry, make_batch
-from coord.raft.core import Core, Start
+from coord.raft.core import Core, InitialState
 from coord.raft.membership import MemberRecord, Membership, membership_of
 from coord.raft.messages import (
     AppendResponse,
@@ -38,7 +38,7 @@ from coord.raft.messages import (
     VoteResponse,
 )
 from coord.raft.roles import LEADER
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 
 M = TypeVar("M")
 C = TypeVar("C")
@@ -102,16 +102,16 @@ class Disk:
             self.hard_state = persist.hard_state
         self.commit = persist.commit
 
-    def start(self, membership: Membership) -> Start:
+    def start(self, membership: Membership) -> InitialState:
         """What recovery finds: batches the snapshot covers are left out."""
         covered = self.snapshot.index if self.snapshot else 0
         batches = [kept for kept in self.batches if kept.last > covered]
         last = batches[-1].last if batches else covered
         commit = max(covered, min(self.commit, last))
         if self.snapshot is None:
-            return Start(membership, 0, self.hard_state, None, batches, commit)
+            return InitialState(membership, 0, self.hard_state, None, batches, commit)
         meta = self.snapshot
-        return Start(meta.membership, meta.membership_index, self.hard_state, meta, batches, commit)
+        return InitialState(meta.membership, meta.membership_index, self.hard_state, meta, batches, commit)
 
 
 class Member:
@@ -124,7 +124,7 @@ class Member:
         self,
         name: str,
         members: Iterable[str],
-        settings: Settings | None = None,
+        settings: RaftSettings | None = None,
         *,
         disk: Disk | None = None,
         incarnation: int | None = None,
@@ -141,7 +141,7 @@ class Member:
         start = self.disk.start(membership)
         start.damage = damage
         rng = random.Random(f"{seed} {name}")
-        self.core = Core(name, self.incarnation, settings or Settings(), rng, start, now)
+        self.core = Core(name, self.incarnation, settings or RaftSettings(), rng, start, now)
         #: Messages on their way out, not yet collected.
         self.outbox: list[Send] = []
         #: Every command but Send and Persist, since the start.
@@ -309,10 +309,10 @@ def message(sends: Iterable[Send], kind: type[M], to: str | None = None) -> M:
 class Cluster:
     """Members that hear each other, in order and at once, unless cut off."""
 
-    def __init__(self, *names: str, settings: Settings | None = None, seed: int = 1) -> None:
+    def __init__(self, *names: str, settings: RaftSettings | None = None, seed: int = 1) -> None:
         self.names = names
         # Time stands still here until somebody moves it, so nothing is left for later.
-        self.settings = replace(settings or Settings(), commit_pause=0.0)
+        self.settings = replace(settings or RaftSettings(), commit_pause=0.0)
         self.seed = seed
         self.now = 0.0
         #: Called with each command but Send, before it is performed.
@@ -435,7 +435,7 @@ def _leads(member: Member) -> bool:
     return member.core.role == LEADER and not member.core.halted
 
 
-def started(*terms: int, term: int | None = None, members: str = "abc", settings: Settings | None = None) -> Member:
+def started(*terms: int, term: int | None = None, members: str = "abc", settings: RaftSettings | None = None) -> Member:
     """Member "a" with one entry of each of these terms on its disk, in the last one's term or a newer one."""
     hard_state = HardState(max([*terms, 0]) if term is None else term)
     return Member("a", members, settings, disk=Disk(hard_state=hard_state, batches=log_of(*terms)))

@@ -13,16 +13,16 @@ from coord.raft.batch import encode_entry
 from coord.security.keys import Keys
 from coord.system.clock import clock
 from coord.transports.dialer import Dialer
-from coord.wire.client_codec import decode_from_home, encode
+from coord.wire.client_codec import decode_from_member, encode
 from coord.wire.client_messages import (
     CLIENT,
-    Answer,
-    Ask,
     Attach,
-    Attached,
+    AttachResponse,
     ClientMessage,
+    CommandResults,
     Hello,
-    Outcomes,
+    QueryRequest,
+    QueryResponse,
     Replies,
     Submit,
     Welcome,
@@ -82,20 +82,20 @@ class RawClient:
         self.dialer.poll(seconds)
         for route, frame in self.dialer.receive(256):
             try:
-                message = decode_from_home(frame, self.identity).message
+                message = decode_from_member(frame, self.identity).message
             except BadFrame as error:
                 if error.reason != "recipient":  # it was for who this client was before
                     raise
                 continue
             if type(message) is Welcome and not self.identity.fingerprint:
-                sender = decode_from_home(frame, self.identity).sender
+                sender = decode_from_member(frame, self.identity).sender
                 self.identity = self.identity._replace(fingerprint=sender.fingerprint, group_number=sender.group_number)
-            for part in message.parts() if type(message) is Outcomes else [message]:
+            for part in message.parts() if type(message) is CommandResults else [message]:
                 self._record(route.decode(), part)
 
     def _record(self, home: str, message: Any) -> None:
         self.heard.append((home, message))
-        if type(message) in (Replies, Attached) and message.session == self.session:
+        if type(message) in (Replies, AttachResponse) and message.session == self.session:
             for sequence, reply in message.replies:
                 self._take(sequence, reply, message)
 
@@ -143,9 +143,9 @@ class RawClient:
     def _hello(self) -> Hello:
         return Hello(group_hash(self.group), CLIENT)
 
-    def attach(self, home: str, applied_index: int = 0) -> Attached:
+    def attach(self, home: str, applied_index: int = 0) -> AttachResponse:
         self.say(home, Attach(self.session, applied_index, sorted(self.unanswered)))
-        return self.next(Attached, lambda attached: not attached.more)
+        return self.next(AttachResponse, lambda attached: not attached.more)
 
     def open(self, home: str, ttl: float = 10.0) -> RawClient:
         """Hello, Attach, and the open of a session."""
@@ -184,8 +184,8 @@ class RawClient:
         self.until(lambda: sequence in self.replies, f"the reply to {sequence}")
         return self.replies[sequence]
 
-    def ask(self, home: str, question: str, *arguments: Any, **settings: Any) -> Answer:
+    def ask(self, home: str, question: str, *arguments: Any, **settings: Any) -> QueryResponse:
         self.asked += 1
         number = self.asked
-        self.say(home, Ask(number, question, arguments, **settings))
-        return self.next(Answer, lambda answer: answer.number == number)
+        self.say(home, QueryRequest(number, question, arguments, **settings))
+        return self.next(QueryResponse, lambda answer: answer.number == number)

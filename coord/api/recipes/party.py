@@ -13,7 +13,7 @@ from coord.calls.caller import Caller, HandleMaker, caller_of
 from coord.engine.watches import PUT, Event, Watch
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
 from coord.machine import commands
-from coord.machine.records import Change, Record
+from coord.machine.records import KeyChange, KeyRecord
 from coord.machine.values import Value, decode_value, encode_value
 from coord.system.callbacks import check_ignored, check_sync
 from coord.system.threads import fresh
@@ -250,7 +250,7 @@ class Party:
 
         watch = self._config.watch(self._prefix, initial=False, callback=on_change)
         # An event for the first report, which is due even if the party is empty.
-        watch.begin_with(iter([Change(PUT, self._prefix, None, 0, False)]))
+        watch.begin_with(iter([KeyChange(PUT, self._prefix, None, 0, False)]))
         return watch
 
     def __enter__(self) -> Party:
@@ -283,7 +283,7 @@ class Party:
         membership: _Membership | None = self._caller.memberships.get(self._key())
         return membership if membership is not None and self in membership.claims else None
 
-    def _present(self, rows: list[tuple[str, Record]]) -> list[tuple[str, bytes]]:
+    def _present(self, rows: list[tuple[str, KeyRecord]]) -> list[tuple[str, bytes]]:
         parts = [(key[len(self._prefix) :], record) for key, record in rows]
         # A key with a slash belongs to another party whose name starts with this party's name. A key without a session
         # was written manually.

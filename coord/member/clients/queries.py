@@ -17,7 +17,7 @@ from coord.engine.reads import Read, Reads
 from coord.errors import CoordError
 from coord.machine import commands
 from coord.machine.cluster_clock import NANOSECONDS
-from coord.machine.lock_table import Hold, Waiting
+from coord.machine.lock_table import HoldRecord, Waiting
 from coord.machine.records import Row, Write
 from coord.member import queries
 from coord.member.clients.context import ClientService
@@ -31,7 +31,6 @@ from coord.paxos.operations import Call
 from coord.raft.membership import CHANGES
 from coord.raft.roles import LEADER
 from coord.wire.client_messages import (
-    ASK,
     COMPACTED,
     DENIED,
     LATE,
@@ -39,13 +38,14 @@ from coord.wire.client_messages import (
     OK,
     PAGE_BYTES,
     PINGS,
-    QUESTIONS,
+    QUERIES,
+    QUERY,
     REFUSED,
     ROWS_MAX,
     UNSUPPORTED,
-    Answer,
-    Ask,
     KeyRow,
+    QueryRequest,
+    QueryResponse,
 )
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ class _Pending:
 
     __slots__ = ("ask", "client", "deadline", "over", "read", "waits")
 
-    def __init__(self, client: Client, ask: Ask, deadline: float) -> None:
+    def __init__(self, client: Client, ask: QueryRequest, deadline: float) -> None:
         self.client = client
         self.ask = ask
         self.deadline = deadline
@@ -130,7 +130,7 @@ class QueryService:
     def __len__(self) -> int:
         return len(self._pending)
 
-    def ask(self, client: Client, message: Ask) -> None:
+    def ask(self, client: Client, message: QueryRequest) -> None:
         """Answer the query now, or as soon as possible."""
         place = (client.route, message.number)
         if place in self._pending:
@@ -139,7 +139,7 @@ class QueryService:
         if message.number > PINGS:
             client.pinged_revision = max(client.pinged_revision, message.min_index)
         if client.queries >= replica.options.max_client_questions:
-            self._serving.refuse(client, ASK, message.number, QUESTIONS)
+            self._serving.refuse(client, QUERY, message.number, QUERIES)
             return
         pending = _Pending(client, message, replica.now + message.patience / 1000)
         if not message.linearizable and message.min_index <= replica.machine.applied_index:
@@ -234,7 +234,7 @@ class QueryService:
             return
         self._end((pending.client.route, pending.ask.number), pending)
         index = self._replica.machine.applied_index
-        self._serving.send(pending.client, Answer(pending.ask.number, index, status, value))
+        self._serving.send(pending.client, QueryResponse(pending.ask.number, index, status, value))
 
     def _end(self, place: tuple[bytes, int], pending: _Pending) -> None:
         pending.over = True
@@ -467,7 +467,7 @@ def _flag(argument: object) -> bool:
 # Rows of answers.
 
 
-def _lock_rows(requests: Sequence[Hold] | Sequence[Waiting]) -> tuple[tuple[Any, ...], ...]:
+def _lock_rows(requests: Sequence[HoldRecord] | Sequence[Waiting]) -> tuple[tuple[Any, ...], ...]:
     """Encode as many holders or waiters as fit in a message, without their values."""
     rows = []
     room = 4 * PAGE_BYTES

@@ -47,27 +47,27 @@ from coord.wire.client_messages import (
     REASONS,
     SUBMIT,
     Alive,
-    Ask,
     Attach,
-    Attached,
+    AttachResponse,
     Busy,
     Bye,
     ClientMessage,
     Declined,
     FromClient,
     Hello,
-    Leader,
-    LongAsk,
+    InlineQueryRequest,
+    InlineSubmit,
+    LeaderUpdate,
+    LongQueryRequest,
     Observe,
+    QueryRequest,
     Renew,
     Replies,
-    Seen,
-    SideAsk,
-    SideSubmit,
     Submit,
     Taken,
     Unwatch,
-    Watch,
+    WatchAck,
+    WatchRequest,
 )
 from coord.wire.frame import BadFrame, Identity, group_hash
 from coord.wire.peer_messages import AnyMessage, KeepaliveResponses, Keepalives, MemberAlive
@@ -173,7 +173,7 @@ class Service:
             return
         if type(message) is Hello:
             self._hello(route, sender, message, len(frame))
-        elif type(message) is SideSubmit or type(message) is SideAsk:
+        elif type(message) is InlineSubmit or type(message) is InlineQueryRequest:
             self._side_call(route, sender, message)
         elif client is None or (client.name, client.incarnation) != (sender.name, sender.incarnation):
             self._stranger(route, sender)
@@ -242,7 +242,7 @@ class Service:
             self.shed[HELLO] += 1
             self.send(Client(route, sender, self._replica.now), Busy(FRAME, 0, HELLO))
 
-    def _side_call(self, route: bytes, sender: Identity, message: SideSubmit | SideAsk) -> None:
+    def _side_call(self, route: bytes, sender: Identity, message: InlineSubmit | InlineQueryRequest) -> None:
         client = self.sessions.get(message.session)
         is_known = client is not None and (client.name, client.incarnation) == (sender.name, sender.incarnation)
         # The client's own permissions apply below, so a more restricted connection must not act on its behalf.
@@ -251,7 +251,7 @@ class Service:
             self._stranger(route, sender)
             return
         self._send_back(client)
-        if isinstance(message, SideAsk):
+        if isinstance(message, InlineQueryRequest):
             client.side = SideCall(route, number=message.number)
             self.queries.ask(client, message)
             return
@@ -376,7 +376,7 @@ class Service:
         live = self._replica.machine.sessions.get(message.session)
         if live is not None and live.owner != client.name:
             # The session belongs to another client, so report it to this client as ended.
-            self.send(client, Attached(message.session, self._replica.machine.applied_index, OVER, [], []))
+            self.send(client, AttachResponse(message.session, self._replica.machine.applied_index, OVER, [], []))
             return
         if client.session != message.session:
             self._detach(client)
@@ -407,7 +407,7 @@ class Service:
         if message.session not in self._replica.machine.sessions and client.attach is None:
             # The leader may not respond for a session that it ended. Ask it anyway, because this member may lag.
             index = self._replica.machine.applied_index
-            self.send(client, Attached(client.session, index, OVER, [], []))
+            self.send(client, AttachResponse(client.session, index, OVER, [], []))
 
     # ----------------------------------------------------------------------------------------------------------------
     # Methods that the replica calls.
@@ -472,7 +472,7 @@ class Service:
                 client.seen_open = True
             elif client.seen_open:
                 client.seen_open = False
-                self.send(client, Attached(client.session, machine.applied_index, OVER, [], []))
+                self.send(client, AttachResponse(client.session, machine.applied_index, OVER, [], []))
 
     def _news(self) -> tuple[str, int, int]:
         core = self._replica.core
@@ -483,7 +483,7 @@ class Service:
         if now != self._told:
             self._told = now
             if self.clients:
-                hint = Leader(now[0], now[1], members_of(self._replica))
+                hint = LeaderUpdate(now[0], now[1], members_of(self._replica))
                 for client in list(self.clients.values()):
                     self.send(client, hint)
 
@@ -539,10 +539,10 @@ _HANDLERS: dict[type[FromClient], Callable[[Service, Client, Any], None]] = {
     Submit: Service._submit,
     Attach: Service._attach,
     Renew: Service._renew,
-    Ask: lambda serving, client, message: serving.queries.ask(client, message),
-    LongAsk: lambda serving, client, message: serving.queries.ask(client, message),
-    Watch: lambda serving, client, message: serving.subscriptions.watch(client, message),
+    QueryRequest: lambda serving, client, message: serving.queries.ask(client, message),
+    LongQueryRequest: lambda serving, client, message: serving.queries.ask(client, message),
+    WatchRequest: lambda serving, client, message: serving.subscriptions.watch(client, message),
     Observe: lambda serving, client, message: serving.subscriptions.observe(client, message),
-    Seen: lambda serving, client, message: serving.subscriptions.seen(client, message),
+    WatchAck: lambda serving, client, message: serving.subscriptions.seen(client, message),
     Unwatch: lambda serving, client, message: serving.subscriptions.unwatch(client, message),
 }

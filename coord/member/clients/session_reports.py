@@ -17,10 +17,10 @@ from coord.wire.client_messages import (
     ROWS_MAX,
     WAITING,
     Attach,
-    Attached,
-    LockNews,
+    AttachResponse,
+    CommandResults,
     LockRow,
-    Outcomes,
+    LockUpdate,
     Replies,
     Taken,
     pages_of,
@@ -81,13 +81,13 @@ class SessionReports:
         if len(pages) == 1 and len(rows) <= ROWS_MAX and self._accepts_outcomes(client):
             taken = self.taken.pop(client, None)
             stream, expected = (0, 0) if taken is None else (taken.stream, taken.expected)
-            send(client, Outcomes(client.session, index, client.news, rows, pages[0], stream, expected))
+            send(client, CommandResults(client.session, index, client.news, rows, pages[0], stream, expected))
             if rows:
                 client.news = index
             return
         for start in range(0, len(rows), ROWS_MAX):
             after, client.news = client.news, index
-            send(client, LockNews(client.session, after, index, rows[start : start + ROWS_MAX]))
+            send(client, LockUpdate(client.session, after, index, rows[start : start + ROWS_MAX]))
         for page in pages:
             send(client, Replies(client.session, index, page))
         if pages:
@@ -106,7 +106,7 @@ class SessionReports:
         client.news = machine.applied_index
         session = machine.sessions.get(client.session)
         if session is None:
-            self._service.send(client, Attached(client.session, machine.applied_index, OVER, [], []))
+            self._service.send(client, AttachResponse(client.session, machine.applied_index, OVER, [], []))
             return
         known = [(number, session.replies[number]) for number in message.unanswered if number in session.replies]
         locks = self._lock_rows(client.session, sorted(session.requests))
@@ -120,7 +120,9 @@ class SessionReports:
                 pages.append(([], rows))
         for part, (page, rows) in enumerate(pages):
             more = part < len(pages) - 1
-            self._service.send(client, Attached(client.session, machine.applied_index, OPEN, page, rows, part, more))
+            self._service.send(
+                client, AttachResponse(client.session, machine.applied_index, OPEN, page, rows, part, more)
+            )
 
     def _lock_rows(self, session: int, requests: list[int]) -> list[LockRow]:
         locks = self._replica.machine.locks

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from coord.wire.client_messages import ASK, Answer, Busy, ClientMessage, Replies
+from coord.wire.client_messages import QUERY, Busy, ClientMessage, QueryResponse, Replies
 
 
 class SideCall(NamedTuple):
@@ -24,5 +24,5 @@ class SideCall(NamedTuple):
         if type(message) is Replies:
             return any(sequence == self.sequence for sequence, _ in message.replies)
         if type(message) is Busy:
-            return message.what == ASK and message.number == self.number
-        return type(message) is Answer and message.number == self.number
+            return message.what == QUERY and message.number == self.number
+        return type(message) is QueryResponse and message.number == self.number

@@ -10,7 +10,8 @@ position that is still in the new member's history. So a member periodically *ad
 client the current revision. It does this when it takes a snapshot, because a restarted member's history starts there,
 and before the previous advance leaves the history.
 
-Positions (`Place`) are defined in `coord.wire.client_messages`. The client's side is in `coord.remote.subscriptions`.
+Positions (`WatchPosition`) are defined in `coord.wire.client_messages`. The client's side is in
+`coord.remote.subscriptions`.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from coord.engine.prefixes import PrefixIndex
 from coord.machine.lock_table import LockEvent
-from coord.machine.records import Change
+from coord.machine.records import KeyChange
 from coord.member.clients.context import ClientService
 from coord.member.clients.queries import ROW_BYTES, Asked, key_row, page
 from coord.member.queries import election_leader
@@ -33,14 +34,14 @@ from coord.wire.client_messages import (
     WATCH,
     WATCHES,
     WATCHES_MAX,
-    Changes,
+    HolderUpdate,
     KeyRow,
     Observe,
-    Place,
-    Seen,
-    Sighted,
     Unwatch,
-    Watch,
+    WatchAck,
+    WatchPosition,
+    WatchRequest,
+    WatchUpdate,
 )
 
 if TYPE_CHECKING:
@@ -63,7 +64,7 @@ class _Told(NamedTuple):
 
     rows: list[KeyRow]
     #: The position of a watch after this message.
-    upto: Place
+    upto: WatchPosition
     #: Bytes of the rows.
     size: int
     #: Whether the rows are the first page of all current keys, in which case the client starts from scratch.
@@ -79,9 +80,9 @@ class _Watching:
         self.client = client
         self.number = number
         #: The last position that the client has acknowledged.
-        self.seen: Place = (0, "", False)
+        self.seen: WatchPosition = (0, "", False)
         #: (position, bytes) of each unacknowledged message, oldest first.
-        self.on_the_way: deque[tuple[Place, int]] = deque()
+        self.on_the_way: deque[tuple[WatchPosition, int]] = deque()
         self.patience = _PATIENCE
         self.retry_at = float("inf")
         self.went_back_at = now
@@ -96,7 +97,7 @@ class _Keys(_Watching):
 
     __slots__ = ("is_current", "prefix", "scanned", "told")
 
-    def __init__(self, client: Client, message: Watch, now: float) -> None:
+    def __init__(self, client: Client, message: WatchRequest, now: float) -> None:
         super().__init__(client, message.number, now)
         self.prefix = message.prefix
         self.seen = self.told = self.scanned = message.place
@@ -133,7 +134,7 @@ class SubscriptionService:
         #: Observations by the lock's name.
         self._by_name: dict[str, dict[_Lock, None]] = {}
         #: The next message by prefix and position. Watches of the same prefix share it until the state changes.
-        self._found: dict[tuple[str, Place], _Told | None] = {}
+        self._found: dict[tuple[str, WatchPosition], _Told | None] = {}
         #: The log index as of which `_found` is valid.
         self._found_at = -1
 
@@ -143,7 +144,7 @@ class SubscriptionService:
     # ----------------------------------------------------------------------------------------------------------------
     # Messages from clients.
 
-    def watch(self, client: Client, message: Watch) -> None:
+    def watch(self, client: Client, message: WatchRequest) -> None:
         """Start or restart a watch."""
         self._end(client, message.number)
         if client.rights is not None and client.rights.denies_watch(message.prefix):
@@ -168,8 +169,9 @@ class SubscriptionService:
             self._by_name.setdefault(lock.name, {})[lock] = None
             self._sight(lock)
 
-    def seen(self, client: Client, message: Seen) -> None:
-        """Handle a `Seen` message, which either acknowledges a position or reports that later messages were lost."""
+    def seen(self, client: Client, message: WatchAck) -> None:
+        """Handle a `WatchAck` message, which either acknowledges a position or reports that later messages were
+        lost."""
         place = (client.route, message.number)
         watch: _Watching | None = self._watches.get(place) or self._locks.get(place)
         if watch is None:
@@ -332,7 +334,7 @@ class SubscriptionService:
         lock.on_the_way.clear()
         lock.on_the_way.append(((index, "", False), 0))
         self._set_retry(lock)
-        self._serving.send(lock.client, Sighted(lock.number, index, holder))
+        self._serving.send(lock.client, HolderUpdate(lock.number, index, holder))
 
     # ----------------------------------------------------------------------------------------------------------------
     # Keys.
@@ -372,14 +374,14 @@ class SubscriptionService:
         watch.client.told_bytes += found.size
         if len(watch.on_the_way) == 1:
             self._set_retry(watch)
-        self._serving.send(watch.client, Changes(watch.number, after, upto, found.rows))
+        self._serving.send(watch.client, WatchUpdate(watch.number, after, upto, found.rows))
 
     def _clear(self, watch: _Keys) -> None:
         watch.client.told_bytes -= sum([size for _, size in watch.on_the_way])
         watch.on_the_way.clear()
         watch.retry_at = float("inf")
 
-    def _go_back(self, watch: _Keys, place: Place) -> None:
+    def _go_back(self, watch: _Keys, place: WatchPosition) -> None:
         """Resend the changes after `place`, but only once if the client reports the same loss repeatedly."""
         now = self._replica.now
         if place == watch.seen and now < watch.went_back_at + _PATIENCE * self._replica.options.heartbeat:
@@ -434,7 +436,7 @@ class SubscriptionService:
         return _Told(rows, upto, sum([_size(row) for row in rows]), anew)
 
 
-def _cut(changes: list[Change], newest: int) -> _Told:
+def _cut(changes: list[KeyChange], newest: int) -> _Told:
     """Return a message with as many changes as fit, ordered by revision and then by key."""
     rows: list[KeyRow] = []
     total = 0

@@ -19,7 +19,7 @@ from coord.member.bootstrap import Bootstrap, EmptySeed
 from coord.member.listing import DnsListing
 from coord.member.rivals import Probing
 from coord.member.seeds import Seeds
-from coord.raft.founding import Pledge
+from coord.raft.bootstrap import BootstrapRecord
 from coord.raft.membership import Membership
 from coord.raft.quorum import majority
 from coord.wire.frame import Identity
@@ -66,7 +66,7 @@ class DnsBootstrap(Bootstrap):
             f"{obstacle or 'the processes listed in DNS are still choosing the initial members'}"
         )
 
-    def on_pledge(self, sender: Identity, pledge: Pledge) -> None:
+    def on_pledge(self, sender: Identity, pledge: BootstrapRecord) -> None:
         # A step reads all records, so a step for each response would be quadratic in the size of the answer.
         changed = any(seed.who == sender and seed.pledge != pledge for seed in self._empty.values())
         self._note_pledge(sender, pledge)
@@ -115,7 +115,9 @@ class DnsBootstrap(Bootstrap):
             self._missing = founders, self._replica.now
         return len(seeds)
 
-    def _propose(self, own: Pledge, others: Collection[Pledge], quorum: int, seeds: Mapping[str, EmptySeed]) -> Pledge:
+    def _propose(
+        self, own: BootstrapRecord, others: Collection[BootstrapRecord], quorum: int, seeds: Mapping[str, EmptySeed]
+    ) -> BootstrapRecord:
         proposed = super()._propose(own, others, quorum, seeds)
         replica, (missing, since) = self._replica, self._missing
         is_overdue = replica.now >= since + _ABANDON * replica.options.election_timeout[1]
@@ -124,7 +126,7 @@ class DnsBootstrap(Bootstrap):
             return proposed._replace(founders=self._membership_of(seeds))
         return proposed
 
-    def _can_start(self, pledge: Pledge, seeds: Mapping[str, EmptySeed]) -> bool:
+    def _can_start(self, pledge: BootstrapRecord, seeds: Mapping[str, EmptySeed]) -> bool:
         # Without a majority, this process would join a group that never elects a leader and block all later bootstraps.
         return pledge.founders is not None and _has_majority(pledge.founders, seeds)
 

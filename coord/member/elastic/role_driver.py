@@ -11,7 +11,7 @@ from coord.member.joining import Joinable
 from coord.member.listing import Listing
 from coord.member.roster_changes import RosterChanges
 from coord.member.seeds import Seeds
-from coord.raft.membership import DEMOTE, PROMOTE, Change, MemberRecord, Membership, ghost_name
+from coord.raft.membership import DEMOTE, PROMOTE, MemberChange, MemberRecord, Membership, placeholder_name
 from coord.raft.progress import Progress
 from coord.system.logs import Log
 
@@ -51,7 +51,7 @@ class RoleDriver:
         """Start the next role change, unless a change is already in progress. `spares` is True if any hosts are
         waiting to be admitted."""
         core = self._replica.core
-        if core.leading is None or not core.leads_surely:
+        if core.leading is None or not core.is_established_leader:
             return
         members = self._members()
         if core.history.latest_index > core.commit or core.membership.outgoing or core.leading.transfer_state:
@@ -87,7 +87,7 @@ class RoleDriver:
         core = self._replica.core
         # A learner that replaces a lost data directory holds its predecessor's vote as a placeholder, which never
         # responds. Removing that learner removes a voter.
-        has_placeholder = name in map(ghost_name, core.membership.ghosts)
+        has_placeholder = name in map(placeholder_name, core.membership.placeholders)
         joined = self._joined.get((name, record.incarnation), 0)
         member = Member(
             name,
@@ -121,7 +121,7 @@ class RoleDriver:
             if not core.transfer_leadership(replica.now, step.name):
                 _log.info("%s: transferring leadership to %s: %s", core.name, step.name, step.reason)
             return
-        change = Change(step.kind, step.name, core.history.latest_index, learner=step.kind == DEMOTE)
+        change = MemberChange(step.kind, step.name, core.history.latest_index, learner=step.kind == DEMOTE)
         if step.name != self._postponed:
             self._roster.abandon(self._postponed)
         verdict = replica.membership_requests.attempt(change)

@@ -17,7 +17,7 @@ from coord.member.seeds import Seeds
 from coord.member.seeking import Seeking
 from coord.system.logs import Log
 from coord.wire.frame import Identity, group_hash, same_cluster
-from coord.wire.peer_messages import Seek, SeekResponse, Standing
+from coord.wire.peer_messages import SeedStatus, Seek, SeekResponse
 
 _log = Log("coord.raft")
 
@@ -139,16 +139,16 @@ class ElasticSeeking(Seeking):
             self._heard_of_group(sender, "" if self._is_waiting_for_room() else seek.address)
         super()._answer(sender, seek)
 
-    def _without_group(self) -> tuple[Standing, str]:
+    def _without_group(self) -> tuple[SeedStatus, str]:
         if self._is_resting():
-            return Standing.MEMBER, self._leader
+            return SeedStatus.MEMBER, self._leader
         if self._bootstrap.group_exists:
-            return Standing.APART, "has seen a group and will not bootstrap a new group until it is restarted"
+            return SeedStatus.APART, "has seen a group and will not bootstrap a new group until it is restarted"
         return super()._without_group()
 
     def _on_response(self, sender: Identity, message: SeekResponse) -> None:
         replica, address = self._replica, self._targets.get(message.seed)
-        if message.standing == Standing.SPARE and address is not None:
+        if message.standing == SeedStatus.SPARE and address is not None:
             self._become_spare(sender, address, message.text)
         elif address == self._leader and self._is_resting():
             # The group has room or another leader.

@@ -20,7 +20,7 @@ from coord.member.clients.queries import _ARGUMENTS
 from coord.member.replica import Replica
 from coord.options import Options
 from coord.raft.batch import encode_entry
-from coord.raft.membership import ADD, Change
+from coord.raft.membership import ADD, MemberChange
 from coord.raft.messages import Propose
 from coord.security.permissions import Permissions
 from coord.storage.volatile import VolatileStorage
@@ -28,18 +28,18 @@ from coord.wire import client_codec, peer_codec
 from coord.wire import frame as frames
 from coord.wire.client_messages import (
     CLIENT,
-    Ask,
     Attach,
-    Changes,
+    CommandResults,
     FromClient,
     Hello,
     Observe,
-    Outcomes,
+    QueryRequest,
     Renew,
-    Seen,
     Submit,
     Taken,
-    Watch,
+    WatchAck,
+    WatchRequest,
+    WatchUpdate,
 )
 from coord.wire.frame import Identity
 from coord.wire.peer_messages import AnyMessage, ChangeRequest, Introduction
@@ -59,7 +59,7 @@ _ROUTES = (b"one", b"two")
 _OPTIONS = Options(snapshot_entries=1 << 30)
 _SAMPLES: list[FromClient] = [
     *FROM_CLIENT.values(),
-    *(Attach(_SESSION, 0, [1, 2, 3]), Renew(_SESSION, 9), Watch(3, "", (0, "", False)), Observe(4, "jobs/1")),
+    *(Attach(_SESSION, 0, [1, 2, 3]), Renew(_SESSION, 9), WatchRequest(3, "", (0, "", False)), Observe(4, "jobs/1")),
 ]
 _MEMBERS_SAMPLES: list[AnyMessage] = list(SAMPLES.values())
 _COMMANDS: list[list[Any]] = [
@@ -142,7 +142,9 @@ class World:
         self.turn()
         self.client = Identity(_OWNER, 0xAB12CD, _HOME.fingerprint, replica.identity.group_number)
         if what & 4:
-            change = Change(ADD, "b", replica.core.history.latest_index, "tcp://127.0.0.1:2", learner=not what & 8)
+            change = MemberChange(
+                ADD, "b", replica.core.history.latest_index, "tcp://127.0.0.1:2", learner=not what & 8
+            )
             replica.core.change_members(self.now, change)
         hello = Hello(frames.group_hash(_GROUP), CLIENT)
         opening = commands.open_session(_SESSION, _OWNER, 1, 10 * SECOND)
@@ -153,10 +155,10 @@ class World:
         """All of it is read by whom it is for."""
         self.answers.append(frame)
         if client_codec.is_client_kind(client_codec.kind_number(frame)):
-            answer = client_codec.decode_from_home(frame, self.client).message
-            if isinstance(answer, Changes):
+            answer = client_codec.decode_from_member(frame, self.client).message
+            if isinstance(answer, WatchUpdate):
                 self.told = answer.upto
-            elif isinstance(answer, Taken | Outcomes) and answer.stream == 1:
+            elif isinstance(answer, Taken | CommandResults) and answer.stream == 1:
                 self.number = answer.expected
         return True
 
@@ -184,7 +186,7 @@ class World:
         elif what < 160:
             self.question()
         elif what < 170:
-            self.say(_ROUTES[0], Seen(3, self.told))
+            self.say(_ROUTES[0], WatchAck(3, self.told))
         elif what < 210:
             self.message(self.chooser.choice(_SAMPLES))
         else:
@@ -215,7 +217,7 @@ class World:
     def question(self) -> None:
         name, arguments = self.chooser.choice([*_QUESTIONS.items()])
         arguments = self.chooser.changed(arguments, self.known())
-        self.message(Ask(self.chooser.byte(), name, tuple(arguments), self.chooser.byte() > 200, 0, 100))
+        self.message(QueryRequest(self.chooser.byte(), name, tuple(arguments), self.chooser.byte() > 200, 0, 100))
 
     def message(self, message: FromClient) -> None:
         kind = client_codec._KIND_OF[type(message)]
@@ -236,7 +238,9 @@ class World:
         elif isinstance(message, ChangeRequest):
             index = self.replica.core.history.latest_index
             fields = self.chooser.changed(["add", "c", index, "tcp://127.0.0.1:3", True, False], _KNOWN)
-            message = ChangeRequest(term, self.chooser.byte(), Change(*fields) if len(fields) == 6 else message.change)
+            message = ChangeRequest(
+                term, self.chooser.byte(), MemberChange(*fields) if len(fields) == 6 else message.change
+            )
         elif isinstance(message, Propose):
             message = Propose(term, 1, 0, [encode_entry(self.chooser.bytes(60))])
         sender = _MEMBER._replace(group_number=self.replica.identity.group_number)

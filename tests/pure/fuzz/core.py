@@ -10,9 +10,9 @@ from __future__ import annotations
 import struct
 from dataclasses import replace
 
-from coord.raft.membership import CHANGES, Change, MemberRecord, Membership, ghost_of
+from coord.raft.membership import CHANGES, MemberChange, MemberRecord, Membership, placeholder_of
 from coord.raft.messages import Command, Send, SendSnapshot, SnapshotMeta, StoreSnapshot
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from coord.wire import peer_codec
 from coord.wire.frame import BadFrame, Identity
 from coord.wire.version import NEWEST
@@ -21,16 +21,16 @@ from raft.test_hostile import EVENTS, Forger, Target, befall, check
 
 _GROUP = 77
 _ME = Identity("a", 1, _GROUP)
-_TIGHT = Settings(
+_TIGHT = RaftSettings(
     lease_reads=True,
     max_inflight_messages=1,
     max_append_bytes=1,
     max_uncommitted_bytes=200,
     snapshot_bytes_per_second=9,
 )
-_USUAL = Settings()
+_USUAL = RaftSettings()
 _STEPS_MAX = 60
-_GHOSTS = (ghost_of("b", 98), ghost_of("c", 5))
+_GHOSTS = (placeholder_of("b", 98), placeholder_of("c", 5))
 _NO_NAMES = ("b c", "~", "é", "", "n" * 254, " 0000000000000001")
 
 
@@ -84,7 +84,7 @@ def _tell(member: Target, sender: str, forger: _Forger, *, odd: bool) -> None:
 class _Member(Target):
     """Its snapshots cannot always be read, nor kept."""
 
-    def __init__(self, chooser: Chooser, names: str, settings: Settings) -> None:
+    def __init__(self, chooser: Chooser, names: str, settings: RaftSettings) -> None:
         self._chooser = chooser
         super().__init__("a", names, settings)
 
@@ -107,11 +107,11 @@ class _Forger(Forger):
 
     rng: Chooser
 
-    def change(self) -> Change:
+    def change(self) -> MemberChange:
         rng = self.rng
         index = self.core.history.latest_index - (rng.byte() > 240)
         flags = rng.byte()
-        return Change(rng.choice(CHANGES), rng.choice("abcde"), index, "ipc://x", flags % 2 == 1, flags < 128)
+        return MemberChange(rng.choice(CHANGES), rng.choice("abcde"), index, "ipc://x", flags % 2 == 1, flags < 128)
 
     def membership(self) -> Membership:
         rng = self.rng
@@ -123,8 +123,8 @@ class _Forger(Forger):
             members[rng.choice(_NO_NAMES)] = MemberRecord("ipc://x")
         ids = (*"abcd", *_GHOSTS, *(_NO_NAMES if flags & 16 else ()))
         outgoing = tuple(dict.fromkeys(rng.choice(ids) for _ in range(rng.byte() % 4)))
-        ghosts = tuple(dict.fromkeys(rng.choice(_GHOSTS) for _ in range(flags >> 6)))
-        return Membership(members, rng.byte() % 3, outgoing, ghosts, rng.choice((1, 1, 1, 2, 255)))
+        placeholders = tuple(dict.fromkeys(rng.choice(_GHOSTS) for _ in range(flags >> 6)))
+        return Membership(members, rng.byte() % 3, outgoing, placeholders, rng.choice((1, 1, 1, 2, 255)))
 
     def _record(self) -> tuple[int, bool, bool, bool, int]:
         """Incarnation, voter, promote, leaving, protocol."""

@@ -103,11 +103,11 @@ def _from_client(frame: bytes) -> None:
 
 def _from_home(frame: bytes) -> None:
     try:
-        sender, message = client_codec.decode_from_home(frame, CLIENT_IDENTITY)
+        sender, message = client_codec.decode_from_member(frame, CLIENT_IDENTITY)
     except BadFrame:
         return
     again = client_codec.encode(sender, CLIENT_IDENTITY.name, message)
-    assert client_codec.decode_from_home(again, CLIENT_IDENTITY) == (sender, message)
+    assert client_codec.decode_from_member(again, CLIENT_IDENTITY) == (sender, message)
 
 
 def _command(payload: bytes) -> None:

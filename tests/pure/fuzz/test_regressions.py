@@ -6,12 +6,12 @@ import pytest
 
 from coord.errors import ConfigurationError, StorageError
 from coord.member.joining import start_of
-from coord.raft.membership import ADD, REPLACE, Change
+from coord.raft.membership import ADD, REPLACE, MemberChange
 from coord.raft.messages import HardState, Persist
 from coord.transports.address import parse_peer
 from coord.wire import client_codec, peer_codec
 from coord.wire import frame as frames
-from coord.wire.client_messages import CLIENT, REFUSED, Answer, Ask, Hello
+from coord.wire.client_messages import CLIENT, REFUSED, Hello, QueryRequest, QueryResponse
 from coord.wire.peer_codec import decode
 from coord.wire.peer_messages import ChangeRequest, ChangeResponse
 from fuzz.chooser import Chooser
@@ -26,9 +26,9 @@ IMPOSSIBLE = [("é", "tcp://127.0.0.1:3"), ("a b", "tcp://127.0.0.1:3"), ("", "t
 def test_a_client_cannot_add_a_member_that_cannot_be(name: str, address: str) -> None:
     world = World(Chooser(b""))
     before = world.replica.core.membership
-    world.say(_ROUTES[0], Ask(7, "change", (ADD, name, address, 0), False, 0, 100))
-    answers = [client_codec.decode_from_home(frame, world.client).message for frame in world.answers]
-    (answer,) = [answer for answer in answers if isinstance(answer, Answer)]
+    world.say(_ROUTES[0], QueryRequest(7, "change", (ADD, name, address, 0), False, 0, 100))
+    answers = [client_codec.decode_from_member(frame, world.client).message for frame in world.answers]
+    (answer,) = [answer for answer in answers if isinstance(answer, QueryResponse)]
     assert (answer.number, answer.status) == (7, REFUSED)
     assert "nothing was changed" in answer.value
     assert world.replica.core.membership == before
@@ -43,10 +43,10 @@ def test_an_address_too_long_for_a_welcome_locks_no_client_out(host: str) -> Non
     world = World(Chooser(b""))
     core = world.replica.core
     # From a release that did not mind.
-    core.change_members(world.now, Change(ADD, "c", core.history.latest_index, address, learner=True))
+    core.change_members(world.now, MemberChange(ADD, "c", core.history.latest_index, address, learner=True))
     world.answers.clear()
     world.say(_ROUTES[0], Hello(frames.group_hash("orders"), CLIENT))
-    welcomes = [client_codec.decode_from_home(frame, world.client).message for frame in world.answers]
+    welcomes = [client_codec.decode_from_member(frame, world.client).message for frame in world.answers]
     assert [("a", "tcp://127.0.0.1:1", True), ("c", "", False)] in [welcome.members for welcome in welcomes]
 
 
@@ -64,7 +64,7 @@ def test_a_member_cannot_have_a_leader_write_down_an_address_that_is_none(kind: 
     world.replica.send_frame = send
     name, index = ("c" if kind == ADD else "b"), core.history.latest_index
     member = _MEMBER._replace(group_number=world.replica.identity.group_number)
-    request = ChangeRequest(core.term, 9, Change(kind, name, index, "tcp://*:0"))
+    request = ChangeRequest(core.term, 9, MemberChange(kind, name, index, "tcp://*:0"))
     world.turn((b"member", peer_codec.encode(member, "a", request)))
     (answer,) = [m for m in (decode(frame, member).message for frame in heard) if isinstance(m, ChangeResponse)]
     assert (answer.number, answer.index, answer.again) == (9, 0, False)

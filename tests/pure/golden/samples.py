@@ -219,7 +219,7 @@ MEMBERSHIP_SAMPLE = Membership(
     },
     GROUP_NUMBER,
     outgoing=("a", "b", "d"),
-    ghosts=("c 0000000000003333",),
+    placeholders=("c 0000000000003333",),
     protocol=1,
 )
 

@@ -103,7 +103,7 @@ def test_frames_of_clients(version: int, rewrite: bool) -> None:
     for name in FROM_CLIENT.keys() & said.keys():
         assert client_codec.decode_from_client(read[name], HOME) == (client, FROM_CLIENT[name])
     for name in FROM_HOME.keys() & said.keys():
-        assert client_codec.decode_from_home(read[name], CLIENT_IDENTITY) == (home, FROM_HOME[name])
+        assert client_codec.decode_from_member(read[name], CLIENT_IDENTITY) == (home, FROM_HOME[name])
 
 
 @pytest.mark.parametrize("version", COMMANDS_OF)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from coord.api.job_records import NEWEST, RECORDS, RESTS
+from coord.api.job_records import NEWEST, RECORDS, RETRY_DELAYS
 from coord.machine import command_checks, commands, replies
 from coord.machine.commands import CLOSED, HANDED_OVER, OPEN
 from coord.machine.state_snapshot import read_state
@@ -84,7 +84,7 @@ def test_the_hand_over_waits_for_two_phase_commits():
     assert hands_over(machine) and machine.store.value("k") == b"v"
 
 
-@pytest.mark.parametrize("prefix", [RECORDS, NEWEST, RESTS])
+@pytest.mark.parametrize("prefix", [RECORDS, NEWEST, RETRY_DELAYS])
 def test_jobs_are_noted_only_until_the_copy_may_begin(prefix):
     machine = machine_after(CLOSE)
     assert apply(machine, commands.put(7, 2, 0, prefix + "a", b"v"))[0] == replies.OK

@@ -10,8 +10,8 @@ import pytest
 
 from coord.machine import commands, history
 from coord.machine.config_store import STRIDE, ConfigStore
-from coord.machine.history import Difference, History, Present
-from coord.machine.records import CHANGE_OVERHEAD_BYTES, PUT, Change, Write, changes_of, make_row
+from coord.machine.history import ChangeHistory, Difference, InitialEvents
+from coord.machine.records import CHANGE_OVERHEAD_BYTES, PUT, KeyChange, Write, changes_of, make_row
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import nothing
 from support.sample_sizes import seeds
@@ -21,13 +21,13 @@ def put(key: str, revision: int, value: bytes = b"") -> Write:
     return key, None, make_row(key.encode(), value, revision, None, 0, 0)
 
 
-def kept(history: History, revision: int) -> list[int] | None:
+def kept(history: ChangeHistory, revision: int) -> list[int] | None:
     found = history.since(revision)
     return None if found is None else [number for number, _ in found]
 
 
 def test_a_watch_resumes_from_any_revision_still_known() -> None:
-    history = History()
+    history = ChangeHistory()
     for revision in (3, 7, 8):
         history.append(revision, [put("k", revision)])
     assert kept(history, 0) == kept(history, 2) == [3, 7, 8]
@@ -36,7 +36,7 @@ def test_a_watch_resumes_from_any_revision_still_known() -> None:
 
 
 def test_revisions_are_bounded_and_the_boundary_loses_nothing() -> None:
-    history = History(revisions_max=2)
+    history = ChangeHistory(revisions_max=2)
     history.append(3, [put("a", 3)])
     deletion: Write = ("a", put("a", 3)[2], None)
     history.append(5, [deletion])
@@ -53,7 +53,7 @@ def test_revisions_are_bounded_and_the_boundary_loses_nothing() -> None:
 
 def test_bytes_are_bounded_old_values_included() -> None:
     size = 1000
-    history = History(bytes_max=3 * (size + CHANGE_OVERHEAD_BYTES + 1) + size // 2)
+    history = ChangeHistory(bytes_max=3 * (size + CHANGE_OVERHEAD_BYTES + 1) + size // 2)
     for revision in (1, 2, 3):
         history.append(revision, [put("k", revision, bytes(size))])
     assert kept(history, 0) == [1, 2, 3]
@@ -132,8 +132,8 @@ class Pair:
             commit(store, self.revision, changes)
 
 
-def told(difference: Difference, at_a_time: int) -> list[Change]:
-    found: list[Change] = []
+def told(difference: Difference, at_a_time: int) -> list[KeyChange]:
+    found: list[KeyChange] = []
     while piece := difference.take(at_a_time):
         assert len(piece) <= at_a_time
         found += piece
@@ -245,7 +245,7 @@ def test_a_watch_begins_with_what_is_there_at_that_moment() -> None:
         for _ in range(400):
             change()
         with patch.multiple(history, STRIDE=16, _SORTED_MAX=rng.choice([8, 1000])):
-            present = Present(store, "a/", change)
+            present = InitialEvents(store, "a/", change)
             change()
             found = present.settle()
         expected = sorted(store.range("a/")[1], key=lambda pair: (pair[1].revision, pair[0]))
@@ -270,7 +270,7 @@ def test_several_threads_may_take_what_a_watch_begins_with() -> None:
     store = ConfigStore()
     commit(store, 1, {Key("a"): True})
     commit(store, 2, {Key("b"): True})
-    present = Present(store, "", lambda: None)
+    present = InitialEvents(store, "", lambda: None)
     commit(store, 3, {Key("b"): True})
     commit(store, 4, {Key("c"): True})
     changes = present.settle()
@@ -286,6 +286,6 @@ def test_a_watch_does_not_begin_with_a_state_that_was_replaced() -> None:
         commit(store, 1, {"a": True})
         commit(newer, 2, {"b": True})
         replace = partial(store.become, newer)
-        present = Present(store, "", replace if early else lambda: None)
+        present = InitialEvents(store, "", replace if early else lambda: None)
         replace()
         assert present.settle() is None

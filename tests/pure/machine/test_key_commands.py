@@ -8,8 +8,8 @@ import pytest
 from coord.calls.config_writes import outcome
 from coord.errors import CoordError, QuotaExceeded
 from coord.machine import command_checks, commands, replies
-from coord.machine.history import Difference, Present
-from coord.machine.records import Change, Record
+from coord.machine.history import Difference, InitialEvents
+from coord.machine.records import KeyChange, KeyRecord
 from coord.machine.sessions import ENDING
 from coord.machine.state_snapshot import nothing, read_state
 from coord.remote.subscriptions import Mirror
@@ -77,7 +77,7 @@ def test_a_renewal_is_no_change_even_if_a_snapshot_brings_it():
 
 def test_a_key_that_is_renewed_while_a_watch_begins_keeps_its_place():
     machine = machine_after(PUT, commands.put(7, 3, 0, "p/later", b"v"))
-    present = Present(machine.store, "", nothing)
+    present = InitialEvents(machine.store, "", nothing)
     apply(machine, RENEW)
     assert [change.key for change in present.settle()] == ["p/k", "p/later"]
 
@@ -86,7 +86,7 @@ def test_a_key_that_is_renewed_while_a_watch_begins_keeps_its_place():
 def test_a_cache_that_is_behind_renews_the_right_revision_later(revision, end):
     mirror = Mirror(nothing, pytest.fail)
     mirror.renewed("k", 5, 99)
-    mirror.begin([Change("put", "k", Record(b"v", revision, 1, 1, 0, 1, 0), revision, False)], revision)
+    mirror.begin([KeyChange("put", "k", KeyRecord(b"v", revision, 1, 1, 0, 1, 0), revision, False)], revision)
     assert mirror.copy.get("k").expires_at == end
 
 

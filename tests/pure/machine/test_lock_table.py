@@ -15,7 +15,7 @@ import pytest
 
 from coord.machine import commands, lock_table, replies
 from coord.machine.limits import Limits
-from coord.machine.lock_table import Hold, LockEvent, LockRecord, LockTable, Waiting
+from coord.machine.lock_table import HoldRecord, LockEvent, LockRecord, LockTable, Waiting
 from coord.machine.state_machine import Machine
 from machine.test_lock_commands import A, B, C, Locks
 from support.sample_sizes import seeds
@@ -40,7 +40,7 @@ class Careless:
         self.born = 0
         self.old: list[bytes] = []
         self.requests: list[tuple[int, int, str]] = []
-        self.holds: list[Hold] = []
+        self.holds: list[HoldRecord] = []
 
     def payload(self, term: int) -> bytes:
         rng = self.rng
@@ -176,13 +176,13 @@ def check_state(machine: Machine, successors: bool) -> None:
     assert requests == {session.id: session.requests for session in machine.sessions.values()}
     for item in (item for _, _, holders, queue in table.values() for item in (*holders, *queue)):
         found = machine.locks.hold(item.session, item.request), machine.locks.waiting(item.session, item.request)
-        assert found == ((item, None) if isinstance(item, Hold) else (None, item))
+        assert found == ((item, None) if isinstance(item, HoldRecord) else (None, item))
     assert machine.locks.request_count() == sum(map(len, requests.values()))
     due = [delay[0] for _, delays, _, _ in table.values() for delay in delays.values()]
     assert machine.next_due() == min(due, default=None)
 
 
-def check_slots(name: str, permits: int, holders: list[Hold]) -> None:
+def check_slots(name: str, permits: int, holders: list[HoldRecord]) -> None:
     if any(hold.shared for hold in holders):
         assert permits == 1
         assert all(hold.shared for hold in holders), f"{name!r} is shared and exclusive at once: {holders}"
@@ -193,7 +193,7 @@ def check_slots(name: str, permits: int, holders: list[Hold]) -> None:
         assert all(0 <= slot < permits for slot in slots)
 
 
-def grantable(head: Any, permits: int, delays: Any, holders: list[Hold], now: int) -> bool:
+def grantable(head: Any, permits: int, delays: Any, holders: list[HoldRecord], now: int) -> bool:
     """The same question as the table's own, asked slot by slot."""
     for slot in range(permits):
         there = [hold for hold in holders if hold.slot == slot]
@@ -234,7 +234,7 @@ class Observer:
         held = {(name, hold.session, hold.request) for name, parts in table_of(machine).items() for hold in parts[2]}
         assert self.holds == held, "the events tell another story than the table"
 
-    def check_token(self, machine: Machine, hold: Hold) -> None:
+    def check_token(self, machine: Machine, hold: HoldRecord) -> None:
         """Greater than every earlier one of that slot, but for those who share."""
         joined = [other for other in machine.locks.holders(hold.name) if other is not hold]
         slot = (hold.name, hold.slot)
@@ -245,7 +245,7 @@ class Observer:
             assert hold.token > self.newest.get(slot, 0), f"the token of {hold} is not new"
         self.newest[slot] = hold.token
 
-    def check_delay(self, machine: Machine, before: Snapshot, hold: Hold) -> None:
+    def check_delay(self, machine: Machine, before: Snapshot, hold: HoldRecord) -> None:
         """Nobody is granted a slot under delay, but who reclaims it, and those who then share it."""
         if hold.name not in before:
             return
@@ -332,7 +332,7 @@ def _never_free(self: LockRecord, shared: bool, now: int) -> int:
     return 0 if not self.holders else -1
 
 
-def _new_token_for_each(self: LockRecord) -> Hold:
+def _new_token_for_each(self: LockRecord) -> HoldRecord:
     return next(iter(self.holders.values()))._replace(token=1 << 62)
 
 

@@ -8,8 +8,8 @@ import msgpack
 import pytest
 
 from coord.machine import command_checks, commands, outcomes, replies
-from coord.machine.move import Progress
-from coord.machine.outcomes import RETENTION, Outcomes
+from coord.machine.move import MoveProgress
+from coord.machine.outcomes import RETENTION, CommitHistory
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import MAGIC, DamagedState, read_state
 from coord.security.permissions import parse_permissions
@@ -86,7 +86,7 @@ def test_a_commit_is_remembered_for_the_retention_after_its_acknowledgement():
 
 
 def test_the_commit_of_one_group_says_nothing_about_another():
-    kept = Outcomes()
+    kept = CommitHistory()
     kept.add(id_of(2, 1), 1, bool)
     assert (kept.has_committed(id_of(2, 1)), kept.has_committed("00000000000000cd-2-1")) == (True, False)
 
@@ -172,7 +172,7 @@ def test_a_branch_that_is_reported_during_a_move_does_not_stop_the_handover():
     driver.send(session, commands.move, 0, commands.OPEN, commands.CLOSED, "etcd://new", "claim")
     assert driver.report(session, 2, None)[3] == "in doubt"
     reply = driver.send(session, commands.move, 0, commands.CLOSED, commands.HANDED_OVER, "etcd://new", "claim")
-    progress = Progress(*reply[3:])
+    progress = MoveProgress(*reply[3:])
     assert (progress.stage, progress.transactions) == (commands.HANDED_OVER, 1)
 
 

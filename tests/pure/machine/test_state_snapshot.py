@@ -15,7 +15,15 @@ from coord.machine.config_store import STRIDE
 from coord.machine.limits import Limits
 from coord.machine.sessions import ENDED, OPENED
 from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import CHUNK_BYTES, FORMAT_VERSION, MAGIC, PLAIN_FORMAT, Cut, DamagedState, read_state
+from coord.machine.state_snapshot import (
+    CHUNK_BYTES,
+    FORMAT_VERSION,
+    MAGIC,
+    PLAIN_FORMAT,
+    DamagedState,
+    StateCapture,
+    read_state,
+)
 from machine.histories import WIDE, Historian
 
 
@@ -33,7 +41,7 @@ def machine_with_a_past(seed: int = 3) -> Machine:
     raise AssertionError("this seed never gets there")
 
 
-def data_of(cut: Cut) -> bytes:
+def data_of(cut: StateCapture) -> bytes:
     return b"".join(cut.chunks())
 
 

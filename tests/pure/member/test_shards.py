@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from coord.engine.counters import Counters
-from coord.machine.records import Record
+from coord.machine.records import KeyRecord
 from coord.machine.values import encode_value
 from coord.metrics import names
 from coord.metrics.by_name import MetricsReading, PerNameTotals, with_labels
@@ -17,8 +17,8 @@ from coord.wire.shard_summary import ShardSummary, read_set, summarize_set
 
 def rows(layout, assigned=None, workers=()):
     plan = {} if assigned is None else shard_layout.encode_plan("mail", StoredPlan(layout, assigned, 0))
-    found = [(key, Record(value, 1, 1, 1, 0, 0, 0)) for key, value in plan.items()]
-    worker = Record(shard_layout.encode_worker(layout, ""), 1, 1, 1, 7, 0, 0)
+    found = [(key, KeyRecord(value, 1, 1, 1, 0, 0, 0)) for key, value in plan.items()]
+    worker = KeyRecord(shard_layout.encode_worker(layout, ""), 1, 1, 1, 7, 0, 0)
     return found + [(shard_layout.worker_prefix("mail", layout) + id, worker) for id in workers]
 
 
@@ -48,7 +48,7 @@ def test_a_prefix_counts_its_current_keys(keys, unowned):
 
 @pytest.mark.parametrize("value", ["text", {}, {"layout": 10**9}, {"layout": True}, {"layout": ""}])
 def test_a_foreign_value_is_not_a_set(value):
-    assert read_set("mail", [(shard_layout.plan_key("mail"), Record(encode_value(value), 1, 1, 1, 0, 0, 0))]) is None
+    assert read_set("mail", [(shard_layout.plan_key("mail"), KeyRecord(encode_value(value), 1, 1, 1, 0, 0, 0))]) is None
 
 
 def test_items_are_added_up_and_take_no_names():

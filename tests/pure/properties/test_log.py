@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from coord.raft.batch import COMMANDS, Batch, encode_entry, make_batch
-from coord.raft.log import Log
+from coord.raft.log import RaftLog
 
 
 class LogAgainstAList(RuleBasedStateMachine):
@@ -16,7 +16,7 @@ class LogAgainstAList(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.log = Log(0, 0, 0)
+        self.log = RaftLog(0, 0, 0)
         self.base: tuple[int, int | None, int] = (0, 0, 0)
         self.entries: list[tuple[int, Batch]] = []
         self.persisted = 0
@@ -47,7 +47,7 @@ class LogAgainstAList(RuleBasedStateMachine):
         for count in data.draw(st.lists(st.integers(1, 3), max_size=3), label="batches found"):
             found.append(self._made(count, 0, 0, b"found"))
             self.entries += [(found[-1].term, found[-1])] * count
-        self.log = Log(base, term, 5, found)
+        self.log = RaftLog(base, term, 5, found)
         self.persisted = self.last
 
     def _made(self, count: int, terms: int, later: int, payload: bytes) -> Batch:

@@ -15,7 +15,7 @@ from coord.raft.batch import COMMANDS, encode_entry, make_batch
 from coord.raft.messages import Append, Message
 from coord.wire import frame as frames
 from coord.wire.frame import BadFrame, Identity
-from coord.wire.peer_codec import Envelope, decode, encode
+from coord.wire.peer_codec import PeerEnvelope, decode, encode
 from coord.wire.peer_messages import Introduction
 from coord.wire.version import NEWEST
 from properties.frames import EXTREMES, damaged, forged, name, unsigned
@@ -27,7 +27,7 @@ slot = st.sampled_from([0, 1, (1 << 32) - 1])
 whole = st.sampled_from([sent(sample) for sample in SAMPLES.values()]) | (MESSAGES | EXTREMES).map(sent)
 
 
-def judged(frame: bytes, receiver: Identity = B) -> Envelope | str:
+def judged(frame: bytes, receiver: Identity = B) -> PeerEnvelope | str:
     """What is in `frame`, or the counted reason why it is refused; any other exception passes through."""
     try:
         return decode(frame, receiver)
@@ -54,7 +54,7 @@ def test_every_field_at_its_limits_comes_back(
 @given(damaged(whole) | whole.flatmap(forged))
 def test_whatever_arrives_is_a_message_as_encoded_or_a_counted_refusal(frame: bytes) -> None:
     found = judged(frame)
-    if isinstance(found, Envelope):
+    if isinstance(found, PeerEnvelope):
         meant = int.from_bytes(frame[44:52], "little")
         again = encode(found.sender, "b", found.message, recipient_incarnation=meant, version=frame[3])
         assert again == frame, "a message was believed that is not as it is written: something was ignored"
@@ -124,7 +124,7 @@ def test_batches_are_believed_when_each_follows_the_one_before(message: Append) 
     fits = all(entry[2] < frames.NUMBER_LIMIT for entry in entries)
     found = judged(sent(message))
     if follows and fits:
-        assert isinstance(found, Envelope), f"a good message was refused: {found}"
+        assert isinstance(found, PeerEnvelope), f"a good message was refused: {found}"
     else:
         assert found == "batch", f"entries {entries} in term {message.term} were believed"
 
@@ -140,4 +140,4 @@ def test_who_is_not_meant_believes_nothing(frame: bytes, receiver: Identity) -> 
     elif receiver.name != "b":
         assert found == "recipient", f"{receiver} took a frame for b"
     else:
-        assert isinstance(found, Envelope), f"{receiver} refused its own frame: {found}"
+        assert isinstance(found, PeerEnvelope), f"{receiver} refused its own frame: {found}"

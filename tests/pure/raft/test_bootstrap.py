@@ -4,14 +4,14 @@ import random
 
 import pytest
 
-from coord.raft import founding
-from coord.raft.founding import FOUNDERS_MAX, Pledge, read_pledge
-from coord.raft.membership import ADD, REMOVE, REPLACE, Change, MemberRecord, Membership
+from coord.raft import bootstrap
+from coord.raft.bootstrap import INITIAL_MEMBERS_MAX, BootstrapRecord, read_bootstrap_record
+from coord.raft.membership import ADD, REMOVE, REPLACE, MemberChange, MemberRecord, Membership
 from coord.raft.membership_changes import changed_by, objection
 from coord.transports.zeromq import DEALER_FRAME_BYTES_MAX
 from coord.wire.frame import Identity
 from coord.wire.peer_codec import MEMBERSHIP_BYTES_MAX, decode, encode
-from coord.wire.peer_messages import ChangeRequest, Founding
+from coord.wire.peer_messages import BootstrapMessage, ChangeRequest
 
 LARGEST = (1 << 64) - 1
 FAR = f"tcp://{'h' * 253}:65535"
@@ -25,14 +25,14 @@ def longest(count, address=FAR):
 def test_one_membership_is_chosen_however_old_the_pledges_that_seeds_see():
     decided = 0
     for seed in range(300):
-        rng, shown, chosen = random.Random(seed), {who: [Pledge()] for who in (1, 2, 3)}, set()
+        rng, shown, chosen = random.Random(seed), {who: [BootstrapRecord()] for who in (1, 2, 3)}, set()
         for step in range(1, 100):
             who, other = rng.sample(sorted(shown), 2)
             own, seen = shown[who][-1], rng.choice(shown[other][-3:])
-            own = founding.attempt(own, who) if rng.random() < 0.2 else founding.follow(own, seen)
-            own = founding.propose(own, who, [seen], 2, Membership({}, step))
+            own = bootstrap.attempt(own, who) if rng.random() < 0.2 else bootstrap.follow(own, seen)
+            own = bootstrap.propose(own, who, [seen], 2, Membership({}, step))
             shown[who].append(own)
-            if founding.is_chosen(own, [seen], 2):
+            if bootstrap.is_chosen(own, [seen], 2):
                 chosen.add(own.founders)
         assert len(chosen) <= 1, seed
         decided += len(chosen)
@@ -41,18 +41,23 @@ def test_one_membership_is_chosen_however_old_the_pledges_that_seeds_see():
 
 @pytest.mark.parametrize(
     "pledge",
-    [Pledge((1, 1), (2, 1), longest(1)), Pledge((1, 1), (1, 1)), Pledge((-1, 1)), Pledge((1, 1), (1, 1), longest(9))],
+    [
+        BootstrapRecord((1, 1), (2, 1), longest(1)),
+        BootstrapRecord((1, 1), (1, 1)),
+        BootstrapRecord((-1, 1)),
+        BootstrapRecord((1, 1), (1, 1), longest(9)),
+    ],
 )
 def test_a_pledge_that_no_seed_makes_is_refused(pledge):
     with pytest.raises(ValueError, match="bootstrap record"):
-        read_pledge(pledge.encode())
+        read_bootstrap_record(pledge.encode())
 
 
 @pytest.mark.parametrize(
     "message",
     [
-        Founding(0, Pledge((1 << 62, LARGEST), (1 << 62, LARGEST), longest(FOUNDERS_MAX))),
-        ChangeRequest(1, 1, Change(REPLACE, "n" * 253, 1 << 62, FAR)),
+        BootstrapMessage(0, BootstrapRecord((1 << 62, LARGEST), (1 << 62, LARGEST), longest(INITIAL_MEMBERS_MAX))),
+        ChangeRequest(1, 1, MemberChange(REPLACE, "n" * 253, 1 << 62, FAR)),
     ],
 )
 def test_the_longest_names_and_addresses_fit_in_messages(message):
@@ -64,10 +69,10 @@ def test_the_longest_names_and_addresses_fit_in_messages(message):
 
 @pytest.mark.parametrize(("address", "most"), [(FAR, 11), ("tcp://10.0.0.1:7400", 15)])
 def test_the_largest_group_of_long_names_can_still_change(address, most):
-    assert not objection(longest(most - 1, address), Change(ADD, "n" * 253, 0, address))
+    assert not objection(longest(most - 1, address), MemberChange(ADD, "n" * 253, 0, address))
     membership = longest(most, address)
-    assert "would not fit" in objection(membership, Change(ADD, "n" * 253, 0, address))
+    assert "would not fit" in objection(membership, MemberChange(ADD, "n" * 253, 0, address))
     names = list(membership.members)
     for name in names[: most // 2]:
-        membership = changed_by(membership, Change(REPLACE, name, 0))
-    assert len(changed_by(membership, Change(REMOVE, names[-1], 0)).encode()) < MEMBERSHIP_BYTES_MAX
+        membership = changed_by(membership, MemberChange(REPLACE, name, 0))
+    assert len(changed_by(membership, MemberChange(REMOVE, names[-1], 0)).encode()) < MEMBERSHIP_BYTES_MAX

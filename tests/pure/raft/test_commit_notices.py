@@ -14,13 +14,13 @@ from coord.raft.messages import (
     ReadResponse,
     Send,
 )
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from support.raft_cluster import Member, batch, messages
 
 PAUSE = 0.001
 
 
-def leader(settings: Settings | None = None) -> Member:
+def leader(settings: RaftSettings | None = None) -> Member:
     """One whose last commit was soon followed by another write, which has not committed yet."""
     member = Member("a", "abc", settings).lead()
     member.propose("one")
@@ -38,7 +38,7 @@ def acknowledge(member: Member, peer: str = "b") -> list[Send]:
 def test_a_commit_that_concerns_another_member_is_made_known_at_once() -> None:
     member = leader()
     assert acknowledge(member) == []
-    member.core.tell_commit(member.now)
+    member.core.send_commit_index(member.now)
     assert [heartbeat.commit for heartbeat in messages(member.core.take(), Heartbeat)] == [member.core.commit]
 
 
@@ -68,7 +68,7 @@ def test_nobody_elsewhere_waits_for_the_pause() -> None:
     member.receive("b", Propose(term, 7, 0, [encode_entry(b"theirs")]))
     assert len(messages(acknowledge(member), Heartbeat)) == 1
 
-    member = leader(Settings(lease_reads=True))
+    member = leader(RaftSettings(lease_reads=True))
     assert acknowledge(member) == []
     sent = member.receive("b", ReadRequest(term, 1))
     assert [response.index for response in messages(sent, ReadResponse)] == [member.core.commit]
@@ -76,7 +76,7 @@ def test_nobody_elsewhere_waits_for_the_pause() -> None:
 
 
 def test_only_the_follower_with_a_waiting_caller_is_notified_immediately() -> None:
-    member = leader(Settings(append_pause=0.0))
+    member = leader(RaftSettings(append_pause=0.0))
     member.receive("b", Propose(1, 7, 0, [encode_entry(b"theirs")]))
     assert acknowledge(member, "c") == []
     assert [send.to for send in acknowledge(member, "b")] == ["b"]
@@ -84,7 +84,7 @@ def test_only_the_follower_with_a_waiting_caller_is_notified_immediately() -> No
 
     member.propose("three")
     member.acknowledged_by("b", "c")
-    member.core.tell_commit(member.now, "c")
+    member.core.send_commit_index(member.now, "c")
     assert [send.to for send in member.work()] == ["c"]
 
 

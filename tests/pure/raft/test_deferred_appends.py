@@ -6,10 +6,10 @@ import pytest
 
 from coord.raft.batch import encode_entry
 from coord.raft.messages import Append, Propose, ReadRequest
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from support.raft_cluster import Member, message, messages
 
-PAUSE = Settings().append_pause
+PAUSE = RaftSettings().append_pause
 
 
 def forward(leader, sender):
@@ -36,7 +36,7 @@ def test_the_other_follower_gets_all_writes_of_a_pause_in_one_append() -> None:
         lambda leader: forward(leader, "c"),
         lambda leader: leader.propose("the leader's own"),
         lambda leader: leader.receive("c", ReadRequest(leader.core.term, 1)),
-        lambda leader: leader.core.tell_commit(leader.now, "c"),
+        lambda leader: leader.core.send_commit_index(leader.now, "c"),
     ],
     ids=["its write", "a write on the leader", "a read", "a lock grant"],
 )

@@ -40,7 +40,7 @@ from coord.raft.messages import (
     VoteResponse,
 )
 from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from support.raft_cluster import Disk, Member, batch, incarnation_of, roles
 from support.sample_sizes import seeds
 
@@ -174,12 +174,15 @@ def check(member: Member, term: int, commit: int) -> None:
 
 @pytest.mark.parametrize(
     "knobs",
-    [Settings(), Settings(lease_reads=True, max_inflight_messages=1, max_append_bytes=1, max_uncommitted_bytes=200)],
+    [
+        RaftSettings(),
+        RaftSettings(lease_reads=True, max_inflight_messages=1, max_append_bytes=1, max_uncommitted_bytes=200),
+    ],
     ids=["usual", "tight"],
 )
 @given(steps=steps, leading=flags, members=st.sampled_from(["abc", "ab"]))
 @settings.get_profile("properties")
-def test_no_message_makes_the_core_raise(knobs: Settings, steps: list[Any], leading: bool, members: str) -> None:
+def test_no_message_makes_the_core_raise(knobs: RaftSettings, steps: list[Any], leading: bool, members: str) -> None:
     member = Target("a", members, knobs)
     if leading:
         member.lead()
@@ -307,9 +310,9 @@ EVENTS = [
 def forge(seed: int) -> Member:
     """One story of forgeries, checked after each."""
     rng = random.Random(seed)
-    tight = Settings(lease_reads=True, max_inflight_messages=1, max_append_bytes=1, max_uncommitted_bytes=200)
+    tight = RaftSettings(lease_reads=True, max_inflight_messages=1, max_append_bytes=1, max_uncommitted_bytes=200)
     members = rng.choice(["abc", "abc", "ab", "abcd"])
-    member = Target("a", members, rng.choice([Settings(), tight]), seed=seed)
+    member = Target("a", members, rng.choice([RaftSettings(), tight]), seed=seed)
     core, forger, liar = member.core, Forger(rng, member.core), "b"
     for _ in range(60):
         term, commit = core.term, core.commit

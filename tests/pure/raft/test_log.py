@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coord.raft.batch import Batch
-from coord.raft.log import Log
+from coord.raft.log import RaftLog
 from support.raft_cluster import batch
 
 
-def log_of(*sizes_and_terms: tuple[int, int], base: int = 0, base_term: int | None = 0) -> Log:
+def log_of(*sizes_and_terms: tuple[int, int], base: int = 0, base_term: int | None = 0) -> RaftLog:
     """A log of batches of (count, term)."""
-    log = Log(base, base_term, 0)
+    log = RaftLog(base, base_term, 0)
     for count, term in sizes_and_terms:
         log.append(batch(term, log.last_index + 1, *["x"] * count))
     return log
@@ -23,10 +23,10 @@ shapes = st.lists(st.tuples(st.integers(1, 4), st.integers(0, 2)), max_size=8)
 
 
 @st.composite
-def logs(draw: st.DrawFn) -> tuple[Log, dict[int, Batch]]:
+def logs(draw: st.DrawFn) -> tuple[RaftLog, dict[int, Batch]]:
     """A log, and the batch each index is in."""
     base = draw(st.sampled_from([0, 0, 3, 10]))
-    log, term, holder = Log(base, 1 if base else 0, 0), 1, {}
+    log, term, holder = RaftLog(base, 1 if base else 0, 0), 1, {}
     for count, step in draw(shapes):
         term += step
         log.append(batch(term, log.last_index + 1, *["x"] * count))
@@ -37,16 +37,16 @@ def logs(draw: st.DrawFn) -> tuple[Log, dict[int, Batch]]:
 
 
 def test_an_empty_log_ends_at_its_base() -> None:
-    log = Log(7, 3, 99)
+    log = RaftLog(7, 3, 99)
     assert (log.first_index, log.last_index, log.last_term, log.last_time, log.persisted) == (8, 7, 3, 99, 7)
     assert log.term_at(7) == 3
     assert log.term_at(6) is log.term_at(8) is None
     assert log.between(8, 7) == []
-    assert Log(7, None, 0).term_at(7) is None
+    assert RaftLog(7, None, 0).term_at(7) is None
 
 
 @given(made=logs(), index=st.integers(-1, 40))
-def test_terms_and_ends_are_those_of_the_batch(made: tuple[Log, dict[int, Batch]], index: int) -> None:
+def test_terms_and_ends_are_those_of_the_batch(made: tuple[RaftLog, dict[int, Batch]], index: int) -> None:
     log, holder = made
     at_base = index == log.base
     assert log.term_at(index) == (log.base_term if at_base else holder[index].term if index in holder else None)
@@ -56,7 +56,7 @@ def test_terms_and_ends_are_those_of_the_batch(made: tuple[Log, dict[int, Batch]
 
 
 @given(made=logs(), index=st.integers(0, 40), term=st.integers(0, 20))
-def test_the_newest_entry_not_above_a_term(made: tuple[Log, dict[int, Batch]], index: int, term: int) -> None:
+def test_the_newest_entry_not_above_a_term(made: tuple[RaftLog, dict[int, Batch]], index: int, term: int) -> None:
     log, holder = made
     ends = [one.last for one in holder.values() if one.last <= index and one.term <= term]
     found = max(ends, default=log.base)
@@ -64,7 +64,9 @@ def test_the_newest_entry_not_above_a_term(made: tuple[Log, dict[int, Batch]], i
 
 
 @given(made=logs(), start=st.integers(0, 10), limit=st.integers(1, 300))
-def test_sending_takes_whole_batches_up_to_a_limit(made: tuple[Log, dict[int, Batch]], start: int, limit: int) -> None:
+def test_sending_takes_whole_batches_up_to_a_limit(
+    made: tuple[RaftLog, dict[int, Batch]], start: int, limit: int
+) -> None:
     log, holder = made
     firsts = sorted({one.first for one in holder.values()})
     if start >= len(firsts):
@@ -79,7 +81,7 @@ def test_sending_takes_whole_batches_up_to_a_limit(made: tuple[Log, dict[int, Ba
 
 
 @given(made=logs(), cut=st.integers(0, 8))
-def test_truncation_drops_the_tail_and_its_durability(made: tuple[Log, dict[int, Batch]], cut: int) -> None:
+def test_truncation_drops_the_tail_and_its_durability(made: tuple[RaftLog, dict[int, Batch]], cut: int) -> None:
     log, holder = made
     firsts = sorted({one.first for one in holder.values()})
     if cut >= len(firsts):
@@ -94,7 +96,9 @@ def test_truncation_drops_the_tail_and_its_durability(made: tuple[Log, dict[int,
 
 
 @given(made=logs(), index=st.integers(0, 40))
-def test_compaction_forgets_only_whole_batches_up_to_the_index(made: tuple[Log, dict[int, Batch]], index: int) -> None:
+def test_compaction_forgets_only_whole_batches_up_to_the_index(
+    made: tuple[RaftLog, dict[int, Batch]], index: int
+) -> None:
     log, holder = made
     base, last, last_term = log.base, log.last_index, log.last_term
     log.compact(index)

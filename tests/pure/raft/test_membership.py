@@ -83,7 +83,7 @@ VOTER = ["", 1, True, False, False, 1]
 
 
 @pytest.mark.parametrize(
-    ("names", "outgoing", "ghosts"),
+    ("names", "outgoing", "placeholders"),
     [
         (["a", "b~1"], [], []),
         (["a", "b c"], [], []),
@@ -100,9 +100,11 @@ VOTER = ["", 1, True, False, False, 1]
         (["a"], [], ["b 00000000000004D2"]),
     ],
 )
-def test_members_go_by_names_that_can_be_sent_to(names: list[str], outgoing: list[str], ghosts: list[str]) -> None:
+def test_members_go_by_names_that_can_be_sent_to(
+    names: list[str], outgoing: list[str], placeholders: list[str]
+) -> None:
     """A leader with a bug says so, and every member writes it down; none could encode a frame to them any more."""
-    payload = msgpack.packb([1, [[name, *VOTER] for name in names], outgoing, ghosts, 1])
+    payload = msgpack.packb([1, [[name, *VOTER] for name in names], outgoing, placeholders, 1])
     with pytest.raises(ValueError, match="invalid membership"):
         read_membership(payload)
     good = msgpack.packb([1, [["a", *VOTER], ["b", *VOTER]], ["a", "c 00000000000004d2"], ["c 00000000000004d2"], 1])

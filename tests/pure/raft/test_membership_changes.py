@@ -16,11 +16,11 @@ from coord.raft.membership import (
     PROMOTE,
     REMOVE,
     REPLACE,
-    Change,
+    MemberChange,
     MemberRecord,
     Membership,
-    ghost_of,
     membership_of,
+    placeholder_of,
     read_membership,
 )
 from coord.raft.membership_changes import Verdict, changed_by, objection, promoted, settled
@@ -53,7 +53,7 @@ def ask(
     """Ask `member` for a change, and let it work; in a `cluster`, go on asking for as long as it says so."""
     for _ in range(100):
         index = member.core.history.latest_index if expected is None else expected
-        change = Change(kind, name, index, f"ipc://{name}", learner, force)
+        change = MemberChange(kind, name, index, f"ipc://{name}", learner, force)
         verdict = member.core.change_members(member.now, change)
         member.work()
         if not verdict.again or cluster is None:
@@ -181,13 +181,13 @@ def test_the_successor_of_a_lost_disk_takes_its_place_at_once() -> None:
     leader = cluster.leader()
     cluster.crash("b")
     assert ask(leader, REPLACE, "b", cluster=cluster).index
-    assert leader.core.membership.ghosts == (ghost_of("b", incarnation_of("b")),)
-    assert voters(leader) == ("a", "c", ghost_of("b", incarnation_of("b")))
+    assert leader.core.membership.placeholders == (placeholder_of("b", incarnation_of("b")),)
+    assert voters(leader) == ("a", "c", placeholder_of("b", incarnation_of("b")))
     cluster.run(1.0)
     successor = start_joiner(cluster, "b", incarnation=77)
     cluster.run(1.0)
     assert voters(leader) == ("a", "b", "c")
-    assert not leader.core.membership.ghosts
+    assert not leader.core.membership.placeholders
     assert leader.core.membership.members["b"].incarnation == 77
     assert successor.core.membership == leader.core.membership
     cluster.crash("c")
@@ -224,7 +224,7 @@ def test_the_old_disk_does_not_come_back_as_its_own_successor() -> None:
     cluster.heal()
     cluster.run(6.0)
     assert leader.core.membership.members["b"].incarnation == ANY
-    assert leader.core.membership.ghosts
+    assert leader.core.membership.placeholders
 
 
 def test_a_removed_name_may_be_added_again_with_another_disk() -> None:
@@ -268,7 +268,7 @@ def test_a_founder_that_leaves_unheard_stays_who_it_is() -> None:
     member.core.membership = before
     member.receive("c", VoteRequest(1, 0, 0, pre=True), incarnation=77)
     assert member.core.seen == {"c": 77}
-    member.core.history.append(1, changed_by(before, Change(REMOVE, "c", 0)))
+    member.core.history.append(1, changed_by(before, MemberChange(REMOVE, "c", 0)))
     state.came_into_force(member.core, before)
     assert member.core.seen == {"c": 77}
 
@@ -318,7 +318,7 @@ def test_trap_26_a_new_member_takes_a_snapshot_that_does_not_name_it() -> None:
 def test_trap_22_no_change_before_an_entry_of_the_own_term_has_committed() -> None:
     member = Member("a", "abc")
     member.stand()
-    assert member.core.role == LEADER and not member.core.leads_surely
+    assert member.core.role == LEADER and not member.core.is_established_leader
     verdict = ask(member, ADD, "d")
     assert verdict == Verdict(0, "a leader change is in progress", again=True)
     member.acknowledged_by("b")
@@ -396,7 +396,7 @@ def test_a_leader_just_elected_does_not_yet_know_who_is_there() -> None:
     leader = cluster.elect("b")
     cluster.crash("c")
     leader.now = cluster.now
-    if leader.core.leads_surely:
+    if leader.core.is_established_leader:
         verdict = ask(leader, REMOVE, "a", cluster=cluster)
         assert verdict.index or verdict.again
 
@@ -407,12 +407,12 @@ def test_the_last_voter_stays() -> None:
     member.wait(0.1)
     assert "the last voter" in ask(member, REMOVE, "a").reason
     two = Membership({"a": MemberRecord("x", 1), "b": MemberRecord("y", 2)}, 7)
-    assert "That is not a majority" in objection(two, Change(REPLACE, "b", 0, "y"))
+    assert "That is not a majority" in objection(two, MemberChange(REPLACE, "b", 0, "y"))
 
 
 def test_who_listens_nowhere_cannot_be_joined() -> None:
     alone = Membership({"a": MemberRecord("", 1)}, 7)
-    assert "has no listen address" in objection(alone, Change(ADD, "b", 0, "y"))
+    assert "has no listen address" in objection(alone, MemberChange(ADD, "b", 0, "y"))
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -531,12 +531,12 @@ def test_a_vote_is_for_a_disk_and_not_for_a_name() -> None:
     assert messages(voter.receive("b", VoteRequest(5, last + 9, term), incarnation=77), VoteResponse) == [
         VoteResponse(5, True)
     ]
-    assert voter.core.vote == ghost_of("b", 77)
+    assert voter.core.vote == placeholder_of("b", 77)
     assert messages(voter.receive("b", VoteRequest(5, last, term)), VoteResponse) == [VoteResponse(5, False)]
     assert messages(voter.receive("b", VoteRequest(5, last + 9, term), incarnation=77), VoteResponse) == [
         VoteResponse(5, True)
     ]
-    assert voter.disk.hard_state.vote == ghost_of("b", 77)
+    assert voter.disk.hard_state.vote == placeholder_of("b", 77)
 
 
 def test_trap_47_a_fresh_disk_under_an_old_name_does_not_campaign_by_an_old_membership() -> None:
@@ -604,7 +604,7 @@ def memberships(draw: Any) -> Membership:
     membership = Membership({name: MemberRecord(f"ipc://{name}", 1) for name in founders}, 7, protocol=2)
     for index in range(draw(st.integers(0, 12))):
         kind, name = draw(st.sampled_from(CHANGES)), draw(st.sampled_from(NAMES))
-        change = Change(kind, name, 0, f"ipc://{name}{index}", draw(st.booleans()))
+        change = MemberChange(kind, name, 0, f"ipc://{name}{index}", draw(st.booleans()))
         if not objection(membership, change):
             membership = changed_by(membership, change)
         for other in draw(st.lists(st.sampled_from(NAMES), max_size=2)):
@@ -636,7 +636,7 @@ def test_a_change_never_lets_two_disjoint_majorities_decide(membership: Membersh
     else:
         for name in NAMES:
             for kind in CHANGES:
-                change = Change(kind, name, 0, "ipc://new")
+                change = MemberChange(kind, name, 0, "ipc://new")
                 if not objection(membership, change):
                     following.append(changed_by(membership, change))
             if name in membership.members and membership.members[name].promote:

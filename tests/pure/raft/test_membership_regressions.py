@@ -15,7 +15,7 @@ import coord
 from coord.errors import CoordError
 from coord.machine import commands
 from coord.member.membership_requests import Wish
-from coord.raft.membership import ADD, REMOVE, REPLACE, Change, MemberRecord, Membership
+from coord.raft.membership import ADD, REMOVE, REPLACE, MemberChange, MemberRecord, Membership
 from coord.raft.membership_changes import changed_by, objection
 from coord.raft.messages import Append, AppendResponse, Heartbeat, Introduce, Unknown
 from coord.raft.roles import LEADER
@@ -64,7 +64,7 @@ def test_the_end_of_a_change_that_only_the_leaving_leader_has_does_not_stop_the_
     for name in "ab":
         cluster.restart(name)
     cluster.run(60.0)
-    assert any(member.core.leads_surely for member in cluster.members.values()), "nobody ever leads again"
+    assert any(member.core.is_established_leader for member in cluster.members.values()), "nobody ever leads again"
 
 
 def test_the_end_of_a_change_that_only_a_leaving_follower_has_does_not_stop_the_group() -> None:
@@ -88,7 +88,7 @@ def test_the_end_of_a_change_that_only_a_leaving_follower_has_does_not_stop_the_
     cluster.crash("a")
     cluster.heal()
     cluster.run(60.0)
-    assert any(cluster[name].core.leads_surely for name in "bcd"), "nobody ever leads again"
+    assert any(cluster[name].core.is_established_leader for name in "bcd"), "nobody ever leads again"
 
 
 @pytest.mark.xfail(strict=True, reason="the price of founding by a majority; `expect` of all rules it out")
@@ -142,7 +142,7 @@ def test_changes_that_were_given_up_are_not_remembered_without_bound() -> None:
     cluster = group("a", "b", "c")
     leader = cluster["a"]
     for number in range(2000):
-        change = Change(REMOVE, "b", leader.core.history.latest_index, f"ipc://{number}")
+        change = MemberChange(REMOVE, "b", leader.core.history.latest_index, f"ipc://{number}")
         assert leader.core.change_members(leader.now, change).again
     assert len(leader.core.leading.asked_for) < 1000
 
@@ -153,7 +153,7 @@ def test_two_that_want_a_change_do_not_keep_each_other_from_it() -> None:
     made = []
     for _ in range(100):
         for name in "de":
-            change = Change(REMOVE, name, leader.core.history.latest_index, f"ipc://{name}")
+            change = MemberChange(REMOVE, name, leader.core.history.latest_index, f"ipc://{name}")
             if leader.core.change_members(leader.now, change).index:
                 made.append(name)
             cluster.run(leader.core.settings.heartbeat / 2)
@@ -203,7 +203,7 @@ def test_no_membership_is_too_large_for_an_offer_of_a_snapshot() -> None:
     membership = Membership({"a": MemberRecord("tcp://a:1", 1)}, 7)
     for number in range(200):
         name = f"member-{number:03}.rack-17.zone-b.region-eu.example.internal"
-        change = Change(ADD, name, 0, f"tcp://{name}.{'cluster-of-a-company.' * 5}example.com:7000")
+        change = MemberChange(ADD, name, 0, f"tcp://{name}.{'cluster-of-a-company.' * 5}example.com:7000")
         if not objection(membership, change):
             membership = changed_by(membership, change)
     assert len(membership.encode()) <= MEMBERSHIP_BYTES_MAX
@@ -244,7 +244,7 @@ class World(Simulation):
         self.run_until(lambda: False, self.timeline.now + seconds)
 
     def leading(self) -> list[SimProcess]:
-        return [process for process in self.alive() if process.replica.core.leads_surely]
+        return [process for process in self.alive() if process.replica.core.is_established_leader]
 
     def leader(self) -> SimProcess:
         return max(self.leading(), key=lambda process: process.replica.core.term)
@@ -390,13 +390,17 @@ def test_what_was_refused_is_not_made_when_the_request_comes_again() -> None:
     leader, asked = world.leader().replica, world.follower().replica
     answers: list[Any] = []
     leader.send = lambda to, message: answers.append(message)
-    first = ChangeRequest(leader.core.term, 7, Change(REMOVE, "nobody", leader.core.history.latest_index))
+    first = ChangeRequest(leader.core.term, 7, MemberChange(REMOVE, "nobody", leader.core.history.latest_index))
     leader.inbox._step(asked.identity, first)
     before = leader.core.history.latest_index
     # An earlier one of the same process, that took longer.
-    leader.inbox._step(asked.identity, ChangeRequest(leader.core.term, 6, Change(ADD, "e", before, address_of("e"))))
+    leader.inbox._step(
+        asked.identity, ChangeRequest(leader.core.term, 6, MemberChange(ADD, "e", before, address_of("e")))
+    )
     assert [(answer.index, answer.again) for answer in answers] == [(0, False), (0, True)]
-    leader.inbox._step(asked.identity, ChangeRequest(leader.core.term, 8, Change(ADD, "e", before, address_of("e"))))
+    leader.inbox._step(
+        asked.identity, ChangeRequest(leader.core.term, 8, MemberChange(ADD, "e", before, address_of("e")))
+    )
     assert answers[-1].index > before
 
 
@@ -404,9 +408,9 @@ def test_a_leader_whose_replacement_did_not_commit_is_answered() -> None:
     member = Member("c", "abc")
     member.receive("a", Append(1, 0, 0, 0, 1, [membership_batch(1, 1, PINNED)]))
     member.receive("a", Append(1, 1, 1, 1, 2, []))
-    change = Change(REPLACE, "b", 1, "ipc://elsewhere")
+    change = MemberChange(REPLACE, "b", 1, "ipc://elsewhere")
     member.receive("a", Append(1, 1, 1, 1, 3, [membership_batch(1, 2, changed_by(PINNED, change))]))
-    assert member.core.membership.ghosts
+    assert member.core.membership.placeholders
     member.receive("b", Heartbeat(2, 1, 1))
     assert member.core.leader == "b"
     assert incarnation_to(member.core, "b") == incarnation_of("b")
@@ -444,7 +448,7 @@ def test_who_is_no_member_changes_no_members() -> None:
     leader = world.leader().replica
     before = leader.core.history.latest_index
     stranger = Identity("zz", 5, leader.identity.fingerprint, leader.identity.group_number)
-    leader.inbox._step(stranger, ChangeRequest(leader.core.term, 1, Change(ADD, "zz", before, "ipc://zz")))
+    leader.inbox._step(stranger, ChangeRequest(leader.core.term, 1, MemberChange(ADD, "zz", before, "ipc://zz")))
     assert leader.core.history.latest_index == before
 
 

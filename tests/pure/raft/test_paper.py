@@ -17,7 +17,7 @@ from coord.raft.messages import (
     VoteResponse,
 )
 from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from support.raft_cluster import Cluster, Disk, Member, batch, log_of, message, messages, roles
 
 FIVE = "abcde"
@@ -228,7 +228,7 @@ def test_a_leader_appends_a_proposal_and_sends_it_to_all_at_once() -> None:
 
 def test_what_a_majority_holds_is_committed_applied_and_made_known() -> None:
     """5.3"""
-    leader = Member("a", "abc", Settings(commit_pause=0.0)).lead()
+    leader = Member("a", "abc", RaftSettings(commit_pause=0.0)).lead()
     leader.propose("x")
     sent = leader.receive("b", AppendResponse(1, True, 2, 1))
     assert leader.core.commit == 2

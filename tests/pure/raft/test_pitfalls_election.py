@@ -14,7 +14,7 @@ from coord.raft.messages import (
     VoteResponse,
 )
 from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from coord.testing.describe import describe_core
 from support.raft_cluster import (
     Cluster,
@@ -152,7 +152,7 @@ def test_trap_08_a_leader_that_hears_nobody_steps_down() -> None:
 
 
 def test_trap_08_a_preference_does_not_disturb_a_leader() -> None:
-    member = Member("a", "abc", Settings(priority=5))
+    member = Member("a", "abc", RaftSettings(priority=5))
     member.receive("b", Heartbeat(3, 0, 1))
     # "c" missed an election; it asks for the term that "b" leads.
     sent = member.receive("c", VoteRequest(3, 0, 0, pre=True))

@@ -17,7 +17,7 @@ from coord.raft.messages import (
     VoteResponse,
 )
 from coord.raft.roles import FOLLOWER, LEADER
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from support.raft_cluster import (
     Disk,
     Member,
@@ -28,7 +28,7 @@ from support.raft_cluster import (
     started,
 )
 
-LEASES = Settings(lease_reads=True)
+LEASES = RaftSettings(lease_reads=True)
 
 
 def test_trap_30_a_read_waits_for_the_first_commit_of_the_term() -> None:
@@ -251,7 +251,7 @@ def test_trap_35_the_target_campaigns_at_once_and_stickiness_yields() -> None:
 
 
 def test_trap_35_a_target_that_cannot_says_so_and_the_leader_leads_on() -> None:
-    target = Member("b", "abc", Settings(priority=-1))
+    target = Member("b", "abc", RaftSettings(priority=-1))
     target.receive("a", Append(1, 0, 0, 1, 1, [batch(1, 1, "x")]))
     assert message(target.receive("a", TimeoutNow(1, 1)), TransferRefused).term == 1
     assert message(target.receive("a", TimeoutNow(1, 2)), TransferRefused).term == 1

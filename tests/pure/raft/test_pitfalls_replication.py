@@ -17,7 +17,7 @@ from coord.raft.messages import (
 )
 from coord.raft.quorum import held_by_quorum
 from coord.raft.roles import LEADER
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from support.raft_cluster import (
     Cluster,
     Disk,
@@ -140,7 +140,7 @@ def test_trap_20_a_lost_probe_is_sent_again() -> None:
 
 
 def test_trap_20_a_window_full_of_lost_appends_is_sent_again() -> None:
-    cluster = Cluster("a", "b", "c", settings=Settings(max_inflight_messages=2))
+    cluster = Cluster("a", "b", "c", settings=RaftSettings(max_inflight_messages=2))
     leader = cluster.elect("a")
     cluster.run(0.2)
     cluster.partition("b")
@@ -156,7 +156,7 @@ def test_trap_20_a_window_full_of_lost_appends_is_sent_again() -> None:
 
 @pytest.mark.parametrize("members", ["ab", "abc"])
 def test_trap_20_a_lost_acknowledgement_is_asked_for_again(members: str) -> None:
-    cluster = Cluster(*members, settings=Settings(max_inflight_messages=1))
+    cluster = Cluster(*members, settings=RaftSettings(max_inflight_messages=1))
     leader = cluster.elect("a")
     cluster.run(0.2)
     cluster.cut = {("b", "a")}

@@ -29,7 +29,7 @@ from coord.raft.messages import (
     VoteResponse,
 )
 from coord.raft.roles import FOLLOWER, LEADER, PRE_CANDIDATE
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from support.raft_cluster import (
     Cluster,
     Disk,
@@ -169,7 +169,7 @@ def test_trap_46_a_late_request_of_another_data_directory_does_not_displace_the_
     answer = message(voter.receive("b", VoteRequest(5, 2, 4), incarnation=999), VoteResponse)
     assert (answer.term, answer.granted, voter.core.vote) == (7, False, "")
     assert message(voter.receive("b", VoteRequest(8, 2, 4)), VoteResponse).granted
-    assert (voter.core.vote, voter.core.heard_as) == ("b", {})
+    assert (voter.core.vote, voter.core.provisional_senders) == ("b", {})
 
 
 def test_trap_46_a_member_that_lost_its_disk_neither_votes_nor_acknowledges() -> None:
@@ -333,7 +333,7 @@ def test_trap_53_a_log_that_catches_up_ends_the_pull() -> None:
 
 
 def test_trap_53_a_snapshot_under_way_holds_up_nobody_else() -> None:
-    cluster = Cluster("a", "b", "c", settings=Settings(max_append_bytes=200))
+    cluster = Cluster("a", "b", "c", settings=RaftSettings(max_append_bytes=200))
     leader = cluster.elect("a")
     cluster.partition("c")
     for round_number in range(6):
@@ -399,7 +399,7 @@ def test_trap_53_a_slow_pull_goes_on_while_its_snapshot_is_kept() -> None:
 def test_trap_54_a_refused_proposal_has_no_effect() -> None:
     follower = Member("a", "abc")
     assert follower.propose("x") == 0
-    leader = Member("a", "abc", Settings(max_uncommitted_bytes=100)).lead()
+    leader = Member("a", "abc", RaftSettings(max_uncommitted_bytes=100)).lead()
     taken = leader.propose("x" * 200)
     assert leader.propose("y") == 0
     assert leader.core.log.last_index == taken

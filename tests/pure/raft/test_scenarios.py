@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from coord.raft.messages import Command, HardState, Heartbeat, HeartbeatResponse, Persist, Send
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from coord.testing.describe import describe_command, describe_core, describe_log, describe_progress, describe_send
 from support import datadriven
 from support.raft_cluster import Cluster, Disk, Member, log_of
@@ -74,7 +74,7 @@ class Stage:
         names = [argument for argument in arguments if "=" not in argument]
         knobs = dict(argument.split("=") for argument in arguments if "=" in argument)
         values: dict[str, Any] = {name: int(value) for name, value in knobs.items()}
-        self.cluster = Cluster(*names, settings=replace(Settings(), **values))
+        self.cluster = Cluster(*names, settings=replace(RaftSettings(), **values))
         self.cluster.on_message = self.show_message
         self.cluster.on_command = self.show_command
         for line in logs:

@@ -22,7 +22,7 @@ from coord.raft.messages import (
     StoreSnapshot,
     Unknown,
 )
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from coord.raft.snapshot_transfer import wanted
 from support.raft_cluster import Cluster, Disk, Member, batch, incarnation_of, message, messages
 
@@ -35,7 +35,7 @@ def meta_of(member: Member, index: int = 3, size: int = META_SIZE) -> SnapshotMe
 
 
 def offered(
-    members: str = "abcd", settings: Settings | None = None, *, term: int = 1
+    members: str = "abcd", settings: RaftSettings | None = None, *, term: int = 1
 ) -> tuple[Member, SnapshotMeta, Send]:
     """Member "a", far behind, was offered a snapshot by "b"; what it asked for."""
     member = Member("a", members, settings)
@@ -287,7 +287,7 @@ def test_what_an_earlier_process_left_is_not_asked_for_again() -> None:
 
 
 def test_the_pace_is_what_the_receivers_settings_say() -> None:
-    cluster = Cluster("a", "b", "c", settings=Settings(snapshot_bytes_per_second=80))
+    cluster = Cluster("a", "b", "c", settings=RaftSettings(snapshot_bytes_per_second=80))
     leader = behind(cluster)
     meta = leader.core.snapshot
     assert meta is not None
@@ -344,7 +344,7 @@ def test_few_pieces_are_read_in_one_turn_and_nobody_is_forgotten() -> None:
 
 
 def test_entries_flow_to_all_others_and_then_to_the_one_that_pulled() -> None:
-    cluster = Cluster("a", "b", "c", "d", settings=Settings(snapshot_bytes_per_second=100))
+    cluster = Cluster("a", "b", "c", "d", settings=RaftSettings(snapshot_bytes_per_second=100))
     leader = behind(cluster)
     cluster.heal()
     cluster.run(0.5)
@@ -394,7 +394,7 @@ def test_a_pull_keeps_nobody_from_following_what_it_can() -> None:
 
 
 def test_the_leader_takes_no_newer_snapshot_from_under_who_pulls() -> None:
-    cluster = Cluster("a", "b", "c", settings=Settings(snapshot_bytes_per_second=30))
+    cluster = Cluster("a", "b", "c", settings=RaftSettings(snapshot_bytes_per_second=30))
     leader = behind(cluster)
     cluster.run(4.0)
     assert not wanted(leader.core), "nobody was heard of for long who might want one"
@@ -412,7 +412,7 @@ def test_the_leader_takes_no_newer_snapshot_from_under_who_pulls() -> None:
 
 
 def test_a_leader_that_changes_in_the_middle_costs_only_repeats() -> None:
-    cluster = Cluster("a", "b", "c", "d", settings=Settings(snapshot_bytes_per_second=100))
+    cluster = Cluster("a", "b", "c", "d", settings=RaftSettings(snapshot_bytes_per_second=100))
     behind(cluster)
     cluster.heal()
     cluster.run(1.0)
@@ -430,7 +430,7 @@ def test_a_leader_that_changes_in_the_middle_costs_only_repeats() -> None:
 
 
 def test_a_restart_in_the_middle_of_a_pull_harms_nothing() -> None:
-    cluster = Cluster("a", "b", "c", settings=Settings(snapshot_bytes_per_second=100))
+    cluster = Cluster("a", "b", "c", settings=RaftSettings(snapshot_bytes_per_second=100))
     leader = behind(cluster)
     cluster.heal()
     cluster.run(1.0)

@@ -7,7 +7,7 @@ import pytest
 
 from coord.errors import ClosedError
 from coord.remote.caches import Caches
-from coord.wire.client_messages import DENIED, OK, Answer, Ask, Changes, Watch
+from coord.wire.client_messages import DENIED, OK, QueryRequest, QueryResponse, WatchRequest, WatchUpdate
 from remote.test_engine import Lab
 from support.interruptions import at_line
 
@@ -29,8 +29,8 @@ def lab():
     made.caches = Caches(["k"], lambda function: function())
     made.caches.begin(made.remote)
     made.turn()
-    (watch,) = made.heard(Watch)
-    made.hear(Changes(watch.number, (5, "", True), (5, "", False), []))
+    (watch,) = made.heard(WatchRequest)
+    made.hear(WatchUpdate(watch.number, (5, "", True), (5, "", False), []))
     assert made.caches.copy_of("k", 0) is not None
     return made
 
@@ -45,24 +45,24 @@ def absent_at(lab, index):
 
 def questions(lab):
     """But for pings, which are no `Query`."""
-    return [ask for ask in lab.heard(Ask) if ask.number in lab.remote.queries._asked]
+    return [ask for ask in lab.heard(QueryRequest) if ask.number in lab.remote.queries._asked]
 
 
 def test_one_question_at_a_time_until_the_newest_answer_has_its_revision(lab):
     (first,) = absent_at(lab, 10)
     assert absent_at(lab, 20) == []
-    lab.hear(Answer(first.number, 10, OK, (5, 0)))
+    lab.hear(QueryResponse(first.number, 10, OK, (5, 0)))
     assert lab.caches.copy_of("k", 0) is None
     lab.turn()
     (second,) = questions(lab)
     assert (first.min_index, second.min_index) == (10, 20)
-    lab.hear(Answer(second.number, 20, OK, (5, 0)))
+    lab.hear(QueryResponse(second.number, 20, OK, (5, 0)))
     assert lab.caches.copy_of("k", 0) is not None
 
 
 def test_a_refused_question_leaves_the_doubt_and_is_asked_after_the_next_answer(lab):
     (asked,) = absent_at(lab, 10)
-    lab.hear(Answer(asked.number, 10, DENIED, "read"))
+    lab.hear(QueryResponse(asked.number, 10, DENIED, "read"))
     assert lab.caches.copy_of("k", 0) is None
     assert len(absent_at(lab, 10)) == 1
 

@@ -30,14 +30,14 @@ from coord.wire.client_messages import (
     OTHER_GROUP,
     OVER,
     WAITING,
-    Answer,
-    Ask,
     Attach,
-    Attached,
+    AttachResponse,
     Busy,
     Hello,
-    Leader,
-    LockNews,
+    LeaderUpdate,
+    LockUpdate,
+    QueryRequest,
+    QueryResponse,
     Renew,
     Renewed,
     RenewedWithAge,
@@ -120,7 +120,7 @@ class Lab:
         self.turn()
         self.hear(welcome(), address=address)
         (attach,) = self.heard(Attach)
-        self.hear(Attached(attach.session, 1, OVER, [], []), address=address)
+        self.hear(AttachResponse(attach.session, 1, OVER, [], []), address=address)
         assert self.remote.connection.address == address, "it is not attached"
 
     def open(self) -> int:
@@ -179,7 +179,7 @@ def test_hello_welcome_attach_and_only_then_commands() -> None:
     lab.hear(welcome())
     (attach,) = lab.heard(Attach)
     assert not lab.heard(Submit), "it sends before it knows how its session stands"
-    lab.hear(Attached(attach.session, 1, OVER, [], []))
+    lab.hear(AttachResponse(attach.session, 1, OVER, [], []))
     (submit,) = lab.heard(Submit)
     opening, put = map(command, submit.entries)
     assert (opening[0], opening[1], opening[2]) == (commands.OPEN_SESSION, attach.session, "me~00000001")
@@ -223,8 +223,8 @@ def test_a_silent_home_is_left_and_a_quiet_one_is_not() -> None:
     assert home is not None
     for _ in range(20):
         lab.turn(OPTIONS.keepalive)
-        for ask in lab.heard(Ask):
-            lab.hear(Answer(ask.number, 1, OK, (0, 0)), address=home)
+        for ask in lab.heard(QueryRequest):
+            lab.hear(QueryResponse(ask.number, 1, OK, (0, 0)), address=home)
     assert lab.remote.connection.selector.home == home, "it left a home that answers"
     for _ in range(5):
         lab.turn(OPTIONS.keepalive)
@@ -239,16 +239,16 @@ def test_a_home_through_which_no_renewal_is_acknowledged_is_left_for_another() -
     session = lab.open()
     for _ in range(8):
         lab.turn(OPTIONS.keepalive)
-        for ask in lab.heard(Ask):
-            lab.hear(Answer(ask.number, 1, OK, (0, 0)))
+        for ask in lab.heard(QueryRequest):
+            lab.hear(QueryResponse(ask.number, 1, OK, (0, 0)))
     assert lab.remote.connection.selector.home == A and list(lab.peers) == [A, B], "it lets go before there is another"
     lab.heard(Attach)
     lab.hear(welcome(leader=""), address=B)
     assert lab.remote.connection.selector.home == A, "that one is of no more use"
     for _ in range(60):
         lab.turn(OPTIONS.keepalive)
-        for ask in lab.heard(Ask):
-            lab.hear(Answer(ask.number, 1, OK, (0, 0)))
+        for ask in lab.heard(QueryRequest):
+            lab.hear(QueryResponse(ask.number, 1, OK, (0, 0)))
         if B in lab.peers:
             break
     lab.hear(welcome(leader="b"), address=B)
@@ -265,8 +265,8 @@ def test_a_home_that_renews_sessions_but_stays_behind_is_left_for_another() -> N
         lab.turn(OPTIONS.keepalive)
         for renew in lab.heard(Renew):
             lab.hear(Renewed(session, renew.number, True, 1, 0))
-        for ask in lab.heard(Ask):
-            lab.hear(Answer(ask.number, 1, OK, (0, age * 1_000_000_000)))
+        for ask in lab.heard(QueryRequest):
+            lab.hear(QueryResponse(ask.number, 1, OK, (0, age * 1_000_000_000)))
     assert lab.remote.connection.selector.home == A and list(lab.peers) == [A, B], "it lets go before there is another"
     lab.hear(welcome(leader="b"), address=B)
     assert lab.remote.connection.selector.home == B and "is lagging behind" in lab.remote.connection.selector.report()
@@ -279,8 +279,8 @@ def test_a_home_that_is_of_use_again_is_kept() -> None:
     for _ in range(8):
         lab.turn(OPTIONS.keepalive)
         renewals += lab.heard(Renew)
-        for ask in lab.heard(Ask):
-            lab.hear(Answer(ask.number, 1, OK, (0, 0)))
+        for ask in lab.heard(QueryRequest):
+            lab.hear(QueryResponse(ask.number, 1, OK, (0, 0)))
     assert B in lab.peers
     lab.hear(Renewed(session, renewals[-1].number, True, 1, 0))
     assert list(lab.peers) == [A] and lab.remote.connection.selector.settled
@@ -311,7 +311,7 @@ def test_a_home_that_has_forgotten_the_client_is_told_everything_again() -> None
     lab.hear(welcome())
     (attach,) = lab.heard(Attach)
     assert (attach.session, attach.applied_index, attach.unanswered) == (session, 5, [1])
-    lab.hear(Attached(session, 9, OPEN, [], []))
+    lab.hear(AttachResponse(session, 9, OPEN, [], []))
     (submit,) = lab.heard(Submit)
     assert [command(entry)[2] for entry in submit.entries] == [1], "not what is unanswered, or more than that"
 
@@ -336,8 +336,8 @@ def test_while_it_is_idle_it_hardly_speaks() -> None:
     end, said = lab.now + 60.0, 0
     while lab.now < end:
         due = lab.turn()
-        for ask in lab.heard(Ask):
-            lab.hear(Answer(ask.number, 5, OK, (0, 0)))
+        for ask in lab.heard(QueryRequest):
+            lab.hear(QueryResponse(ask.number, 5, OK, (0, 0)))
             said += 1
         for renew in lab.heard(Renew):
             lab.hear(Renewed(session, renew.number, True, 1, 0))
@@ -352,7 +352,7 @@ def _renew_with_age(lab: Lab, session: int, seconds: float) -> int:
     lab.turn(OPTIONS.keepalive)
     (renew,) = lab.heard(Renew)
     lab.hear(RenewedWithAge(session, renew.number, True, 1, 0, int(seconds * 1e9)))
-    return len(lab.heard(Ask))
+    return len(lab.heard(QueryRequest))
 
 
 def test_a_renewal_that_tells_the_age_spares_the_next_ping() -> None:
@@ -363,7 +363,9 @@ def test_a_renewal_that_tells_the_age_spares_the_next_ping() -> None:
     assert lab.remote.connection.age(lab.now) == pytest.approx(0.25) and lab.remote.connection.selector.settled
     lab.turn(OPTIONS.keepalive)
     lab.turn(OPTIONS.keepalive)
-    assert len(lab.heard(Ask)) == 1, "without an answer, only a ping tells whether the home or its leader is gone"
+    assert len(lab.heard(QueryRequest)) == 1, (
+        "without an answer, only a ping tells whether the home or its leader is gone"
+    )
 
 
 def test_the_age_in_a_late_answer_does_not_count_from_a_newer_renewal() -> None:
@@ -408,7 +410,7 @@ def test_a_reply_that_was_lost_with_its_home_is_asked_for_at_the_next() -> None:
     (attach,) = [message for message in lab.heard(Attach) if message.unanswered]
     assert attach.unanswered == [1]
     lab.heard(Submit)
-    lab.hear(Attached(session, 9, OPEN, [(1, (replies.OK, 7, 1))], []), address=B)
+    lab.hear(AttachResponse(session, 9, OPEN, [(1, (replies.OK, 7, 1))], []), address=B)
     assert lab.told == [(replies.OK, 7, 1)]
     assert not lab.heard(Submit), "it was done, and is sent again"
 
@@ -434,7 +436,7 @@ def test_what_a_home_has_lost_without_a_word_is_sent_again_in_the_end() -> None:
         lab.turn(0.1)
         keep_alive(lab, session)
         for _ in lab.heard(Attach):
-            lab.hear(Attached(session, 5, OPEN, [], []))
+            lab.hear(AttachResponse(session, 5, OPEN, [], []))
         if lab.heard(Submit):
             return
     raise AssertionError("it waits for ever for what nobody has any more")
@@ -442,8 +444,8 @@ def test_what_a_home_has_lost_without_a_word_is_sent_again_in_the_end() -> None:
 
 def keep_alive(lab: Lab, session: int) -> None:
     """Answer pings and renewals, so that the client stays with its member."""
-    for ask in lab.heard(Ask):
-        lab.hear(Answer(ask.number, 5, OK, (0, 0)))
+    for ask in lab.heard(QueryRequest):
+        lab.hear(QueryResponse(ask.number, 5, OK, (0, 0)))
     for renew in lab.heard(Renew):
         lab.hear(Renewed(session, renew.number, True, 1, 0))
 
@@ -495,12 +497,12 @@ def test_a_session_that_ended_takes_what_was_sent_in_it_along() -> None:
     lab.event(DOWN)
     lab.put("unsent")
     lab.hear(welcome(), address=B)
-    lab.hear(Attached(session, 30, OVER, [], []), address=B)
+    lab.hear(AttachResponse(session, 30, OVER, [], []), address=B)
     assert [type(told) for told in lab.told] == [coord.OutcomeUnknown], "whether it happened is not known"
     attach = lab.heard(Attach)[-1]
     assert attach.session != session, "it goes on in a session that is over"
     lab.heard(Submit)
-    lab.hear(Attached(attach.session, 30, OVER, [], []), address=B)
+    lab.hear(AttachResponse(attach.session, 30, OVER, [], []), address=B)
     (submit,) = lab.heard(Submit)
     opening, put = map(command, submit.entries)
     assert (opening[1], put[1], put[4]) == (attach.session, attach.session, "unsent")
@@ -509,7 +511,7 @@ def test_a_session_that_ended_takes_what_was_sent_in_it_along() -> None:
 def test_an_old_word_of_the_end_is_not_believed() -> None:
     lab = Lab()
     session = lab.open()
-    lab.hear(Attached(session, 4, OVER, [], []))
+    lab.hear(AttachResponse(session, 4, OVER, [], []))
     assert lab.remote.session_open and lab.remote.numbering.session == session
 
 
@@ -532,9 +534,9 @@ def test_a_conflict_is_told_with_the_entry_that_was_too_large_for_the_reply() ->
     lab.put()
     lab.hear(Replies(session, 8, [(1, (replies.CONFLICT, "k", (None, 7, 7, 1, 0, 0)))]))
     assert not lab.told, "told without what was found"
-    (ask,) = [ask for ask in lab.heard(Ask) if ask.question == "get"]
+    (ask,) = [ask for ask in lab.heard(QueryRequest) if ask.question == "get"]
     assert (ask.arguments, ask.min_index) == (("k",), 8)
-    lab.hear(Answer(ask.number, 9, OK, ("k", b"big", 7, 7, 1, 0, 0)))
+    lab.hear(QueryResponse(ask.number, 9, OK, ("k", b"big", 7, 7, 1, 0, 0)))
     assert lab.told == [(replies.CONFLICT, "k", (b"big", 7, 7, 1, 0, 0))]
 
 
@@ -547,7 +549,7 @@ def test_a_grant_is_told_with_its_news_before_the_reply() -> None:
     session = lab.open()
     request = lab.acquire()
     lab.hear(
-        LockNews(session, 0, 8, [(request.id, HELD, 70, 0, False)]),
+        LockUpdate(session, 0, 8, [(request.id, HELD, 70, 0, False)]),
         Replies(session, 8, [(request.id, (replies.GRANTED, 70, 0))]),
     )
     assert lab.told == [request] and (request.outcome, request.token) == (GRANTED, 70)
@@ -560,7 +562,7 @@ def test_a_grant_whose_news_was_lost_is_looked_into_before_it_is_believed() -> N
     lab.heard(Attach)
     lab.hear(Replies(session, 8, [(request.id, (replies.GRANTED, 70, 0))]))
     assert not lab.told and lab.heard(Attach), "it relies on what may be gone again"
-    lab.hear(Attached(session, 9, OPEN, [], [(request.id, HELD, 70, 0, False)]))
+    lab.hear(AttachResponse(session, 9, OPEN, [], [(request.id, HELD, 70, 0, False)]))
     assert request.outcome == GRANTED and request.token == 70
 
 
@@ -571,7 +573,8 @@ def test_a_request_that_is_gone_by_the_time_its_reply_comes_is_asked_again() -> 
     lab.heard(Submit)
     first = request.id
     lab.hear(
-        LockNews(session, 0, 8, [(first, GONE, 0, 0, False)]), Replies(session, 8, [(first, (replies.GRANTED, 70, 0))])
+        LockUpdate(session, 0, 8, [(first, GONE, 0, 0, False)]),
+        Replies(session, 8, [(first, (replies.GRANTED, 70, 0))]),
     )
     assert not lab.told
     lab.turn()
@@ -587,7 +590,7 @@ def test_a_waiting_request_that_was_granted_while_it_moved_is_granted() -> None:
     lab.event(DOWN)
     lab.turn()
     lab.hear(welcome(), address=B)
-    lab.hear(Attached(session, 20, OPEN, [], [(request.id, HELD, 90, 0, False)]), address=B)
+    lab.hear(AttachResponse(session, 20, OPEN, [], [(request.id, HELD, 90, 0, False)]), address=B)
     assert (request.outcome, request.token) == (GRANTED, 90)
 
 
@@ -599,7 +602,7 @@ def test_news_over_a_gap_is_not_taken_and_the_whole_is_asked_for(missed: bool) -
     lab.hear(Replies(session, 8, [(request.id, (replies.WAITING,))]))
     lab.heard(Attach)
     after = 7 if missed else 0
-    lab.hear(LockNews(session, after, 12, [(request.id, HELD, 70, 0, False)]))
+    lab.hear(LockUpdate(session, after, 12, [(request.id, HELD, 70, 0, False)]))
     assert bool(lab.heard(Attach)) == missed and bool(lab.told) != missed
 
 
@@ -618,13 +621,13 @@ def test_a_hold_is_kept_over_a_change_of_home_and_lost_when_it_is_gone() -> None
     session = lab.open()
     request = lab.acquire()
     row = (request.id, HELD, 70, 0, False)
-    lab.hear(LockNews(session, 0, 8, [row]), Replies(session, 8, [(request.id, (replies.GRANTED, 70, 0))]))
+    lab.hear(LockUpdate(session, 0, 8, [row]), Replies(session, 8, [(request.id, (replies.GRANTED, 70, 0))]))
     lab.event(DOWN)
     lab.turn()
     lab.hear(welcome(), address=B)
-    lab.hear(Attached(session, 20, OPEN, [], [row]), address=B)
+    lab.hear(AttachResponse(session, 20, OPEN, [], [row]), address=B)
     assert request.state == REQUEST_HELD and lab.told == [request], "it was lost on the way"
-    lab.hear(LockNews(session, 20, 25, [(request.id, GONE, 0, 0, False)]), address=B)
+    lab.hear(LockUpdate(session, 20, 25, [(request.id, GONE, 0, 0, False)]), address=B)
     assert lab.told == [request, "gone"]
 
 
@@ -634,14 +637,14 @@ def test_what_waits_since_is_not_gone_by_an_answer_that_comes_late() -> None:
     request = lab.acquire()
     first = request.id
     lab.hear(Replies(session, 8, [(first, (replies.WAITING,))]))
-    lab.hear(Attached(session, 7, OPEN, [], []))
+    lab.hear(AttachResponse(session, 7, OPEN, [], []))
     assert request.id == first and lab.remote.machine.locks.waiting(session, first), (
         "it asks twice, and leaves one behind"
     )
-    lab.hear(Attached(session, 9, OPEN, [], []))
+    lab.hear(AttachResponse(session, 9, OPEN, [], []))
     lab.turn()
     assert request.id != first, "it is gone, and nothing follows"
-    lab.hear(Attached(session, 20, OPEN, [], []), Replies(session, 15, [(request.id, (replies.WAITING,))]))
+    lab.hear(AttachResponse(session, 20, OPEN, [], []), Replies(session, 15, [(request.id, (replies.WAITING,))]))
     lab.turn()
     assert not lab.remote.machine.locks.waiting(session, request.id), (
         "a reply that comes late counts for more than it can"
@@ -654,10 +657,13 @@ def test_parts_of_an_answer_count_only_together() -> None:
     one, other = lab.acquire("one"), lab.acquire("other")
     rows = [(each.id, WAITING, 0, 0, False) for each in (one, other)]
     lab.hear(Replies(session, 8, [(each.id, (replies.WAITING,)) for each in (one, other)]))
-    lab.hear(Attached(session, 9, OPEN, [], [rows[0]], 0, True))
-    lab.hear(Attached(session, 10, OPEN, [], [rows[1]], 1, False))
+    lab.hear(AttachResponse(session, 9, OPEN, [], [rows[0]], 0, True))
+    lab.hear(AttachResponse(session, 10, OPEN, [], [rows[1]], 1, False))
     assert lab.remote.machine.locks.waiting(session, other.id), "two answers were mixed"
-    lab.hear(Attached(session, 11, OPEN, [], [rows[0]], 0, True), Attached(session, 11, OPEN, [], [rows[1]], 1, False))
+    lab.hear(
+        AttachResponse(session, 11, OPEN, [], [rows[0]], 0, True),
+        AttachResponse(session, 11, OPEN, [], [rows[1]], 1, False),
+    )
     assert all(lab.remote.machine.locks.waiting(session, each.id) for each in (one, other))
     assert lab.remote.machine.news == 11
 
@@ -683,15 +689,15 @@ def test_a_hold_ends_with_the_lease_whatever_the_home_says() -> None:
     session = lab.open()
     request = lab.acquire()
     lab.hear(
-        LockNews(session, 0, 8, [(request.id, HELD, 70, 0, False)]),
+        LockUpdate(session, 0, 8, [(request.id, HELD, 70, 0, False)]),
         Replies(session, 8, [(request.id, (replies.GRANTED, 70, 0))]),
     )
     assert request.lease is not None and request.lease.stands(lab.now)
     end = lab.now + 2 * OPTIONS.session_ttl
     while lab.now < end:
         lab.turn(0.1)
-        for ask in lab.heard(Ask):
-            lab.hear(Answer(ask.number, 8, OK, (0, 0)))
+        for ask in lab.heard(QueryRequest):
+            lab.hear(QueryResponse(ask.number, 8, OK, (0, 0)))
     assert not request.lease.stands(lab.now), "nobody has acknowledged a renewal, and it holds on"
 
 
@@ -712,14 +718,14 @@ def test_a_leader_that_says_the_session_is_over_is_believed_at_once() -> None:
 def test_what_is_read_next_is_at_least_as_new_as_anything_seen() -> None:
     lab = Lab()
     session = lab.open()
-    lab.hear(LockNews(session, 0, 50, []))
+    lab.hear(LockUpdate(session, 0, 50, []))
     asked = Query("get", ("k",), lab.told.append, min_index=lab.remote.seen.value)
     lab.remote.queries.add(asked)
     lab.turn()
-    (ask,) = [ask for ask in lab.heard(Ask) if ask.question == "get"]
+    (ask,) = [ask for ask in lab.heard(QueryRequest) if ask.question == "get"]
     assert ask.min_index == 50
-    lab.hear(Answer(ask.number, 61, OK, None))
-    assert lab.remote.seen.value == 61 and [type(told) for told in lab.told] == [Answer]
+    lab.hear(QueryResponse(ask.number, 61, OK, None))
+    assert lab.remote.seen.value == 61 and [type(told) for told in lab.told] == [QueryResponse]
 
 
 def test_an_unanswered_question_goes_to_the_next_home() -> None:
@@ -732,25 +738,27 @@ def test_an_unanswered_question_goes_to_the_next_home() -> None:
     lab.hear(welcome(), address=B)
     attach = lab.heard(Attach)[-1]
     lab.said.clear()
-    lab.hear(Attached(attach.session, 9, OPEN, [], []), address=B)
-    assert [address for address, message in lab.said if type(message) is Ask and message.question == "get"] == [B]
+    lab.hear(AttachResponse(attach.session, 9, OPEN, [], []), address=B)
+    assert [
+        address for address, message in lab.said if type(message) is QueryRequest and message.question == "get"
+    ] == [B]
 
 
 def test_it_knows_how_old_the_homes_copy_is() -> None:
     lab = Lab()
     lab.settle()
     assert lab.remote.connection.age(lab.now) == float("inf")
-    (ask,) = lab.heard(Ask)
+    (ask,) = lab.heard(QueryRequest)
     asked_at = lab.now
     lab.turn(0.03)
-    lab.hear(Answer(ask.number, 1, OK, (0, 20_000_000)))
+    lab.hear(QueryResponse(ask.number, 1, OK, (0, 20_000_000)))
     assert lab.remote.connection.age(lab.now) == pytest.approx(lab.now - asked_at + 0.02)
 
 
 def test_the_leader_is_what_the_home_says() -> None:
     lab = Lab()
     lab.settle()
-    lab.hear(Leader("b", 9, MEMBERS))
+    lab.hear(LeaderUpdate("b", 9, MEMBERS))
     assert lab.remote.connection.leader == "b"
 
 

@@ -13,17 +13,17 @@ from coord.wire.client_codec import decode_from_client, encode
 from coord.wire.client_messages import (
     FRAME,
     HELLO,
+    INLINE_ENTRY_BYTES_MAX,
     LATE,
     OK,
     OVER,
-    SIDE_ENTRY_BYTES_MAX,
-    Answer,
     Attach,
-    Attached,
+    AttachResponse,
     Busy,
+    InlineQueryRequest,
+    InlineSubmit,
+    QueryResponse,
     Replies,
-    SideAsk,
-    SideSubmit,
     Submit,
 )
 from coord.wire.frame import HEADER_BYTES
@@ -57,7 +57,7 @@ def test_a_write_is_over_without_a_turn(lab):
     replied = []
     lab.remote.replied = lambda *told: replied.append(told)
     put = begin(lab)
-    assert send(lab, put) == SideSubmit(put.session, put.entry)
+    assert send(lab, put) == InlineSubmit(put.session, put.entry)
     answer = from_home(Replies(put.session, 12, [(put.sequence + 1, (replies.OK, 8, 1)), (put.sequence, DONE)]))
     assert side_calls.answer_in(lab.remote, put, answer) == DONE
     assert (lab.remote.unanswered, lab.remote.seen.value, replied) == (0, 12, [(put, DONE)])
@@ -67,10 +67,10 @@ def test_a_write_is_over_without_a_turn(lab):
 def test_a_question_is_over_without_a_turn(lab):
     question = Query("get", ("k",), None, linearizable=True, min_index=5, expires_at=lab.now + 2)
     asked = send(lab, question)
-    assert asked == SideAsk(asked.number, "get", ("k",), True, 5, 2000, lab.remote.numbering.session)
-    for other in (Answer(asked.number + 1, 20, OK, None), Answer(asked.number, 20, LATE, None)):
+    assert asked == InlineQueryRequest(asked.number, "get", ("k",), True, 5, 2000, lab.remote.numbering.session)
+    for other in (QueryResponse(asked.number + 1, 20, OK, None), QueryResponse(asked.number, 20, LATE, None)):
         assert side_calls.answer_in(lab.remote, question, from_home(other)) is None
-    answer = Answer(asked.number, 12, OK, None)
+    answer = QueryResponse(asked.number, 12, OK, None)
     assert side_calls.answer_in(lab.remote, question, from_home(answer)) == answer
     assert lab.remote.seen.value == 12
 
@@ -81,7 +81,7 @@ def test_a_write_overtakes_no_other(lab):
 
 
 @pytest.mark.parametrize(
-    ("maker", "arguments"), [(commands.close_session, ()), (commands.put, ("k", b"v" * SIDE_ENTRY_BYTES_MAX))]
+    ("maker", "arguments"), [(commands.close_session, ()), (commands.put, ("k", b"v" * INLINE_ENTRY_BYTES_MAX))]
 )
 def test_other_commands_go_the_general_way(lab, maker, arguments):
     assert side_calls.home_for(lab.remote, begin(lab, maker, arguments)) is None
@@ -112,8 +112,8 @@ def test_no_call_runs_ahead_of_a_watch(lab, call, is_watched):
 
 def test_the_longest_write_of_a_side_call_is_read_by_the_home(lab):
     around = len(commands.put(lab.remote.numbering.session, 1, 0, "k", b"v" * 1000)) - 1000
-    put = begin(lab, arguments=("k", b"v" * (SIDE_ENTRY_BYTES_MAX - around - 4)))
-    assert len(send(lab, put).entry) == SIDE_ENTRY_BYTES_MAX
+    put = begin(lab, arguments=("k", b"v" * (INLINE_ENTRY_BYTES_MAX - around - 4)))
+    assert len(send(lab, put).entry) == INLINE_ENTRY_BYTES_MAX
 
 
 def test_none_before_the_version_is_in_force():
@@ -122,7 +122,7 @@ def test_none_before_the_version_is_in_force():
     question = Query("get", ("k",), None)
     assert side_calls.home_for(lab.remote, question) is None
     lab.version = 2
-    lab.hear(Answer(1 << 40, 5, OK, None))
+    lab.hear(QueryResponse(1 << 40, 5, OK, None))
     assert side_calls.home_for(lab.remote, question) == A
 
 
@@ -175,8 +175,8 @@ def test_that_of_a_caller_who_stands_still_is_taken_over(lab):
 def test_one_whose_session_has_ended_is_not_done_again_in_the_next(lab):
     put = begin(lab)
     send(lab, put)
-    lab.hear(Attached(put.session, 20, OVER, [], []))
-    lab.hear(Attached(lab.heard(Attach)[-1].session, 20, OVER, [], []))
+    lab.hear(AttachResponse(put.session, 20, OVER, [], []))
+    lab.hear(AttachResponse(lab.heard(Attach)[-1].session, 20, OVER, [], []))
     lab.turn(proposals=[put])
     assert [command(entry)[0] for submit in lab.heard(Submit) for entry in submit.entries] == [commands.OPEN_SESSION]
     assert [type(told) for told in lab.told] == [coord.OutcomeUnknown]

@@ -6,15 +6,15 @@ from typing import Any
 
 import coord
 from coord.remote.queries import WINDOW, Queries, Query
-from coord.wire.client_messages import LATE, OK, Answer
+from coord.wire.client_messages import LATE, OK, QueryResponse
 
 
 def question(done: Any, **arguments: Any) -> Query:
     return Query("get", ("k",), done, **arguments)
 
 
-def answer(number: int, status: str = OK) -> Answer:
-    return Answer(number, 7, status, None)
+def answer(number: int, status: str = OK) -> QueryResponse:
+    return QueryResponse(number, 7, status, None)
 
 
 def test_a_question_is_asked_until_it_is_answered_and_then_no_more() -> None:

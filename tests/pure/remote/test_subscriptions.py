@@ -10,8 +10,17 @@ import coord
 from coord.engine.watches import Event, Watch
 from coord.machine.values import decode_value, encode_value
 from coord.remote.subscriptions import BEGINNING, Mirror, Subscriptions, WatchSink
-from coord.wire.client_messages import Busy, Changes, KeyRow, Observe, Place, Seen, Sighted, Unwatch
-from coord.wire.client_messages import Watch as WatchFrom
+from coord.wire.client_messages import (
+    Busy,
+    HolderUpdate,
+    KeyRow,
+    Observe,
+    Unwatch,
+    WatchAck,
+    WatchPosition,
+    WatchRequest,
+    WatchUpdate,
+)
 
 RETRY = 1.0
 
@@ -42,7 +51,7 @@ class Lab:
         self.noted = max(self.noted, index)
 
     def watch(
-        self, *, initial: bool = True, conflate: bool = True, place: Place = BEGINNING, prefix: str = ""
+        self, *, initial: bool = True, conflate: bool = True, place: WatchPosition = BEGINNING, prefix: str = ""
     ) -> Watch:
         watch = Watch(prefix, conflate=conflate, timeout=0.0, decode=_event, notify=None, on_close=lambda _: None)
         sink = WatchSink(watch, initial, conflate, self.results.append, lambda: None)
@@ -51,8 +60,8 @@ class Lab:
         self.subscriptions.to_send(self.now)
         return watch
 
-    def tell(self, after: Place, upto: Place, *rows: KeyRow, number: int = 1) -> None:
-        self.subscriptions.on_changes(Changes(number, after, upto, list(rows)))
+    def tell(self, after: WatchPosition, upto: WatchPosition, *rows: KeyRow, number: int = 1) -> None:
+        self.subscriptions.on_changes(WatchUpdate(number, after, upto, list(rows)))
 
     def last(self) -> Any:
         return self.said[-1]
@@ -70,7 +79,7 @@ def told(watch: Watch) -> list[tuple[str, str, int]]:
 def test_first_all_there_is_then_what_changes() -> None:
     lab = Lab()
     watch = lab.watch()
-    assert lab.said == [WatchFrom(1, "", BEGINNING)], "the home was not told of the watch"
+    assert lab.said == [WatchRequest(1, "", BEGINNING)], "the home was not told of the watch"
     lab.tell(BEGINNING, (9, "b", True), row("a", 7), row("b", 3))
     assert not lab.results, "it is ready before all there is has come"
     lab.tell((9, "b", True), (9, "", False), row("c", 5))
@@ -78,7 +87,9 @@ def test_first_all_there_is_then_what_changes() -> None:
     assert told(watch) == [("put", "b", 3), ("put", "c", 5), ("put", "a", 7)], "not by revision"
     lab.tell((9, "", False), (11, "", False), row("a", 10), gone("b", 11))
     assert told(watch) == [("put", "a", 10), ("delete", "b", 11)]
-    assert (lab.last(), lab.noted) == (Seen(1, (11, "", False)), 11), "the home does not know how far it was taken in"
+    assert (lab.last(), lab.noted) == (WatchAck(1, (11, "", False)), 11), (
+        "the home does not know how far it was taken in"
+    )
 
 
 def test_nothing_is_taken_twice_or_over_a_gap() -> None:
@@ -89,7 +100,7 @@ def test_nothing_is_taken_twice_or_over_a_gap() -> None:
     assert told(watch) == [("put", "a", 6)], "the newest of a key, as it conflates"
     for after, upto in (((4, "", False), (6, "", False)), ((8, "", False), (9, "", False))):
         lab.tell(after, upto, row("a", upto[0]))
-        assert lab.last() == Seen(1, (6, "", False)), "the home was not told where to go on"
+        assert lab.last() == WatchAck(1, (6, "", False)), "the home was not told where to go on"
     lab.tell(BEGINNING, (6, "", False), row("a", 6))
     assert told(watch) == [], "what it had seen already was told again"
 
@@ -101,7 +112,7 @@ def test_a_resume_that_history_does_not_cover_is_told_as_the_difference() -> Non
     told(watch)
     lab.subscriptions.home_lost()
     lab.subscriptions.to_send(lab.now)
-    assert lab.last() == WatchFrom(1, "", (5, "", False)), "it does not go on from where it was"
+    assert lab.last() == WatchRequest(1, "", (5, "", False)), "it does not go on from where it was"
     lab.tell((30, "", True), (30, "kept", True), row("changed", 20), row("kept", 1))
     assert told(watch) == [], "it told of a part of all there is"
     lab.tell((30, "kept", True), (30, "", False), row("new", 25))
@@ -165,7 +176,7 @@ def test_a_lost_question_is_asked_again_and_an_answered_one_is_not() -> None:
     assert len(lab.said) == 1, "too soon"
     assert lab.subscriptions.deadline() == RETRY
     lab.subscriptions.to_send(RETRY)
-    assert lab.said == [WatchFrom(1, "", BEGINNING)] * 2
+    assert lab.said == [WatchRequest(1, "", BEGINNING)] * 2
     lab.tell(BEGINNING, (1, "", False))
     assert lab.subscriptions.deadline() == float("inf"), "it would be asked again for ever"
 
@@ -210,7 +221,7 @@ def test_who_leads_is_told_in_order() -> None:
     lab.subscriptions.to_send(lab.now)
     assert lab.last() == Observe(1, "election:x")
     for index, holder in ((5, None), (7, ("b~0a0b0c0d", 4, b"", 2_000_000_000)), (6, None)):
-        lab.subscriptions.on_sighted(Sighted(1, index, holder), lambda function, *arguments: function(*arguments))
+        lab.subscriptions.on_sighted(HolderUpdate(1, index, holder), lambda function, *arguments: function(*arguments))
     assert seen[0] is None and len(seen) == 2, "an old sighting came after a newer one"
     assert (seen[1].name, seen[1].token, seen[1].since) == ("b", 4, 2.0), "the owner is not shown as users know it"
     end()

@@ -54,7 +54,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
         "coord.raft",
         "coord.wire.peer_messages",
         "coord.wire.frame",
-        "coord.wire.ways",
+        "coord.wire.frame_templates",
         "coord.wire.version",
     ),
     "coord.engine.counters": ("coord.wire.frame", "coord.raft.roles"),

@@ -15,36 +15,36 @@ from hypothesis import strategies as st
 from coord.raft.messages import Heartbeat
 from coord.wire import client_codec, client_messages, peer_codec
 from coord.wire import frame as frames
-from coord.wire.client_codec import decode_from_client, decode_from_home, encode
+from coord.wire.client_codec import decode_from_client, decode_from_member, encode
 from coord.wire.client_messages import (
-    Answer,
-    Ask,
     Attach,
-    Attached,
+    AttachResponse,
     Busy,
     Bye,
-    Changes,
     ClientMessage,
+    CommandResults,
     Declined,
     FromClient,
-    FromHome,
+    FromMember,
     Hello,
-    Leader,
-    LockNews,
+    HolderUpdate,
+    InlineQueryRequest,
+    InlineSubmit,
+    LeaderUpdate,
+    LockUpdate,
     Observe,
-    Outcomes,
+    QueryRequest,
+    QueryResponse,
     Renew,
     Renewed,
     RenewedWithAge,
     Replies,
-    Seen,
-    SideAsk,
-    SideSubmit,
-    Sighted,
     Submit,
     Taken,
     Unwatch,
-    Watch,
+    WatchAck,
+    WatchRequest,
+    WatchUpdate,
     Welcome,
 )
 from coord.wire.frame import BadFrame, Identity
@@ -94,13 +94,13 @@ FROM_CLIENT: st.SearchStrategy[ClientMessage] = st.one_of(
     st.builds(Attach, session, count, st.lists(count, max_size=9)),
     st.builds(Renew, session, count),
     st.builds(
-        Ask, count, some_key, st.lists(argument, max_size=6).map(tuple), flag, count, st.integers(0, 600_000)
+        QueryRequest, count, some_key, st.lists(argument, max_size=6).map(tuple), flag, count, st.integers(0, 600_000)
     ).filter(lambda ask: len(ask.question.encode()) <= 32),
-    st.builds(SideSubmit, session, blob),
-    st.builds(SideAsk, count, st.just("get"), st.tuples(key), flag, count, st.integers(0, 600_000), session),
-    st.builds(Watch, count, key, place),
+    st.builds(InlineSubmit, session, blob),
+    st.builds(InlineQueryRequest, count, st.just("get"), st.tuples(key), flag, count, st.integers(0, 600_000), session),
+    st.builds(WatchRequest, count, key, place),
     st.builds(Observe, count, some_key),
-    st.builds(Seen, count, place),
+    st.builds(WatchAck, count, place),
     st.builds(Unwatch, count),
 )
 settings = st.dictionaries(st.text("abc_", min_size=1, max_size=20), count, max_size=5)
@@ -108,20 +108,27 @@ welcome = st.sampled_from(client_messages.WELCOMES)
 busy = st.sampled_from(["frame", "submit", "ask", "watch"])
 FROM_HOME: st.SearchStrategy[ClientMessage] = st.one_of(
     st.builds(Welcome, unsigned, welcome, st.just("") | name, count, members, st.integers(1, 255), settings, count),
-    st.builds(Leader, st.just("") | name, count, members),
+    st.builds(LeaderUpdate, st.just("") | name, count, members),
     st.builds(Taken, unsigned, count, flag),
     st.builds(Replies, session, count, numbered),
     st.builds(
-        Attached, session, count, st.sampled_from(["open", "over"]), numbered, st.lists(lock, max_size=4), count, flag
+        AttachResponse,
+        session,
+        count,
+        st.sampled_from(["open", "over"]),
+        numbered,
+        st.lists(lock, max_size=4),
+        count,
+        flag,
     ),
-    st.builds(LockNews, session, count, count, st.lists(lock, max_size=4)),
-    st.builds(Outcomes, session, count, count, st.lists(lock, max_size=4), numbered, unsigned, count),
+    st.builds(LockUpdate, session, count, count, st.lists(lock, max_size=4)),
+    st.builds(CommandResults, session, count, count, st.lists(lock, max_size=4), numbered, unsigned, count),
     st.builds(Declined, unsigned, st.text(max_size=20), flag, unsigned, st.lists(st.just("tcp://a:1"), max_size=4)),
     st.builds(Renewed, session, count, flag, count, count),
     st.builds(RenewedWithAge, session, count, flag, count, count, count),
-    st.builds(Answer, count, count, st.sampled_from(client_messages.STATUSES), value),
-    st.builds(Changes, count, place, place, st.lists(row, max_size=5)),
-    st.builds(Sighted, count, count, st.none() | st.tuples(name, count, blob, count)),
+    st.builds(QueryResponse, count, count, st.sampled_from(client_messages.STATUSES), value),
+    st.builds(WatchUpdate, count, place, place, st.lists(row, max_size=5)),
+    st.builds(HolderUpdate, count, count, st.none() | st.tuples(name, count, blob, count)),
     st.builds(Busy, busy, unsigned, st.sampled_from(client_messages.REASONS)),
 )
 
@@ -155,12 +162,12 @@ def test_what_a_client_says_arrives(message: ClientMessage) -> None:
 
 @given(FROM_HOME)
 def test_what_a_home_says_arrives(message: ClientMessage) -> None:
-    assert decode_from_home(from_home(message), CLIENT) == (HOME, message)
+    assert decode_from_member(from_home(message), CLIENT) == (HOME, message)
 
 
 @given(FROM_CLIENT, FROM_HOME)
 def test_nothing_goes_the_wrong_way_or_is_taken_for_a_members(said: ClientMessage, answered: ClientMessage) -> None:
-    assert refused(decode_from_home, encode(CLIENT, "a", said), HOME) == "kind"
+    assert refused(decode_from_member, encode(CLIENT, "a", said), HOME) == "kind"
     assert refused(decode_from_client, encode(HOME, CLIENT.name, answered), CLIENT) == "kind"
     assert refused(peer_codec.decode, from_client(said, CLIENT), HOME) == "kind"
     assert refused(peer_codec.decode, encode(HOME._replace(name="b"), "a", answered), HOME) == "kind"
@@ -195,16 +202,16 @@ def test_no_body_raises_anything_but_bad_frame(kind: int, body: bytes) -> None:
     assert reason in ("field", "none")
 
 
-@given(st.binary(max_size=300), st.sampled_from([decode_from_client, decode_from_home]))
+@given(st.binary(max_size=300), st.sampled_from([decode_from_client, decode_from_member]))
 def test_random_bytes_are_refused(noise: bytes, decode: Callable[[bytes, Identity], Any]) -> None:
     refused(decode, noise, HOME)
     refused(decode, from_client(Bye())[:8] + noise, HOME)
 
 
 def test_every_message_has_a_kind_of_its_own() -> None:
-    kinds = [*client_codec._FROM_CLIENT.values(), *client_codec._FROM_HOME.values()]
+    kinds = [*client_codec._FROM_CLIENT.values(), *client_codec._FROM_MEMBER.values()]
     assert {kind.build for kind in client_codec._FROM_CLIENT.values()} == set(get_args(FromClient))
-    assert {kind.build for kind in client_codec._FROM_HOME.values()} == set(get_args(FromHome))
+    assert {kind.build for kind in client_codec._FROM_MEMBER.values()} == set(get_args(FromMember))
     assert len({kind.number for kind in kinds}) == len(kinds)
     assert not {kind.number for kind in kinds} & peer_codec._KINDS.keys()
     for kind in kinds:
@@ -231,7 +238,7 @@ def test_whose_frame_it_is(sender: Identity, receiver: Identity, reason: str) ->
 def test_only_a_hello_may_leave_the_group_open() -> None:
     stranger = CLIENT._replace(fingerprint=0, group_number=0)
     assert decode_from_client(from_client(Hello(1, "client"), stranger, ""), HOME).sender == stranger
-    assert decode_from_home(from_home(Busy("frame", 0, "hello")), stranger).sender == HOME
+    assert decode_from_member(from_home(Busy("frame", 0, "hello")), stranger).sender == HOME
     for other in (HOME._replace(incarnation=9), HOME._replace(name="b")):
         meant = encode(CLIENT, "a", Bye(), recipient_incarnation=HOME.incarnation)
         assert refused(decode_from_client, meant, other) == "recipient"
@@ -275,14 +282,20 @@ def test_the_reason_is_short_however_long_the_field(field: Any) -> None:
 def test_few_bytes_cannot_become_many_objects() -> None:
     entries = [b""] * (client_messages.ROWS_MAX + 1)
     assert refused(decode_from_client, body_of(Submit(1, 0, []), (1, 0, entries)), HOME) == "field"
-    deep = body_of(Ask(1, "get"), b"\x96\x01\xa3get" + b"\xdd\x00\x00\x04\x00" * 500)
+    deep = body_of(QueryRequest(1, "get"), b"\x96\x01\xa3get" + b"\xdd\x00\x00\x04\x00" * 500)
     assert refused(decode_from_client, deep, HOME) == "field"
-    assert refused(decode_from_client, body_of(Ask(1, "get"), (1, "get", (("a",),), False, 0, 9)), HOME) == "field"
-    assert refused(decode_from_client, body_of(Ask(1, "get"), (1, "get", ("k" * 513,), False, 0, 9)), HOME) == "field"
-    answer = encode(HOME, CLIENT.name, Answer(1, 2, "ok", ((((1,),),),)))
-    assert decode_from_home(answer, CLIENT).message.value == ((((1,),),),)
-    answer = encode(HOME, CLIENT.name, Answer(1, 2, "ok", (((((1,),),),),)))
-    assert refused(decode_from_home, answer, CLIENT) == "field"
+    assert (
+        refused(decode_from_client, body_of(QueryRequest(1, "get"), (1, "get", (("a",),), False, 0, 9)), HOME)
+        == "field"
+    )
+    assert (
+        refused(decode_from_client, body_of(QueryRequest(1, "get"), (1, "get", ("k" * 513,), False, 0, 9)), HOME)
+        == "field"
+    )
+    answer = encode(HOME, CLIENT.name, QueryResponse(1, 2, "ok", ((((1,),),),)))
+    assert decode_from_member(answer, CLIENT).message.value == ((((1,),),),)
+    answer = encode(HOME, CLIENT.name, QueryResponse(1, 2, "ok", (((((1,),),),),)))
+    assert refused(decode_from_member, answer, CLIENT) == "field"
 
 
 #: Arrays in arrays, as wide as they may be, as deep as msgpack goes, or as many as there is room for.
@@ -321,7 +334,9 @@ def test_long_lists_are_read_as_short_ones(entries: list[bytes], noise: bytes, c
 
 def test_only_commands_make_a_long_frame() -> None:
     long = "k" * client_codec.MESSAGE_BYTES_MAX
-    assert refused(decode_from_client, body_of(Ask(1, "get"), (1, "get", (long,), False, 0, 9)), HOME) == "length"
+    assert (
+        refused(decode_from_client, body_of(QueryRequest(1, "get"), (1, "get", (long,), False, 0, 9)), HOME) == "length"
+    )
     assert decode_from_client(from_client(Submit(1, 0, [bytes(1 << 20)])), HOME)
 
 

@@ -14,8 +14,17 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coord.raft.batch import COMMANDS, KINDS, NOOP, Batch, encode_entry, make_batch
-from coord.raft.founding import Pledge
-from coord.raft.membership import ADD, CHANGES, Change, MemberRecord, Membership, ghost_of, is_name, membership_of
+from coord.raft.bootstrap import BootstrapRecord
+from coord.raft.membership import (
+    ADD,
+    CHANGES,
+    MemberChange,
+    MemberRecord,
+    Membership,
+    is_name,
+    membership_of,
+    placeholder_of,
+)
 from coord.raft.messages import (
     Append,
     AppendResponse,
@@ -39,13 +48,14 @@ from coord.raft.messages import (
 )
 from coord.wire import frame as frames
 from coord.wire import peer_codec
-from coord.wire.frame import BadFrame, Identity, fingerprint, is_for_one, read_header, same_cluster
-from coord.wire.peer_codec import Envelope, decode, encode
+from coord.wire.frame import BadFrame, Identity, fingerprint, names_incarnation, read_header, same_cluster
+from coord.wire.frame_templates import header_key
+from coord.wire.peer_codec import PeerEnvelope, decode, encode
 from coord.wire.peer_messages import (
     AnyMessage,
+    BootstrapMessage,
     ChangeRequest,
     ChangeResponse,
-    Founding,
     IndexedKeepaliveResponse,
     Introduction,
     Keepalive,
@@ -61,7 +71,6 @@ from coord.wire.peer_messages import (
     SeekResponse,
 )
 from coord.wire.version import NEWEST, OLDEST
-from coord.wire.ways import beginning_of
 from support.work import events
 
 FOUNDING = fingerprint("orders", ["a", "b", "c"])
@@ -85,7 +94,7 @@ META = SnapshotMeta(
         },
         0x9999,
         outgoing=("a", "b"),
-        ghosts=("d 00000000000004d2",),
+        placeholders=("d 00000000000004d2",),
         protocol=1,
     ),
     membership_index=4,
@@ -125,11 +134,13 @@ SAMPLES: dict[str, AnyMessage] = {
     "leave": Leave(0, 2),
     "paxos": PaxosMessages(0, b"\x92\x01\x90"),
     "member alive": MemberAlive(0, 0xABCD << 48, 4711, 241095, "f848228f-17be/4026531836 /srv/coord"),
-    "change request": ChangeRequest(5, 9, Change(ADD, "d", 12, "tcp://10.0.0.4:7400", learner=True, force=True)),
+    "change request": ChangeRequest(5, 9, MemberChange(ADD, "d", 12, "tcp://10.0.0.4:7400", learner=True, force=True)),
     "change response": ChangeResponse(5, 9, 13, again=True, reason="später"),
     "seek": Seek(0, 0xFEDC << 48, 2, 0xABCD << 48, 12, "tcp://10.0.0.4:7400"),
     "seek response": SeekResponse(0, 2, 1, "tcp://10.0.0.1:7400"),
-    "founding": Founding(0, Pledge((2, 7), (1, 9), Membership({"a": MemberRecord("ipc://a", 9)}, 5, protocol=2))),
+    "founding": BootstrapMessage(
+        0, BootstrapRecord((2, 7), (1, 9), Membership({"a": MemberRecord("ipc://a", 9)}, 5, protocol=2))
+    ),
 }
 
 
@@ -151,7 +162,7 @@ def refused(frame: bytes, receiver: Identity = B) -> str:
     return caught.value.reason
 
 
-def judged(frame: bytes) -> Envelope | str:
+def judged(frame: bytes) -> PeerEnvelope | str:
     """What is in `frame`, or why it is refused; any other exception passes through."""
     try:
         return decode(frame, B)
@@ -199,11 +210,11 @@ def memberships(draw: st.DrawFn) -> Membership:
     leaving = st.builds(MemberRecord, texts, u64, st.just(False), leaving=st.just(True), protocol=spoken)
     members = draw(st.dictionaries(names, voters | others | leaving, max_size=5))
     members[draw(names)] = draw(voters)
-    ghosts = draw(st.lists(st.builds(ghost_of, names, u64), max_size=2, unique=True))
+    placeholders = draw(st.lists(st.builds(placeholder_of, names, u64), max_size=2, unique=True))
     outgoing = [name for name, record in members.items() if record.leaving]
-    outgoing += draw(st.lists(st.builds(ghost_of, names, u64), max_size=2, unique=True))
+    outgoing += draw(st.lists(st.builds(placeholder_of, names, u64), max_size=2, unique=True))
     return Membership(
-        dict(sorted(members.items())), draw(u64), tuple(outgoing), tuple(ghosts), draw(st.integers(1, 255))
+        dict(sorted(members.items())), draw(u64), tuple(outgoing), tuple(placeholders), draw(st.integers(1, 255))
     )
 
 
@@ -253,13 +264,13 @@ MESSAGES: st.SearchStrategy[AnyMessage] = st.one_of(
     st.builds(PaxosMessages, term, st.binary(max_size=20)),
     st.builds(Seek, term, u64, number, u64, number, texts),
     st.builds(SeekResponse, term, number, st.integers(0, 255), texts),
-    st.builds(Founding, term, st.tuples(st.integers(0, 1 << 62), u64).map(Pledge)),
+    st.builds(BootstrapMessage, term, st.tuples(st.integers(0, 1 << 62), u64).map(BootstrapRecord)),
     st.builds(MemberAlive, term, u64, number, number, texts),
     st.builds(
         ChangeRequest,
         term,
         number,
-        st.builds(Change, st.sampled_from(CHANGES), names, number, texts, st.booleans(), st.booleans()),
+        st.builds(MemberChange, st.sampled_from(CHANGES), names, number, texts, st.booleans(), st.booleans()),
     ),
     st.builds(ChangeResponse, term, number, number, st.booleans(), texts),
 )
@@ -362,7 +373,7 @@ def test_a_message_of_a_later_version_is_neither_said_nor_heard_before(monkeypat
 #: What has a tail of its own.
 MAY_BE_LONGER = (
     *(SnapshotOffer, TransferRefused, Unknown, Introduction, MemberAlive, PaxosMessages, ChangeRequest, ChangeResponse),
-    *(Keepalives, KeepaliveResponses, Seek, SeekResponse, Founding),
+    *(Keepalives, KeepaliveResponses, Seek, SeekResponse, BootstrapMessage),
 )
 
 
@@ -439,8 +450,8 @@ def test_another_group_may_only_answer_who_spoke_to_it() -> None:
     """Nobody else knows its incarnation. Such an answer is not answered itself; all else may be."""
     stranger = A._replace(fingerprint=1)
     answer = encode(stranger, "b", Unknown(5, "who?"), recipient_incarnation=B.incarnation)
-    assert decode(answer, B) == Envelope(stranger, Unknown(5, "who?"))
-    assert is_for_one(answer) and not is_for_one(encode(stranger, "b", Unknown(5, "who?")))
+    assert decode(answer, B) == PeerEnvelope(stranger, Unknown(5, "who?"))
+    assert names_incarnation(answer) and not names_incarnation(encode(stranger, "b", Unknown(5, "who?")))
     for frame, told in (
         (encode(stranger, "b", Unknown(5, "who?")), None),
         (encode(stranger, "b", Unknown(5, "who?"), recipient_incarnation=1), None),
@@ -499,12 +510,12 @@ def test_every_flipped_bit_is_refused(name: str) -> None:
 @pytest.mark.parametrize("name", SAMPLES)
 def test_a_reader_accepts_what_decode_accepts(name: str) -> None:
     frame = sent(SAMPLES[name])
-    reader = peer_codec.Reader(frame, B)
+    reader = peer_codec.CachedDecoder(frame, B)
     assert (reader.sender, reader.read(frame)) == (A, SAMPLES[name])
     changed = [frame[:at] + bytes([frame[at] ^ bit]) + frame[at + 1 :] for at in range(len(frame)) for bit in (2, 128)]
     changed += [frame[:-1], frame + b"\0"]
     for other in (*changed, *map(summed_again, changed)):
-        if beginning_of(other) == beginning_of(frame) and (message := reader.read(other)) is not None:
+        if header_key(other) == header_key(frame) and (message := reader.read(other)) is not None:
             assert decode(other, B) == (A, message)
 
 

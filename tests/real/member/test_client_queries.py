@@ -16,12 +16,12 @@ from coord.wire.client_messages import (
     NOT_LEADER,
     OK,
     PAGE_BYTES,
-    QUESTIONS,
+    QUERIES,
     REFUSED,
     UNSUPPORTED,
-    Answer,
-    Ask,
     Busy,
+    QueryRequest,
+    QueryResponse,
 )
 from support.node_group import QUICK, Group
 from support.raw_client import RawClient
@@ -154,21 +154,21 @@ def test_all_questions_of_a_turn_share_one_round(three: Group, client: RawClient
         """Held back: they are all there when the loop comes to look."""
         loop.engine.core.read = counting
         for number in range(1000, 1050):
-            client.say(home, Ask(number, "confirm", linearizable=True))
+            client.say(home, QueryRequest(number, "confirm", linearizable=True))
 
     loop.call(ask_many, MAX_WAIT)
-    client.until(lambda: len(client.all(Answer)) == 50, "all answers")
-    assert {answer.status for answer in client.all(Answer)} == {OK}
+    client.until(lambda: len(client.all(QueryResponse)) == 50, "all answers")
+    assert {answer.status for answer in client.all(QueryResponse)} == {OK}
     assert len(numbers) <= 8, f"fifty questions took {len(numbers)} rounds"
 
 
 def test_a_question_waits_for_the_index_it_names(three: Group, client: RawClient, home: str) -> None:
     _, index, _ = client.do(home, commands.put, "k", b"\x01")
-    client.say(home, Ask(500, "get", ("k",), min_index=index + 1))
+    client.say(home, QueryRequest(500, "get", ("k",), min_index=index + 1))
     client.hear_for(0.2)
-    assert not client.all(Answer), "answered too soon"
+    assert not client.all(QueryResponse), "answered too soon"
     client.do(home, commands.put, "k", b"\x02")
-    answer = client.until(lambda: client.all(Answer), "the answer")[0]
+    answer = client.until(lambda: client.all(QueryResponse), "the answer")[0]
     assert (answer.number, answer.index, answer.value[1]) == (500, index + 1, b"\x02")
     assert client.ask(home, "get", "k", min_index=index + 100, patience=100).status == LATE
 
@@ -194,13 +194,13 @@ def test_questions_nobody_knows(client: RawClient, home: str) -> None:
 def test_too_many_questions(three: Group, client: RawClient, home: str) -> None:
     most = three.options.max_client_questions
     for number in range(1000, 1000 + most + 3):
-        client.say(home, Ask(number, "get", ("k",), min_index=1 << 40))
+        client.say(home, QueryRequest(number, "get", ("k",), min_index=1 << 40))
     client.until(lambda: len(client.all(Busy)) == 3, "it says so")
-    assert {busy.reason for busy in client.all(Busy)} == {QUESTIONS}
+    assert {busy.reason for busy in client.all(Busy)} == {QUERIES}
     assert [busy.number for busy in client.all(Busy)] == list(range(1000 + most, 1000 + most + 3))
     serving = three.nodes[home]._caller.running_loop().engine.service
-    assert (len(serving.queries), serving.shed[QUESTIONS]) == (most, 3)
-    client.say(home, Ask(1000, "get", ("k",), min_index=1 << 40))  # once more is not one more
+    assert (len(serving.queries), serving.shed[QUERIES]) == (most, 3)
+    client.say(home, QueryRequest(1000, "get", ("k",), min_index=1 << 40))  # once more is not one more
     client.hear_for(0.1)
     assert len(client.all(Busy)) == 3
 

@@ -17,18 +17,18 @@ from coord.wire.client_messages import (
     OPEN,
     OTHER_GROUP,
     OVER,
-    Answer,
-    Attached,
+    AttachResponse,
     Busy,
     Bye,
-    Leader,
-    LockNews,
+    InlineQueryRequest,
+    InlineSubmit,
+    LeaderUpdate,
+    LockUpdate,
+    QueryResponse,
     Renew,
     Renewed,
     RenewedWithAge,
     Replies,
-    SideAsk,
-    SideSubmit,
     Submit,
     Taken,
     Welcome,
@@ -222,10 +222,10 @@ def test_a_session_that_is_not_renewed_ends_and_its_client_is_told(three: Group,
     home = homes(three)[1]
     client = make_client().open(home, ttl=1.0)
     # The first was the answer to its Attach, when it had none yet.
-    client.until(lambda: len(client.all(Attached)) > 1, "word of the end")
-    assert client.all(Attached)[-1].state == OVER
+    client.until(lambda: len(client.all(AttachResponse)) > 1, "word of the end")
+    assert client.all(AttachResponse)[-1].state == OVER
     client.say(home, Renew(client.session, 1))
-    assert client.next(Attached).state == OVER
+    assert client.next(AttachResponse).state == OVER
 
 
 def test_news_of_locks(three: Group, make_client: Maker) -> None:
@@ -239,15 +239,15 @@ def test_news_of_locks(three: Group, make_client: Maker) -> None:
     assert [row[:2] for row in asked.locks] == [(1, "waiting")]
     released = one.make(commands.release, "lock", 1, token)
     one.submit(home, released)
-    news = other.next(LockNews)
+    news = other.next(LockUpdate)
     assert news.after == asked.index < news.index
     ((request, state, new_token, _, shared),) = news.locks
     assert (request, state, shared) == (1, HELD, False)
     assert new_token > token
     one.until(lambda: released in one.replies, "released")
-    assert [(row[0], row[1]) for message in one.all(LockNews) for row in message.locks] == [(1, HELD), (1, GONE)]
-    order = [type(message) for _, message in one.heard if type(message) in (LockNews, Replies)]
-    assert order[-2:] == [LockNews, Replies], "the reply came before the news"
+    assert [(row[0], row[1]) for message in one.all(LockUpdate) for row in message.locks] == [(1, HELD), (1, GONE)]
+    order = [type(message) for _, message in one.heard if type(message) in (LockUpdate, Replies)]
+    assert order[-2:] == [LockUpdate, Replies], "the reply came before the news"
     other.say(home, Renew(other.session, 1))
     assert other.next(Renewed).news == news.index
     attached = other.attach(home)
@@ -291,7 +291,7 @@ def test_a_home_tells_who_leads(three: Group, make_client: Maker) -> None:
     client = make_client()
     client.hello(home)
     three.nodes[leader].cluster.transfer_leadership(other)
-    hint = client.next(Leader, lambda hint: hint.name == other)
+    hint = client.next(LeaderUpdate, lambda hint: hint.name == other)
     assert hint.members == [(name, three.peers[name], True) for name in "abc"]
 
 
@@ -313,10 +313,10 @@ def test_a_side_call_is_taken_only_from_the_owner_of_the_session(three: Group, m
         service.key_of = lambda route: b"" if route in service.clients else b"restricted"
         service.rights_of = lambda key, name: NO_PERMISSIONS if key else None
     sequence = owner.put("k")
-    side.say("a", SideSubmit(session, owner.unanswered[sequence]))
+    side.say("a", InlineSubmit(session, owner.unanswered[sequence]))
     side.next(Busy if fault else Replies)
-    side.say("a", SideAsk(1, "get", ("k",), session=session))
-    side.next(Busy if fault else Answer)
+    side.say("a", InlineQueryRequest(1, "get", ("k",), session=session))
+    side.next(Busy if fault else QueryResponse)
     assert (owner.ask("a", "get", "k", linearizable=True).value is None) == bool(fault)
     assert sequence not in owner.replies, "the background thread was woken for it"
 
@@ -325,9 +325,9 @@ def test_a_side_call_that_the_home_does_not_take_is_sent_back_at_once(three: Gro
     three.leader()
     owner, side = make_client().open("a"), make_client()
     side.identity = owner.identity
-    side.say("a", SideSubmit(owner.session, b"no entry"))
+    side.say("a", InlineSubmit(owner.session, b"no entry"))
     side.next(Busy)
-    side.say("a", SideAsk(1, "get", ("k",), min_index=1 << 40, patience=600_000, session=owner.session))
+    side.say("a", InlineQueryRequest(1, "get", ("k",), min_index=1 << 40, patience=600_000, session=owner.session))
     service = three.nodes["a"]._caller.running_loop().engine.service
     until(lambda: service.sessions[owner.session].side, "it waits")
     owner.say("a", Bye())
@@ -338,12 +338,12 @@ def test_replies_that_come_with_that_of_a_side_call_reach_the_client_too(three: 
     leader = three.leader()
     owner, side = make_client().open(leader.name), make_client()
     side.identity = owner.identity
-    side.say(leader.name, SideAsk(1, "revision", session=owner.session))
-    side.next(Answer)
+    side.say(leader.name, InlineQueryRequest(1, "revision", session=owner.session))
+    side.next(QueryResponse)
     first, second = owner.put("a"), owner.put("b")
 
     def send_both() -> None:
-        side.say(leader.name, SideSubmit(owner.session, owner.unanswered[first]))
+        side.say(leader.name, InlineSubmit(owner.session, owner.unanswered[first]))
         owner.submit(leader.name, second)
 
     # On the leader's own thread, so that it reads both in one turn.

@@ -30,14 +30,14 @@ from coord.wire.client_messages import (
     HELLO,
     OVER,
     SUBMIT,
-    Answer,
-    Ask,
     Attach,
     Busy,
+    QueryRequest,
+    QueryResponse,
     Replies,
     Submit,
     Taken,
-    Watch,
+    WatchRequest,
 )
 from coord.wire.peer_messages import Keepalives
 from support.node_group import QUICK, Group
@@ -200,9 +200,9 @@ def test_nobody_attaches_to_anothers_session(three: Group, home: str, make_clien
 def test_another_clients_name_over_the_same_connection(three: Group, home: str, make_client: Maker) -> None:
     """Whoever speaks for somebody else has to begin with Hello, and then is that one, with nothing of the first."""
     client = make_client().open(home)
-    client.say(home, Watch(1, "", (0, "", True)))
+    client.say(home, WatchRequest(1, "", (0, "", True)))
     own, client.identity = client.identity, client.identity._replace(name="other~00000001", incarnation=5)
-    client.say(home, Ask(1, "status"))
+    client.say(home, QueryRequest(1, "status"))
     # It is told so under the name it used.
     assert client.next(Busy).reason == HELLO
     client.hello(home)
@@ -214,16 +214,16 @@ def test_another_clients_name_over_the_same_connection(three: Group, home: str, 
 def test_frames_that_are_damaged_forged_or_of_another_group(three: Group, home: str, make_client: Maker) -> None:
     client = make_client().open(home)
     counters = three.nodes[home]._caller.running_loop().engine.counters
-    good = encode(client.identity, home, Ask(1, "status"))
+    good = encode(client.identity, home, QueryRequest(1, "status"))
     chance = random.Random(3)
     for _ in range(30):
         frame = bytearray(good)
         frame[chance.randrange(13, len(frame))] ^= 1 << chance.randrange(8)
         client.send_frame(home, bytes(frame))
     until(lambda: counters.frames_dropped["checksum"] == 30, "each was counted")
-    client.send_frame(home, encode(client.identity._replace(fingerprint=1), home, Ask(1, "status")))
-    client.send_frame(home, encode(client.identity, "nobody", Ask(1, "status")))
-    client.send_frame(home, encode(client.identity._replace(incarnation=0), home, Ask(1, "status")))
+    client.send_frame(home, encode(client.identity._replace(fingerprint=1), home, QueryRequest(1, "status")))
+    client.send_frame(home, encode(client.identity, "nobody", QueryRequest(1, "status")))
+    client.send_frame(home, encode(client.identity._replace(incarnation=0), home, QueryRequest(1, "status")))
     for reason in ("cluster", "recipient", "sender"):
         until(lambda: counters.frames_dropped[reason] == 1, reason)  # noqa: B023
     assert client.ask(home, "status").value[0] == home, "an honest question is not answered any more"
@@ -232,8 +232,8 @@ def test_frames_that_are_damaged_forged_or_of_another_group(three: Group, home: 
         client.send_frame(home, good[:-1])
     # Each counts as many good ones, so it is soon not listened to any more; for a while.
     assert counters.frames_dropped["length"] < 1000
-    while not client.all(Answer):
-        client.say(home, Ask(7, "status"))
+    while not client.all(QueryResponse):
+        client.say(home, QueryRequest(7, "status"))
         client.hear(0.01)
     serves(three, home, make_client)
 
@@ -259,7 +259,7 @@ def test_a_flood_is_dropped_unread_and_counted(
     client = make_client().open(home)
     node = three.nodes[home]
     serving, term = serving_of(three, home), node.status().term
-    frame = encode(client.identity, home, Ask(1, "get", ("k",), min_index=1 << 40))
+    frame = encode(client.identity, home, QueryRequest(1, "get", ("k",), min_index=1 << 40))
     other = make_client("other").open(home)
     answered = 0
     while not serving.shed["flood"]:
@@ -316,7 +316,7 @@ def test_a_client_that_does_not_read_makes_no_member_grow_or_stall(
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     number = 0
     for _ in range(20):
-        deaf(*(Ask(number + each, "range", ("k", "", 0, True)) for each in range(200)))
+        deaf(*(QueryRequest(number + each, "range", ("k", "", 0, True)) for each in range(200)))
         number += 200
         assert honest.ask(home, "status").status == "ok"
         assert node.config.put("x", number) > 0, "the member stalls"
@@ -332,7 +332,7 @@ def test_large_frames_from_a_stranger(three: Group, home: str, make_client: Make
     """Each as large as a frame may be, from one who was never welcomed: counted, a few after a look at them."""
     counters, shed = three.nodes[home]._caller.running_loop().engine.counters, serving_of(three, home).shed
     stranger = make_client()
-    frame = encode(stranger.identity, "", Ask(1, "get", ("k",)))
+    frame = encode(stranger.identity, "", QueryRequest(1, "get", ("k",)))
     large = frame + bytes(3 * MIB)
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
         dealer.setsockopt(zmq.LINGER, 0)

@@ -14,13 +14,13 @@ from coord.wire.client_messages import (
     WATCHES,
     WATCHES_MAX,
     Busy,
-    Changes,
+    HolderUpdate,
     Observe,
-    Place,
-    Seen,
-    Sighted,
     Unwatch,
-    Watch,
+    WatchAck,
+    WatchPosition,
+    WatchRequest,
+    WatchUpdate,
 )
 from support.node_group import Group
 from support.raw_client import RawClient
@@ -28,7 +28,7 @@ from support.safety import never
 from support.waiting import MAX_WAIT, until
 
 Maker = Callable[..., RawClient]
-BEGINNING: Place = (0, "", True)
+BEGINNING: WatchPosition = (0, "", True)
 
 
 class Follower:
@@ -38,7 +38,7 @@ class Follower:
         self.client = client
         self.number = number
         self.prefix = prefix
-        self.place: Place = BEGINNING
+        self.place: WatchPosition = BEGINNING
         #: What there is, and every (key, revision) told as a change, in order.
         self.keys: dict[str, Any] = {}
         self.changes: list[tuple[str, int]] = []
@@ -53,21 +53,21 @@ class Follower:
     def begin(self, home: str) -> None:
         self.home = home
         self._read = len(self.client.heard)
-        self.client.say(home, Watch(self.number, self.prefix, self.place))
+        self.client.say(home, WatchRequest(self.number, self.prefix, self.place))
 
     def follow(self) -> None:
         """Take in what has been heard."""
         self.client.hear(0.01)
         for where, message in self.client.heard[self._read :]:
-            if type(message) is Changes and message.number == self.number and where == self.home:
+            if type(message) is WatchUpdate and message.number == self.number and where == self.home:
                 self._count += 1
                 if not (self._loses and self._count % self._loses == 0):
                     self._take(message)
                 if not self.quiet:
-                    self.client.say(self.home, Seen(self.number, self.place))
+                    self.client.say(self.home, WatchAck(self.number, self.place))
         self._read = len(self.client.heard)
 
-    def _take(self, message: Changes) -> None:
+    def _take(self, message: WatchUpdate) -> None:
         anew = message.reset and not message.after[1]
         if not (message.after == self.place or (anew and message.upto[0] >= self.place[0])):
             return
@@ -130,11 +130,11 @@ def test_first_what_there_is_and_then_every_change(three: Group, client: RawClie
 
 
 def test_an_empty_prefix_with_nothing_in_it_is_answered(client: RawClient, home: str) -> None:
-    client.say(home, Watch(1, "", BEGINNING))
-    told = client.next(Changes)
+    client.say(home, WatchRequest(1, "", BEGINNING))
+    told = client.next(WatchUpdate)
     assert (told.rows, told.reset, told.upto[1:]) == ([], True, ("", False))
-    client.say(home, Watch(2, "", told.upto))
-    assert client.next(Changes) == Changes(2, told.upto, told.upto, [])
+    client.say(home, WatchRequest(2, "", told.upto))
+    assert client.next(WatchUpdate) == WatchUpdate(2, told.upto, told.upto, [])
 
 
 def test_a_watch_goes_on_at_another_home_without_a_gap(three: Group, client: RawClient, home: str) -> None:
@@ -146,7 +146,7 @@ def test_a_watch_goes_on_at_another_home_without_a_gap(three: Group, client: Raw
     follower = Follower(client)
     follower.begin(home)
     follower.until_it_knows(three, home)
-    began = client.all(Changes)[0].upto[0]
+    began = client.all(WatchUpdate)[0].upto[0]
     written += [("k", config.put("k", number)) for number in range(20)]
     three.stop(home)
     written += [("k", config.put("k", number)) for number in range(20)]
@@ -192,7 +192,7 @@ def test_what_there_is_comes_in_pages_of_one_revision(three: Group, client: RawC
             config.delete(f"k{(rounds * 7) % 40:02}")
         rounds += 1
     assert follower.resets == 1
-    pages = [message for message in client.all(Changes) if message.reset]
+    pages = [message for message in client.all(WatchUpdate) if message.reset]
     assert len(pages) > 4
     assert {page.upto[0] for page in pages} == {revision}
     assert max(row[2] for page in pages for row in page.rows) <= revision
@@ -216,7 +216,7 @@ def test_a_revision_that_is_too_large_for_a_message_comes_in_parts(three: Group,
     assert follower.keys == {}
     assert len({revision for _, revision in follower.changes}) == 1
     # Some may have been told more than once.
-    parts = list(dict.fromkeys(each.upto for each in client.all(Changes) if not each.reset and each.rows))
+    parts = list(dict.fromkeys(each.upto for each in client.all(WatchUpdate) if not each.reset and each.rows))
     assert [bool(place[1]) for place in parts] == [*([True] * (len(parts) - 1)), False]
     assert len(parts) > 2
 
@@ -244,11 +244,11 @@ def test_a_client_that_does_not_read_on_is_told_no_more_than_its_room_and_then_w
     follower.begin(home)
     follower.until_it_knows(three, home)
     follower.quiet = True
-    told = len(client.all(Changes))
+    told = len(client.all(WatchUpdate))
     for number in range(60):
         node.config.put(f"k{number % 5}", bytes(PAGE_BYTES // 3))
     client.hear_for(0.5)
-    size = sum(len(row[1] or b"") for message in client.all(Changes)[told:] for row in message.rows)
+    size = sum(len(row[1] or b"") for message in client.all(WatchUpdate)[told:] for row in message.rows)
     serving = node._caller.running_loop().engine.service
     again = 4 * PAGE_BYTES + PAGE_BYTES
     assert size <= 3 * again, f"{size} bytes were sent to a client that has seen nothing"
@@ -259,7 +259,7 @@ def test_a_client_that_does_not_read_on_is_told_no_more_than_its_room_and_then_w
     resets = follower.resets
     machine = node._caller.running_loop().engine.machine
     node._caller.running_loop().call(lambda: machine.history.begin_anew(machine.store.revision), MAX_WAIT)
-    client.say(home, Seen(1, follower.place))
+    client.say(home, WatchAck(1, follower.place))
     follower.until_it_knows(three, home)
     # On a slow machine perhaps more than once: it is told again what it does not say that it has seen.
     assert follower.resets > resets, "it was not told what there is"
@@ -272,7 +272,7 @@ def test_a_client_that_does_not_read_on_is_told_no_more_than_its_room_and_then_w
 
 
 def _has_sighted(client: RawClient, number: int) -> bool:
-    return any(sighted.number == number for sighted in client.all(Sighted))
+    return any(sighted.number == number for sighted in client.all(HolderUpdate))
 
 
 def test_too_many_watches(three: Group, client: RawClient, home: str) -> None:
@@ -286,7 +286,7 @@ def test_too_many_watches(three: Group, client: RawClient, home: str) -> None:
     client.say(home, Unwatch(3))
     client.say(home, Observe(5000, "one more"))
     # The others are told again and again, as this client never says that it has seen them.
-    client.next(Sighted, lambda sighted: sighted.number == 5000)
+    client.next(HolderUpdate, lambda sighted: sighted.number == 5000)
     serving = three.nodes[home]._caller.running_loop().engine.service
     assert len(serving.subscriptions) == WATCHES_MAX
     (served,) = serving.clients.values()
@@ -297,19 +297,19 @@ def test_too_many_watches(three: Group, client: RawClient, home: str) -> None:
 def test_who_leads_an_election(three: Group, client: RawClient, home: str, make_client: Maker) -> None:
     candidate = make_client("candidate").open(home)
     client.say(home, Observe(7, "election:x"))
-    first = client.next(Sighted)
+    first = client.next(HolderUpdate)
     assert (first.number, first.holder) == (7, None)
-    client.say(home, Seen(7, (first.index, "", False)))
+    client.say(home, WatchAck(7, (first.index, "", False)))
     _, token, _ = candidate.do(home, commands.acquire, "election:x", False, 1, 0, True, 0, False, b"here")
-    sighted = client.next(Sighted)
+    sighted = client.next(HolderUpdate)
     assert sighted.holder is not None
     assert sighted.holder[:3] == (candidate.identity.name, token, b"here")
     # Not seen, so it is told again; once it is, no more.
-    assert client.next(Sighted).holder[:3] == sighted.holder[:3]
-    client.say(home, Seen(7, (client.all(Sighted)[-1].index, "", False)))
+    assert client.next(HolderUpdate).holder[:3] == sighted.holder[:3]
+    client.say(home, WatchAck(7, (client.all(HolderUpdate)[-1].index, "", False)))
     client.ask(home, "status")  # answered behind all that was told before it was seen
-    told = len(client.all(Sighted))
+    told = len(client.all(HolderUpdate))
     client.hear_for(0.5)
-    assert len(client.all(Sighted)) == told, "what was seen is told again"
+    assert len(client.all(HolderUpdate)) == told, "what was seen is told again"
     candidate.do(home, commands.release, "election:x", 1, token)
-    assert client.next(Sighted).holder is None
+    assert client.next(HolderUpdate).holder is None

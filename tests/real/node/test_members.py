@@ -121,7 +121,8 @@ def test_a_restarted_in_memory_voter_replaces_itself(make_group: Callable[..., G
         assert back.config.get("k", linearizable=True) == 1
         until(
             lambda: (
-                voters(leader) == ["a", "b", "c"] and not leader._caller.running_loop().engine.core.membership.ghosts
+                voters(leader) == ["a", "b", "c"]
+                and not leader._caller.running_loop().engine.core.membership.placeholders
             )
         )
     leader.config["k"] = 2

@@ -9,7 +9,7 @@ import pytest
 import coord
 from coord.machine import state_machine
 from coord.remote import engine
-from coord.wire.client_messages import LockNews
+from coord.wire.client_messages import LockUpdate
 from support.waiting import MAX_WAIT, until
 
 # A home tells a cache by itself how far nothing has changed only once in a `session_ttl`.
@@ -120,7 +120,7 @@ def test_nor_after_a_conflict_whose_value_was_fetched(node, client, hears, monke
 @pytest.mark.parametrize("news", ["comes", "is lost"])
 def test_it_reads_what_the_last_holder_of_its_lock_wrote(node, client, hears, news, monkeypatch):
     if news == "is lost":
-        monkeypatch.setitem(engine._HANDLERS, LockNews, lambda remote, message: None)
+        monkeypatch.setitem(engine._HANDLERS, LockUpdate, lambda remote, message: None)
     with node.lock("l"):
         node.config["db/k"] = 2
     with client.lock("l"):

@@ -75,4 +75,4 @@ def _reads_until_whenever(node: Node, condition: Callable[[Replica], bool]) -> l
 
 
 def _leads(node: Node) -> bool:
-    return node._caller.running_loop().engine.core.leads_surely
+    return node._caller.running_loop().engine.core.is_established_leader

@@ -82,7 +82,7 @@ def test_cluster_time_never_runs_ahead_of_time(seed: int) -> None:
         before = core.clock_base
         group.wait_until(lambda: core.clock_base > before, 60, "a keepalive of c")
         group.kill("a")
-        group.wait_until(lambda: replica_of(group["b"]).core.leads_surely, 60, "b to lead")
+        group.wait_until(lambda: replica_of(group["b"]).core.is_established_leader, 60, "b to lead")
         began = group.now
         group["b"].config.put("k", 1, ttl=10.0)
         group.wait_until(lambda: "k" in group["c"].config, 60)

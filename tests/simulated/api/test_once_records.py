@@ -11,7 +11,7 @@ import pytest
 
 import coord
 from coord.api import job_cleanup
-from coord.api.job_records import NEWEST, RESTS, record_path
+from coord.api.job_records import NEWEST, RETRY_DELAYS, record_path
 from coord.api.once import JobSettings, records
 from coord.calls.caller import caller_of
 from coord.system import logs
@@ -225,7 +225,7 @@ def test_far_below_the_quota_a_job_keeps_a_bounded_number_of_periods(start, monk
         outcome(job)
     kept = keys(node)
     assert 7 <= len(kept) < 20 and kept == periods[-len(kept) :]
-    assert len(node.config.keys(RESTS)) == len(kept) + 2
+    assert len(node.config.keys(RETRY_DELAYS)) == len(kept) + 2
     assert keys(node, "report/eu") == ["a", "b"]
 
 
@@ -281,7 +281,7 @@ def test_records_expire_while_the_only_member_is_stopped(start, ahead):
         node.once("orders", key="unused")(succeed)(key=f"order {day}")
         node = stop_for(group, ahead, DAY)
     assert keys(node) == ["day 5", "day 6", "day 7", "kept longer"]
-    assert len(node.config.keys(RESTS)) == 3
+    assert len(node.config.keys(RETRY_DELAYS)) == 3
     assert keys(node, "orders") == ["order 6", "order 7"]
 
 

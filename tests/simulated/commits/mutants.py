@@ -8,7 +8,7 @@ from commits.failover import FailoverWorld
 from commits.simulation import Violation, World, protocol_2
 from coord.machine import state_snapshot
 from coord.machine import transaction_commands as rules
-from coord.machine.outcomes import Outcomes
+from coord.machine.outcomes import CommitHistory
 from coord.machine.state_machine import Machine
 from coord.machine.transaction_table import TransactionTable
 from coord.transactions.commit import Commit
@@ -83,7 +83,9 @@ _OF_PROTOCOL_2 = {
 _OF_FAILOVER = {
     "a commit is not remembered": Edit(rules, "_forget", "state.protocol >= _OUTCOMES_SINCE", "False"),
     "an evicted commit is presumed to have aborted": Edit(rules, "decision_of", "if evicted", "if False"),
-    "a branch of any age is presumed to have aborted": Edit(Outcomes, "covers", "2 * age < now - self.horizon", "True"),
+    "a branch of any age is presumed to have aborted": Edit(
+        CommitHistory, "covers", "2 * age < now - self.horizon", "True"
+    ),
     "a row is deleted under the other name of its database": Edit(
         RecoveryRunner,
         "_sweep",

@@ -7,8 +7,11 @@ from typing import TYPE_CHECKING
 
 from coord.engine.lock_requests import HELD, Request
 from coord.raft.batch import MEMBERSHIP, Batch
-from coord.raft.membership import Membership, ghost_name, read_membership
-from coord.testing.process import SimProcess, Watcher
+from coord.raft.membership import Membership
+from coord.raft.membership import placeholder_name
+from coord.raft.membership import read_membership
+from coord.testing.process import SimProcess
+from coord.testing.process import Watcher
 
 if TYPE_CHECKING:
     from elastic.client import Client
@@ -99,7 +102,7 @@ class Checkers(Watcher):
         before, group.voters = group.voters, frozenset(membership.voters)
         for name in group.voters - before:
             # The last voter accepts any successor before it stops.
-            listed = world.zone.ever_listed(membership.members[ghost_name(name)].address)
+            listed = world.zone.ever_listed(membership.members[placeholder_name(name)].address)
             self.require(listed or before & world.left_cleanly, f"unlisted voter: {name}")
         dropped = sorted(before - group.voters)
         group.successors += (len(group.voters - before) if before else 0) - len(dropped)
@@ -126,7 +129,11 @@ class Checkers(Watcher):
         self._check_one_group(process)
         if process in self._holds:
             self._check_holders()
-        if core.leads_surely and (group := self.group_of(process)) is not None and core.term > group.checked_term:
+        if (
+            core.is_established_leader
+            and (group := self.group_of(process)) is not None
+            and core.term > group.checked_term
+        ):
             group.checked_term = core.term
             self.check_writes(process)
 

@@ -14,7 +14,7 @@ from coord.member.elastic.seeking import ElasticSeeking
 from coord.member.elastic.spares import Spares
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.listing import DnsListing
-from coord.raft import founding
+from coord.raft import bootstrap
 from elastic.checkers import Violation
 from elastic.scenarios import SCENARIOS, Run
 from elastic.simulation import EPOCH_START, Stuck
@@ -62,7 +62,7 @@ MUTANTS = {
         Edit(DnsBootstrap, "_quorum", "return len(seeds)", "return majority(len(seeds))"),
     ),
     "a proposer ignores an accepted membership": Mutant(
-        "one_shared_address", _TWO_GROUPS, Edit(founding, "propose", "newest.founders or founders", "founders")
+        "one_shared_address", _TWO_GROUPS, Edit(bootstrap, "propose", "newest.founders or founders", "founders")
     ),
     "an accepted membership is abandoned without a wait": Mutant(
         "interrupted_bootstrap", _TWO_GROUPS, Edit(DnsBootstrap, "_propose", "since + _ABANDON", "since + 0")

@@ -230,7 +230,9 @@ class World(Simulation):
 
     def leader(self) -> Pod | None:
         """Return the pod that leads the newest term and is followed by a quorum."""
-        leaders = [pod for pod in self.running() if pod.replica.core.leads_surely and pod.replica.status.quorum_ok()]
+        leaders = [
+            pod for pod in self.running() if pod.replica.core.is_established_leader and pod.replica.status.quorum_ok()
+        ]
         return max(leaders, key=lambda pod: pod.replica.core.term, default=None)
 
     def voter_pods(self) -> list[Pod]:

@@ -216,7 +216,7 @@ def test_removed_members_are_forgotten():
         world.wait_until_settled()
         stop(world, followers(world)[:1])
     core = leader.replica.core
-    tables = core.speaks, core.seen, core.heard_as, core.leading.awaited, leader.replica.status.last_contact
+    tables = core.speaks, core.seen, core.provisional_senders, core.leading.awaited, leader.replica.status.last_contact
     assert max(map(len, tables)) <= 4
 
 

@@ -10,7 +10,7 @@ from coord.member.seeds import Answer
 from coord.member.seeking import Seeking
 from coord.testing.network import NetworkConditions
 from coord.transports.base import UNNAMED_PREFIX
-from coord.wire.peer_messages import Founding
+from coord.wire.peer_messages import BootstrapMessage
 from elastic.simulation import World
 
 WORLDS = range(int(os.environ.get("COORD_WORLDS", "2")))
@@ -207,7 +207,7 @@ def test_initial_members_start_after_the_first_to_start_is_deleted(monkeypatch):
     reply = Seeking._reply
 
     def lose_records_of_members(self, to, message):
-        if not (isinstance(message, Founding) and self._replica.identity.group_number):
+        if not (isinstance(message, BootstrapMessage) and self._replica.identity.group_number):
             reply(self, to, message)
 
     monkeypatch.setattr(Seeking, "_reply", lose_records_of_members)

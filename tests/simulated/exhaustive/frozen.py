@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 
 from coord.raft.batch import Batch, encode_entry, make_batch
 from coord.raft.commit_notices import Notices
-from coord.raft.core import Core, Start
+from coord.raft.core import Core, InitialState
 from coord.raft.election_state import ElectionState
 from coord.raft.leader_state import LeaderState
 from coord.raft.membership import MemberRecord, Membership
@@ -46,7 +46,7 @@ from coord.raft.pending_writes import PendingWrites
 from coord.raft.progress import Progress
 from coord.raft.read_index import Reader
 from coord.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from coord.wire.version import NEWEST
 
 NAMES = ("a", "b", "c")
@@ -157,7 +157,7 @@ KNOWN_FIELDS: dict[type, set[str]] = {
         *("name", "incarnation", "settings", "rng", "now", "damage", "term", "vote", "role", "leader", "snapshot"),
         *("older_snapshot", "log", "commit", "handed", "applied", "history", "membership_committed", "seen", "gone"),
         *("leading", "election", "writes", "refusing", "forwarded", "clock_base", "led_since", "belonged", "handouts"),
-        *("heard_as", "removed", "speaks", "speaker", "overslept", "verified", "answered_round", "pull"),
+        *("provisional_senders", "removed", "speaks", "speaker", "overslept", "verified", "answered_round", "pull"),
         *("leader_contact", "leader_persisted", "lone", "_out", "looked", "_told", "reason", "halted", "membership"),
         "withdrawn",
     },
@@ -299,7 +299,7 @@ def _check_constants(core: Core) -> None:
         core.election.vetoes,
         core.pull,
     )
-    places = (core.heard_as, core.removed)
+    places = (core.provisional_senders, core.removed)
     changing = (*places, core.handouts.waiting, core.election.expect, core.election.needed)
     assert not any(unused + changing), f"not in the scope of this search: {unused}, {changing}"
     assert core.snapshot is None and core.older_snapshot is None and log.base == 0, "a snapshot"
@@ -353,7 +353,7 @@ def _freeze_progress(progress: Progress) -> FrozenProgress:
     return FrozenProgress(**{**values, "inflight": tuple(progress.inflight)})
 
 
-def thaw(local: Local, settings: Settings) -> Core:
+def thaw(local: Local, settings: RaftSettings) -> Core:
     """A core that goes on from `local`; see `freeze`."""
     frozen = local.core
     number, gathering, asked = frozen.forwarded
@@ -377,9 +377,9 @@ def thaw(local: Local, settings: Settings) -> Core:
     return core
 
 
-def start(name: str, disk: FrozenDisk, settings: Settings, number: int = 0) -> Core:
+def start(name: str, disk: FrozenDisk, settings: RaftSettings, number: int = 0) -> Core:
     """A process that begins with this on its disk."""
-    begin = Start(MEMBERSHIP, 0, HardState(*disk.hard_state), None, thaw_log(disk.log), disk.commit)
+    begin = InitialState(MEMBERSHIP, 0, HardState(*disk.hard_state), None, thaw_log(disk.log), disk.commit)
     core = Core(name, INCARNATIONS[name], settings, FixedChance(number), begin, NOW)
     # The state is rebuilt by applying again what is known to be committed, which changes nothing outside.
     core.handed = core.applied = core.commit

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from coord.raft.batch import COMMANDS, NOOP
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from exhaustive.frozen import NAMES, FrozenDisk, FrozenLog
 
 #: How pre-votes are treated; see `Scope.pre_votes`.
@@ -59,10 +59,10 @@ class Scope:
     #: proposal of b).
     opening: tuple[str, ...] = ()
 
-    def settings(self) -> Settings:
+    def settings(self) -> RaftSettings:
         """Disks never count as stalled: that only makes leaders step down, which they may at any time."""
         small = 1 if self.small_appends else 1 << 20
-        return Settings(disk_stall_timeout=float("inf"), max_append_bytes=small, commit_pause=0.0, append_pause=0.0)
+        return RaftSettings(disk_stall_timeout=float("inf"), max_append_bytes=small, commit_pause=0.0, append_pause=0.0)
 
     def describe(self) -> str:
         parts = [f"{self.terms} terms", f"{self.entries} entries", f"{self.crashes} crashes", f"{self.rounds} rounds"]

@@ -16,7 +16,7 @@ from coord.raft import leader
 from coord.raft.core import Core
 from coord.raft.election_state import ElectionState
 from coord.raft.leader_state import LeaderState
-from coord.raft.log import Log
+from coord.raft.log import RaftLog
 from coord.raft.messages import Persist, Send
 from coord.raft.pending_writes import PendingWrites
 from coord.raft.progress import Progress
@@ -190,7 +190,7 @@ def test_every_field_is_thought_of() -> None:
     core.become_candidate("")
     leader.lead(core)
     parts = {**vars(core), "rounds": core.leading.rounds, "reads": core.leading.reads}
-    for part, kind in (("log", Log), ("rounds", Rounds), ("reads", PendingReads), ("forwarded", ForwardedReads)):
+    for part, kind in (("log", RaftLog), ("rounds", Rounds), ("reads", PendingReads), ("forwarded", ForwardedReads)):
         assert type(parts[part]) is kind, f"{part} is another class now"
     for part, fields in KNOWN_PARTS.items():
         assert set(vars(parts[part])) == fields, f"{part}: {set(vars(parts[part])) ^ fields}"

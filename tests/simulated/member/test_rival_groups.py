@@ -27,7 +27,7 @@ class Overlaps(DiskWatcher):
 
     def after_iteration(self, process):
         leaders = [each.replica for each in process.simulation.alive() if each.failure is None]
-        self.count += len({each.identity.cluster_id for each in leaders if each.core.leads_surely}) > 1
+        self.count += len({each.identity.cluster_id for each in leaders if each.core.is_established_leader}) > 1
 
 
 class Machines(Simulation):

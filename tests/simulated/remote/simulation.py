@@ -17,7 +17,7 @@ import coord
 from coord.engine.lock_requests import GRANTED, HELD, OVER, Request
 from coord.engine.proposals import Proposal
 from coord.machine import commands, replies
-from coord.machine.records import Change
+from coord.machine.records import KeyChange
 from coord.machine.values import decode_value, encode_value
 from coord.remote import side_calls
 from coord.remote.engine import Remote
@@ -29,7 +29,7 @@ from coord.testing.network import NetworkConditions, between
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import DiskWatcher
 from coord.transports.base import DOWN, UP, PeerEvent
-from coord.wire.client_messages import OK, Answer
+from coord.wire.client_messages import OK, QueryResponse
 from coord.wire.frame import Identity
 from support.waiting import MAX_WAIT
 
@@ -289,7 +289,7 @@ class SimClient:
         self._ask("get", (COUNTER,), self._found, linearizable=True)
 
     def _found(self, answer: Any) -> None:
-        assert isinstance(answer, Answer) and answer.status == OK, answer
+        assert isinstance(answer, QueryResponse) and answer.status == OK, answer
         row = answer.value
         value, revision = (0, 0) if row is None else (decode_value(row[1]), row[2])
         assert isinstance(value, int)
@@ -352,7 +352,7 @@ class SimClient:
             self._ask("get", (COUNTER,), partial(self._seen, self.wrote_last))
 
     def _seen(self, wrote: int, answer: Any) -> None:
-        assert isinstance(answer, Answer), answer
+        assert isinstance(answer, QueryResponse), answer
         value = 0 if answer.value is None else decode_value(answer.value[1])
         assert isinstance(value, int)
         assert value >= self.read_last, f"read {value} after {self.read_last}"
@@ -368,7 +368,7 @@ class SimClient:
     def _watch(self, place: Any) -> None:
         self.remote.subscriptions.watch(COUNTER, place, _Watcher(self))
 
-    def told(self, changes: list[Change]) -> None:
+    def told(self, changes: list[KeyChange]) -> None:
         for change in changes:
             assert change.record is not None, "nobody deletes it"
             value = decode_value(change.record.value)
@@ -385,14 +385,14 @@ class _Watcher:
     def __init__(self, client: SimClient) -> None:
         self._client = client
 
-    def begin(self, changes: list[Change], revision: int | None) -> None:
+    def begin(self, changes: list[KeyChange], revision: int | None) -> None:
         self._client.watched.clear()
         self._client.told(changes)
 
-    def changed(self, changes: list[Change], revision: int | None) -> None:
+    def changed(self, changes: list[KeyChange], revision: int | None) -> None:
         self._client.told(changes)
 
-    def jumped(self, changes: list[Change], revision: int) -> bool:
+    def jumped(self, changes: list[KeyChange], revision: int) -> bool:
         return False
 
     def end(self, error: coord.CoordError) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from coord.engine.lock_requests import GRANTED, Request
 from coord.machine import commands
-from coord.wire.client_messages import LockNews, Outcomes, Replies, Taken
+from coord.wire.client_messages import CommandResults, LockUpdate, Replies, Taken
 from coord.wire.version import NEWEST
 from remote.simulation import OPTIONS, World
 
@@ -29,7 +29,7 @@ def start(clients=1, speaks=NEWEST):
     sent, send = [], replica.service.send
 
     def record(client, message):
-        if type(message) in (LockNews, Outcomes, Replies, Taken):
+        if type(message) in (LockUpdate, CommandResults, Replies, Taken):
             sent.append((client.name.partition("~")[0], type(message)))
         return send(client, message)
 
@@ -56,7 +56,7 @@ def release(world, client, request):
     wait(world, lambda: replies)
 
 
-@pytest.mark.parametrize(("speaks", "answer"), [(NEWEST, [Outcomes]), (2, [LockNews, Replies, Taken])])
+@pytest.mark.parametrize(("speaks", "answer"), [(NEWEST, [CommandResults]), (2, [LockUpdate, Replies, Taken])])
 def test_a_lock_call_is_answered_by_one_frame_if_the_client_supports_it(speaks, answer):
     world, sent = start(speaks=speaks)
     (client,) = world.clients.values()
@@ -74,7 +74,7 @@ def test_pipelined_commands_are_acknowledged_with_their_replies():
         put = client.remote.numbering.begin(commands.put, ("k", b"\x01"), lambda reply: None, **limits)
         client.remote.turn(world.timeline.now, proposals=[put])
     wait(world, lambda: not client.remote.unanswered)
-    assert {kind for _, kind in sent} == {Outcomes}
+    assert {kind for _, kind in sent} == {CommandResults}
     assert not client.remote.outbox, "a command was not acknowledged"
 
 
@@ -97,7 +97,7 @@ def test_the_next_holder_is_notified_before_the_client_that_released():
     wait(world, lambda: not second.remote.unanswered)
     sent.clear()
     release(world, first, held)
-    assert sent == [(second.name, LockNews), (first.name, Outcomes)]
+    assert sent == [(second.name, LockUpdate), (first.name, CommandResults)]
 
 
 def test_a_client_forgets_released_locks():

@@ -12,7 +12,7 @@ from coord.remote.caches import Caches
 from coord.remote.connection import HomeConnection
 from coord.testing.hardware import address_of
 from coord.testing.network import between
-from coord.wire.client_messages import Changes
+from coord.wire.client_messages import WatchUpdate
 from remote.reads import BEYOND_MAX_AGE, GOES_BACK, TOO_OLD, ReadWorld, read_under_faults
 from remote.simulation import NAMES
 from simulation.rewrite import Edit, rewritten
@@ -45,7 +45,7 @@ def starve(reader, prefix):
     on_changes = subscriptions.on_changes
     cache = next(cache for cache in reader.config._caller.view.caches._caches if cache.prefix == prefix)
 
-    def filtered(message: Changes) -> None:
+    def filtered(message: WatchUpdate) -> None:
         if message.number != cache.subscription.number:
             on_changes(message)
 

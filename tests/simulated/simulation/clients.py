@@ -14,7 +14,7 @@ from coord.engine.proposals import EXPIRED, WITHDRAWN, Proposal
 from coord.engine.watches import Watch
 from coord.errors import Compacted, CoordError, OutcomeUnknown, QuotaExceeded
 from coord.machine import commands
-from coord.machine.records import PUT, Change
+from coord.machine.records import PUT, KeyChange
 from coord.raft.roles import LEADER
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
@@ -403,7 +403,7 @@ class WatchedChanges:
             on_close=process.replica.watches.discard,
         )
 
-    def _told(self, change: Change) -> None:
+    def _told(self, change: KeyChange) -> None:
         truth = self._world.truth
         if change.revision < self._revision:
             truth.fail(f"W1: a watch goes back from {self._revision} to {change}")
@@ -423,7 +423,7 @@ class WatchedChanges:
         else:
             self._map.pop(change.key, None)
 
-    def _is_next(self, change: Change) -> None:
+    def _is_next(self, change: KeyChange) -> None:
         """Every revision once, in order, none left out."""
         changes, truth = self._world.truth.changes, self._world.truth
         after = max(self._revision, self._skip_to)
@@ -438,7 +438,7 @@ class WatchedChanges:
             truth.fail(f"W1: after {after} a watch tells {change}; the next change was {expected}")
         self._next += 1
 
-    def _is_true(self, change: Change) -> None:
+    def _is_true(self, change: KeyChange) -> None:
         """It happened; or, told from the difference with a snapshot, it is gone by then."""
         truth = self._world.truth
         if change.kind == PUT:

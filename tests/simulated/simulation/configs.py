@@ -13,7 +13,7 @@ from coord.raft.batch import MEMBERSHIP, Batch
 from coord.raft.membership import MemberRecord, Membership, membership_in
 
 if TYPE_CHECKING:
-    from coord.raft.log import Log
+    from coord.raft.log import RaftLog
     from coord.testing.process import SimProcess
     from simulation.simulator import World
 
@@ -24,7 +24,7 @@ Config = tuple[int, Membership]
 def halves(membership: Membership) -> list[frozenset[str]]:
     """Everybody with a vote, ghosts included: one set, or the incoming and the outgoing one."""
     incoming = frozenset(name for name, record in membership.members.items() if record.voter)
-    found = [incoming | frozenset(membership.ghosts)]
+    found = [incoming | frozenset(membership.placeholders)]
     return [*found, frozenset(membership.outgoing)] if membership.outgoing else found
 
 
@@ -116,7 +116,7 @@ class Configs:
         self._logs[process] = epoch, upto, found
         return found
 
-    def _base_of(self, process: SimProcess, log: Log) -> Config:
+    def _base_of(self, process: SimProcess, log: RaftLog) -> Config:
         known = self.at(log.base)
         return known if known is not None else (0, self._world.started_with(process))
 
@@ -181,6 +181,6 @@ class Configs:
         """Whether it is the very disk that is meant, or could be, as far as is written."""
         record = membership.members.get(process.member)
         incarnation = process.replica.identity.incarnation
-        if record is None or f"{process.member} {incarnation:016x}" in (*membership.ghosts, *membership.outgoing):
+        if record is None or f"{process.member} {incarnation:016x}" in (*membership.placeholders, *membership.outgoing):
             return False
         return record.incarnation in (0, incarnation)

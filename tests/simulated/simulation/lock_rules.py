@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgpack
 
-from coord.machine.lock_table import Hold
+from coord.machine.lock_table import HoldRecord
 from coord.raft.batch import Batch
 from simulation.truth import Truth
 
@@ -34,7 +34,7 @@ class Shadow:
     """One lock as it was after the last entry that touched it, and what it owes to the past."""
 
     def __init__(self) -> None:
-        self.holds: dict[RequestId, Hold] = {}
+        self.holds: dict[RequestId, HoldRecord] = {}
         self.queue: list[_Waiter] = []
         self.permits = 0
         #: By slot: not before, not before for who shares, and whose loss it was; dropped by the tick that opens it.
@@ -121,7 +121,7 @@ class LockRules:
             if locks.permits(name):
                 self._fail(f"L5: nobody holds {name}, waits for it or keeps it closed, and it is there", index)
 
-    def _removed(self, hold: Hold, index: int, batch: Batch, command: tuple[Any, ...], over: set[int]) -> None:
+    def _removed(self, hold: HoldRecord, index: int, batch: Batch, command: tuple[Any, ...], over: set[int]) -> None:
         """Only its own release, with its token; its own cancelling; or the end of its session."""
         id = (hold.session, hold.request)
         released = command[0] == _RELEASE and (command[1], *command[4:7]) == (
@@ -135,7 +135,9 @@ class LockRules:
             self._fail(f"L1: {hold} is taken from its holder", index)
         self._world.leases.hold_gone(*id, batch.term, by_session=hold.session in over)
 
-    def _granted_now(self, before: Shadow, after: Shadow, hold: Hold, index: int, command: tuple[Any, ...]) -> None:
+    def _granted_now(
+        self, before: Shadow, after: Shadow, hold: HoldRecord, index: int, command: tuple[Any, ...]
+    ) -> None:
         truth, id, key = self._truth, (hold.session, hold.request), (hold.name, hold.slot)
         machine = truth.machine
         if not machine.has_session(hold.session):
@@ -157,7 +159,7 @@ class LockRules:
         free = all(other.slot != hold.slot for other in before.holds.values())
         self._not_too_early(after, hold, index, command, free)
 
-    def _not_too_early(self, after: Shadow, hold: Hold, index: int, command: tuple[Any, ...], free: bool) -> None:
+    def _not_too_early(self, after: Shadow, hold: HoldRecord, index: int, command: tuple[Any, ...], free: bool) -> None:
         """What its holder lost without a word stays closed for as long as that holder asked, but to that holder."""
         closed = after.closed.get(hold.slot)
         if closed is None:
@@ -173,7 +175,7 @@ class LockRules:
         if until > now:
             self._fail(f"L7: {hold} is granted {until - now} ns too early", index)
 
-    def _altered(self, before: Hold, after: Hold, index: int, command: tuple[Any, ...]) -> None:
+    def _altered(self, before: HoldRecord, after: HoldRecord, index: int, command: tuple[Any, ...]) -> None:
         """Its own value; or its own downgrade, which is a grant like any other."""
         own = command[0] in (_SET_VALUE, _DOWNGRADE) and command[1:2] + command[5:7] == (
             before.session,

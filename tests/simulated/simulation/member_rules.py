@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from coord.raft.batch import Batch
-from coord.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, Change, MemberRecord, Membership
+from coord.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, MemberChange, MemberRecord, Membership
 from coord.raft.messages import SnapshotMeta, SnapshotOffer
 from coord.raft.roles import LEADER
 from coord.testing.process import SimProcess
@@ -30,13 +30,13 @@ def ghost(name: str, record: MemberRecord) -> str:
     return f"{name} {record.incarnation:016x}"
 
 
-def asked_for(before: Membership, change: Change) -> Membership | None:
+def asked_for(before: Membership, change: MemberChange) -> Membership | None:
     """What `change` makes of `before`; None if it cannot be made. Written down once more, from the description."""
     name, record = change.name, before.members.get(change.name)
     members = dict(before.members)
     voters = tuple(sorted(halves(before)[0]))
-    own_ghosts = [each for each in before.ghosts if each.startswith(f"{name} ")]
-    ghosts = [each for each in before.ghosts if each not in own_ghosts]
+    own_ghosts = [each for each in before.placeholders if each.startswith(f"{name} ")]
+    placeholders = [each for each in before.placeholders if each not in own_ghosts]
     if (record is None) != (change.kind == ADD):
         return None
     if change.kind == ADD:
@@ -52,15 +52,15 @@ def asked_for(before: Membership, change: Change) -> Membership | None:
     if change.kind == REPLACE:
         wanted = (record.voter or record.promote) and not change.learner
         members[name] = MemberRecord(change.address or record.address, voter=False, promote=wanted)
-        kept = [*before.ghosts, ghost(name, record)] if record.voter else before.ghosts
-        return replace(before, members=members, ghosts=tuple(kept))
+        kept = [*before.placeholders, ghost(name, record)] if record.voter else before.placeholders
+        return replace(before, members=members, placeholders=tuple(kept))
     assert change.kind == REMOVE
     if record.voter:
         members[name] = replace(record, voter=False, promote=False, leaving=True)
     else:
         del members[name]
     outgoing = voters if record.voter or own_ghosts else ()
-    return replace(before, members=members, ghosts=tuple(ghosts), outgoing=outgoing)
+    return replace(before, members=members, placeholders=tuple(placeholders), outgoing=outgoing)
 
 
 def same(one: Membership, other: Membership) -> bool:
@@ -68,7 +68,7 @@ def same(one: Membership, other: Membership) -> bool:
     return (
         dict(one.members) == dict(other.members)
         and set(one.outgoing) == set(other.outgoing)
-        and set(one.ghosts) == set(other.ghosts)
+        and set(one.placeholders) == set(other.placeholders)
         and (one.group_number, one.protocol) == (other.group_number, other.protocol)
     )
 
@@ -80,7 +80,7 @@ class MemberRules:
         self._configs = truth.configs
         self._require = truth.require
         #: Changes as they were sent to a leader, and by whose order.
-        self._sent: list[tuple[Change, Order]] = []
+        self._sent: list[tuple[MemberChange, Order]] = []
         #: (index, term) of a membership that was asked for, and by whose order: several may have asked for the same.
         self._makes: dict[tuple[int, int], list[Order]] = {}
         #: Of each leader: when its log had become how long, by its clock.
@@ -206,7 +206,7 @@ class MemberRules:
         for name, record in after.members.items():
             if record.incarnation and not before.members[name].incarnation:
                 self._require(
-                    self._world.member_of(record.incarnation) == name and ghost(name, record) not in after.ghosts,
+                    self._world.member_of(record.incarnation) == name and ghost(name, record) not in after.placeholders,
                     f"C6: {name} is written down as {record.incarnation:016x}, which is somebody else",
                     process,
                 )
@@ -221,8 +221,10 @@ class MemberRules:
             return False
         (name,) = promoted
         members = {**before.members, name: replace(before.members[name], voter=True, promote=False)}
-        ghosts = tuple(each for each in before.ghosts if not each.startswith(f"{name} "))
-        return same(after, replace(before, members=members, ghosts=ghosts, outgoing=tuple(halves(before)[0])))
+        placeholders = tuple(each for each in before.placeholders if not each.startswith(f"{name} "))
+        return same(
+            after, replace(before, members=members, placeholders=placeholders, outgoing=tuple(halves(before)[0]))
+        )
 
     # -----------------------------------------------------------------------------------------------------------------
     # New voters.
@@ -270,6 +272,6 @@ class MemberRules:
         self._world.steward.made(order)
 
 
-def _makes(before: Membership, change: Change, after: Membership) -> bool:
+def _makes(before: Membership, change: MemberChange, after: Membership) -> bool:
     made = asked_for(before, change)
     return made is not None and same(made, after)

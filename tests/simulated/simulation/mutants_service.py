@@ -11,10 +11,10 @@ from coord.engine.session import OwnSession
 from coord.engine.watches import Watch
 from coord.machine.config_store import ConfigStore
 from coord.machine.expiry import Expiry
-from coord.machine.history import Difference, History
-from coord.machine.sessions import Session
+from coord.machine.history import ChangeHistory, Difference
+from coord.machine.sessions import SessionRecord
 from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import Cut
+from coord.machine.state_snapshot import StateCapture
 from coord.member.applying import Applier
 from coord.member.freshness import Freshness
 from coord.member.leader_tasks import LeaderTasks
@@ -23,7 +23,7 @@ from coord.member.snapshots import Snapshots
 from coord.raft import batch, leader, sender_check, snapshot_transfer
 from coord.raft.core import Core
 from coord.wire import peer_codec
-from coord.wire.ways import Way
+from coord.wire.frame_templates import FrameTemplate
 from simulation.mutation import (
     damaged_frames,
     fickle_leaders,
@@ -65,8 +65,8 @@ EXACTLY_ONCE = [
     mutant(
         "snapshots leave out the replies that are remembered",
         "trap 51, dissertation 6.3",
-        (Cut, "__init__", "session.replies.copy()", "{}"),
-        (Session, "compute_digest", "sorted(self.replies.items())", "[]"),
+        (StateCapture, "__init__", "session.replies.copy()", "{}"),
+        (SessionRecord, "compute_digest", "sorted(self.replies.items())", "[]"),
         world=pulled_snapshots,
     ),
     mutant(
@@ -317,13 +317,13 @@ WATCHES = [
     mutant(
         "a watch resumes across what is forgotten",
         "etcd #18089",
-        (History, "since", "if revision < self.compacted:", "if False:"),
+        (ChangeHistory, "since", "if revision < self.compacted:", "if False:"),
         world=moving_watches,
     ),
     mutant(
         "a watch resumes a change too late",
         "off by one",
-        (History, "since", "if entry[0] <= revision:", "if entry[0] <= revision + 1:"),
+        (ChangeHistory, "since", "if entry[0] <= revision:", "if entry[0] <= revision + 1:"),
         world=moving_watches,
     ),
     mutant(
@@ -362,8 +362,8 @@ FRAMES_AND_IDENTITIES = [
         "checksums of frames cover their headers only",
         "Amazon S3 in 2008",
         (peer_codec, "_check_crc", "memoryview(frame)[CRC_END:end]", "memoryview(frame)[CRC_END:body]"),
-        (Way, "write", "zlib.crc32(summed,", "zlib.crc32(summed[: -len(fixed)],"),
-        (Way, "is_whole", "frame[CRC_END:end]", "frame[CRC_END : self.body]"),
+        (FrameTemplate, "write", "zlib.crc32(summed,", "zlib.crc32(summed[: -len(fixed)],"),
+        (FrameTemplate, "is_whole", "frame[CRC_END:end]", "frame[CRC_END : self.body]"),
         world=damaged_frames,
     ),
     mutant(

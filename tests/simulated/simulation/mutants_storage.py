@@ -8,7 +8,7 @@ from __future__ import annotations
 from coord.machine import state_snapshot as machine_snapshot
 from coord.member.replica import Replica
 from coord.member.snapshots import Snapshots
-from coord.raft import start
+from coord.raft import initial_state
 from coord.storage import directory, records, recovery
 from coord.storage.disk import DiskStorage
 from coord.storage.snapshots import SnapshotFile, SnapshotStore
@@ -212,7 +212,12 @@ WHAT_IS_WRITTEN = [
     mutant(
         "a restart knows only of memberships that have committed",
         "trap 24, Camunda #62837",
-        (start, "history_of", "if batch.kind == MEMBERSHIP and batch.first > start.membership_index:", "if False:"),
+        (
+            initial_state,
+            "history_of",
+            "if batch.kind == MEMBERSHIP and batch.first > start.membership_index:",
+            "if False:",
+        ),
         world=wiped_disks,
     ),
 ]

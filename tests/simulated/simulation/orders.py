@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from coord.member.membership_requests import Wish
-from coord.raft.membership import Change
+from coord.raft.membership import MemberChange
 from coord.testing.process import SimProcess
 
 
@@ -42,8 +42,8 @@ class Order:
     def fate(self) -> str:
         return f"it was told {self.refused!r}" if self.refused else f"it was carried out at {self.made_at} already"
 
-    def change(self) -> Change:
-        return Change(self.kind, self.name, self.expected, self.address, self.learner, self.force)
+    def change(self) -> MemberChange:
+        return MemberChange(self.kind, self.name, self.expected, self.address, self.learner, self.force)
 
     def is_told_to_force(self) -> bool:
         return self.wish is not None and self.wish.reason.endswith("or force it")

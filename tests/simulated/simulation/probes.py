@@ -31,16 +31,16 @@ from coord.member.snapshots import Snapshots
 from coord.raft import (
     election,
     follower,
+    initial_state,
     leader,
     leadership_transfer,
     membership_changes,
     sender_check,
     snapshot_transfer,
-    start,
     state,
 )
 from coord.raft.core import Core
-from coord.raft.log import Log
+from coord.raft.log import RaftLog
 from coord.raft.progress import Progress
 from coord.raft.read_index import ForwardedReads, PendingReads
 from coord.storage import directory, recovery
@@ -133,7 +133,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("word waits for the disk", Core, "_persist", "writes.in_flight["),
     ("a candidate's own vote counts once it is durable", Core, "persisted", "election.count_vote("),
     ("a new leader takes over reads it had forwarded", leader, "lead", "leading.reads.add("),
-    ("a log begins before its snapshot", start, "log_of", "return Log(base, 0"),
+    ("a log begins before its snapshot", initial_state, "log_of", "return Log(base, 0"),
     # Handing over.
     ("a handing over is given up", leadership_transfer, "tick", "abort(core, leading, f"),
     ("a handing over is refused", leadership_transfer, "on_transfer_refused", "abort(core, leading, f"),
@@ -210,7 +210,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a member is found elsewhere than before", Joining, "address_of", "return record.address"),
     ("somebody new speaks up for a name that another has", Joining, "introduced", "self._succeed("),
     ("a sender is answered where it said", Joining, "step", "replica.connect()"),
-    ("a restart finds a membership in its log", start, "history_of", "history.append("),
+    ("a restart finds a membership in its log", initial_state, "history_of", "history.append("),
     # Snapshots between members.
     ("a snapshot is offered before there is one", snapshot_transfer, "offer", "progress.become_probe("),
     ("an old offer reaches one that has caught up", snapshot_transfer, "on_offer", "core.send_when_durable("),
@@ -307,7 +307,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a full disk makes the log wait", DiskStorage, "_write_group", "group, waiting = group[:at]"),
     ("a full disk costs the reserve", Reserve, "give_up", "self.held = False"),
     ("a directory is formatted", directory, "open_directory", "assert 0 < found"),
-    ("a compaction begins inside a batch", Log, "compact", "count -= 1"),
+    ("a compaction begins inside a batch", RaftLog, "compact", "count -= 1"),
     ("an answer comes after its append was written off", Progress, "lost_since", "return True"),
 ]
 

@@ -303,7 +303,9 @@ class Rules:
 
     def _acknowledged(self, process: SimProcess, session: int, since: float) -> None:
         core = process.replica.core
-        self._require(core.leads_surely, f"S6: renews session {session:x} before it has committed in its term", process)
+        self._require(
+            core.is_established_leader, f"S6: renews session {session:x} before it has committed in its term", process
+        )
         self._require(
             (core.term, session) not in self._ending,
             f"S6: renews session {session:x}, whose end it has proposed",

@@ -14,7 +14,7 @@ from coord.engine.watches import Watch
 from coord.errors import Compacted, OutcomeUnknown
 from coord.machine import commands
 from coord.raft.batch import NOOP, Batch, encode_entry, make_batch
-from coord.raft.core import Core, Start
+from coord.raft.core import Core, InitialState
 from coord.raft.membership import membership_of
 from coord.raft.messages import (
     Append,
@@ -30,7 +30,7 @@ from coord.raft.messages import (
     VoteResponse,
 )
 from coord.raft.roles import LEADER
-from coord.raft.settings import Settings
+from coord.raft.settings import RaftSettings
 from coord.testing.disk import DurableState
 from coord.testing.hardware import Hardware
 from coord.testing.network import NetworkConditions, between
@@ -57,7 +57,7 @@ def quiet(lease_reads: bool = False, *, hold: bool = False, sync_time: float = 0
 
 
 def follower(*, damage: str = "") -> Core:
-    return Core("c", 3, Settings(), random.Random(1), Start(membership_of(NAMES), damage=damage), 0.0)
+    return Core("c", 3, RaftSettings(), random.Random(1), InitialState(membership_of(NAMES), damage=damage), 0.0)
 
 
 def batch(index: int, term: int) -> Batch:
@@ -84,7 +84,7 @@ def leader_of(world: World, *, newer_than: int = 0) -> SimProcess:
 
     def leading() -> list[SimProcess]:
         cores = [(process, process.replica.core) for process in world.alive()]
-        return [process for process, core in cores if core.leads_surely and core.term > newer_than]
+        return [process for process, core in cores if core.is_established_leader and core.term > newer_than]
 
     until(world, leading, f"somebody leads a term after {newer_than}")
     return leading()[0]
@@ -335,7 +335,9 @@ def a_question_gets_lost(seed: int) -> None:
 def the_membership_changes_one_step_at_a_time(seed: int) -> None:
     """A leader has heard of one member after the other. It writes down what it learned of the second only when what it
     learned of the first has committed (trap 22)."""
-    core = Core("a", 7, Settings(), random.Random(seed), Start(membership_of(dict.fromkeys("abcde", ""))), 0.0)
+    core = Core(
+        "a", 7, RaftSettings(), random.Random(seed), InitialState(membership_of(dict.fromkeys("abcde", ""))), 0.0
+    )
 
     def durable() -> None:
         for persist in persists(core.take()):

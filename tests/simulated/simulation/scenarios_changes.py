@@ -10,13 +10,14 @@ import random
 from typing import Any
 
 from coord.machine import commands
-from coord.raft.core import Core, Start
+from coord.raft.core import Core, InitialState
 from coord.raft.membership import ADD, PROMOTE, REMOVE, REPLACE, membership_of
 from coord.raft.messages import Append, AppendResponse, Send, VoteRequest, VoteResponse
 from coord.raft.roles import FOLLOWER, LEADER
 from coord.raft.sender_check import join
-from coord.raft.settings import Settings
-from coord.testing.hardware import StartArguments, address_of
+from coord.raft.settings import RaftSettings
+from coord.testing.hardware import StartArguments
+from coord.testing.hardware import address_of
 from coord.testing.network import between
 from coord.testing.process import SimProcess
 from coord.wire.frame import group_hash
@@ -92,7 +93,7 @@ def a_change_waits_for_the_leaders_first_commit(seed: int) -> None:
     second = elected()[0]
     world.network.cut(between([second.name], others(world, second.name)))
     core = second.replica.core
-    if core.leads_surely:
+    if core.is_established_leader:
         return
     target = next(name for name in others(world, first.name, second.name))
     before = core.history.latest_index
@@ -354,7 +355,7 @@ def another_groups_leader_introduces_itself(seed: int) -> None:
 def two_of_one_name_ask_for_one_vote(seed: int) -> None:
     """A member knows one data directory by a name, and has voted for it. Another by that name, of which it may not have
     heard yet, stands in the same term: that is another candidate (trap 46)."""
-    core = Core("c", 3, Settings(), random.Random(seed), Start(membership_of(NAMES)), 0.0)
+    core = Core("c", 3, RaftSettings(), random.Random(seed), InitialState(membership_of(NAMES)), 0.0)
     core.step(1.0, "a", 1, _append(1, 1))
     core.step(9.0, "a", 1, VoteRequest(5, 9, 4))
     core.step(9.1, "a", 77, VoteRequest(5, 9, 4))
@@ -387,13 +388,15 @@ def not_all_are_there_to_found_a_group(seed: int) -> None:
 
 def who_waits_to_be_taken_in_founds_nothing(seed: int) -> None:
     """A member that was told to wait for a group is asked for its vote by one that would found another (trap 50)."""
-    core = Core("c", 3, Settings(), random.Random(seed), Start(membership_of({"a": "ipc://a", "b": "ipc://b"})), 0.0)
+    core = Core(
+        "c", 3, RaftSettings(), random.Random(seed), InitialState(membership_of({"a": "ipc://a", "b": "ipc://b"})), 0.0
+    )
     core.step(9.0, "a", 1, VoteRequest(1, 0, 0, pre=True))
     core.step(9.1, "a", 1, VoteRequest(1, 0, 0))
     told = [command.message for command in core.take() if isinstance(command, Send)]
     assert not [message for message in told if isinstance(message, VoteResponse) and message.granted], "it votes"
     # A founder that was taken into a group meanwhile is needed by one that has a log.
-    founder = Core("c", 3, Settings(), random.Random(seed), Start(membership_of(NAMES)), 0.0)
+    founder = Core("c", 3, RaftSettings(), random.Random(seed), InitialState(membership_of(NAMES)), 0.0)
     join(founder, 1.0, membership_of({"a": "ipc://a", "b": "ipc://b"}))
     founder.step(9.0, "a", 1, VoteRequest(2, 1, 1, pre=True))
     told = [command.message for command in founder.take() if isinstance(command, Send)]
@@ -466,7 +469,9 @@ def one_slept_while_its_leader_got_another_disk(seed: int) -> None:
     out(world, another)
     world.network.heal()
     world.write(other, 1)
-    until(world, lambda: has_all(world, world.process(sleeps)) and other.replica.core.leads_surely, "it follows")
+    until(
+        world, lambda: has_all(world, world.process(sleeps)) and other.replica.core.is_established_leader, "it follows"
+    )
     assert leader_of(world).name == place
 
 

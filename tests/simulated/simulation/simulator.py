@@ -312,7 +312,7 @@ class World(Simulation):
             if process not in healthy:
                 # Nobody can promise those who ask there anything.
                 self._abandon(process)
-        if not any(process.replica.core.leads_surely for process in healthy):
+        if not any(process.replica.core.is_established_leader for process in healthy):
             missing.append("nobody leads")
         for process in healthy:
             replica = process.replica

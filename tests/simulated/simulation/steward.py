@@ -13,8 +13,16 @@ from typing import TYPE_CHECKING
 
 from coord.errors import CoordError, MembershipError
 from coord.member.membership_requests import Wish
-from coord.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, Change, MemberRecord, Membership
-from coord.testing.hardware import StartArguments, address_of
+from coord.raft.membership import ADD
+from coord.raft.membership import DEMOTE
+from coord.raft.membership import MemberChange
+from coord.raft.membership import MemberRecord
+from coord.raft.membership import Membership
+from coord.raft.membership import PROMOTE
+from coord.raft.membership import REMOVE
+from coord.raft.membership import REPLACE
+from coord.testing.hardware import StartArguments
+from coord.testing.hardware import address_of
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
 from simulation.knobs import NEVER
@@ -62,7 +70,7 @@ class Steward:
                 return order
         return None
 
-    def given_at(self, process: SimProcess, makes: Callable[[Change], bool]) -> list[Order]:
+    def given_at(self, process: SimProcess, makes: Callable[[MemberChange], bool]) -> list[Order]:
         """Those of that member, which leads, that it may carry out by itself."""
         return [
             order for order in self.orders if order.process is process and not order.made_at and makes(order.change())
@@ -75,12 +83,12 @@ class Steward:
         that were `used` already."""
         if membership.outgoing:
             staying = {name: record for name, record in membership.members.items() if not record.leaving}
-            yield _with(membership, staying, membership.ghosts), used
+            yield _with(membership, staying, membership.placeholders), used
         for name, record in membership.members.items():
             if record.promote and not self._world.atlas.is_gone_long(record):
-                ghosts = tuple(each for each in membership.ghosts if not each.startswith(f"{name} "))
+                placeholders = tuple(each for each in membership.placeholders if not each.startswith(f"{name} "))
                 voter = _as_voter(record)
-                yield _with(membership, {**membership.members, name: voter}, ghosts), used
+                yield _with(membership, {**membership.members, name: voter}, placeholders), used
         for order in self.orders:
             made = asked_for(membership, order.change()) if order not in used and self._may_happen(order) else None
             if made is not None:
@@ -479,8 +487,8 @@ class Steward:
             if self._is_lost(name, membership) or halted or elsewhere:
                 # Lost, or stopped for good; or it was added again, and what it was before spoke up first.
                 return REPLACE, name
-            ghosts = any(each.startswith(f"{name} ") for each in membership.ghosts)
-            if ghosts and not record.voter and not record.promote:
+            placeholders = any(each.startswith(f"{name} ") for each in membership.placeholders)
+            if placeholders and not record.voter and not record.promote:
                 return PROMOTE, name
         return None
 
@@ -560,8 +568,8 @@ class Steward:
         return missing
 
 
-def _with(membership: Membership, members: dict[str, MemberRecord], ghosts: tuple[str, ...]) -> Membership:
-    return Membership(members, membership.group_number, (), ghosts, membership.protocol)
+def _with(membership: Membership, members: dict[str, MemberRecord], placeholders: tuple[str, ...]) -> Membership:
+    return Membership(members, membership.group_number, (), placeholders, membership.protocol)
 
 
 def _as_voter(record: MemberRecord) -> MemberRecord:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from coord.machine.records import Change
+from coord.machine.records import KeyChange
 from coord.machine.state_machine import Machine
 from coord.raft.batch import COMMANDS, MEMBERSHIP, Batch
 from coord.raft.membership import membership_in
@@ -45,7 +45,7 @@ class Truth:
         #: The one true state, its hash at the end of each batch, and all changes of the config map.
         self.machine = Machine()
         self.hashes: dict[int, int] = {0: self.machine.state_hash}
-        self.changes: list[Change] = []
+        self.changes: list[KeyChange] = []
         #: (session, sequence): every reply that command was ever given.
         self.replies: dict[tuple[int, int], list[Any]] = {}
         #: Told of each entry as it becomes certain: (index, batch, payload, outcome).

@@ -29,7 +29,7 @@ from coord.raft.messages import TimeoutNow
 from coord.system.clock import clock
 from coord.transports.curve import new_secret, public_of
 from coord.wire.client_codec import encode
-from coord.wire.client_messages import Ask
+from coord.wire.client_messages import QueryRequest
 from coord.wire.peer_codec import encode as encode_between_members
 from support.raw_client import RawClient, summed_again
 from support.transport_harness import GREETING
@@ -151,7 +151,7 @@ def forged_name(target: Target) -> Sent:
     identity = client.identity
     frames = [
         encode_between_members(identity._replace(name="b"), "a", TimeoutNow(1000, 0)),
-        encode(identity._replace(name="honest-a~00000001"), "", Ask(1, "status")),
+        encode(identity._replace(name="honest-a~00000001"), "", QueryRequest(1, "status")),
     ]
     return _flood(target, client, frames, sent, 2000)
 
@@ -160,7 +160,7 @@ def oversized(target: Target) -> Sent:
     """Questions longer than any question is, up to what a frame may have; and now and then one beyond that."""
     sent: Sent = Counter()
     client = _client(target)
-    question = encode(client.identity, "", Ask(1, "get", ("k",)))
+    question = encode(client.identity, "", QueryRequest(1, "get", ("k",)))
     frames = [question + bytes(size) for size in (64 << 10, 1 << 20, 3 << 20)]
     with zmq.Context() as context:
         while target.goes_on:
@@ -181,7 +181,7 @@ def nested(target: Target) -> Sent:
     sent: Sent = Counter()
     client = _client(target)
     deep = (b"\x91" * 900 + b"\x90") * 60
-    question = encode(client.identity, "", Ask(1, "get", ("k",)))
+    question = encode(client.identity, "", QueryRequest(1, "get", ("k",)))
     size = len(msgpack.packb((1, "get", ("k",), False, 0, 0)))
     body = b"\x96\x01\xa3get" + deep
     frames = [summed_again(question[:-size] + body)]
@@ -196,7 +196,9 @@ def nested(target: Target) -> Sent:
 def many_messages(target: Target) -> Sent:
     """A valid client that asks far more than it waits for."""
     client = _client(target)
-    frames = [encode(client.identity, "", Ask(number, "get", ("honest-a",), True)) for number in range(1, 1000)]
+    frames = [
+        encode(client.identity, "", QueryRequest(number, "get", ("honest-a",), True)) for number in range(1, 1000)
+    ]
     return _flood(target, client, frames, Counter(), target.rate)
 
 

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from coord.raft.batch import MEMBERSHIP, Batch
-from coord.raft.log import Log
+from coord.raft.log import RaftLog
 from coord.raft.membership import Membership, MembershipHistory, membership_in
 from coord.raft.messages import HardState, SnapshotMeta
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Start:
+class InitialState:
     """The state read from the member's disk. The defaults describe an empty disk."""
 
     #: The membership as of the snapshot, or else the initial membership. For a joining member, the other members that
@@ -31,19 +31,19 @@ class Start:
     expect: int = 0
 
 
-def log_of(start: Start) -> Log:
+def log_of(start: InitialState) -> RaftLog:
     """Return the recovered log. It may start before the snapshot. If there are no batches, it starts at the
     snapshot."""
     snapshot = start.snapshot
     if not start.batches:
-        return Log(snapshot.index, snapshot.term, snapshot.time) if snapshot else Log(0, 0, 0)
+        return RaftLog(snapshot.index, snapshot.term, snapshot.time) if snapshot else RaftLog(0, 0, 0)
     base = start.batches[0].first - 1
     if snapshot is not None and base == snapshot.index:
-        return Log(base, snapshot.term, snapshot.time, start.batches)
-    return Log(base, 0 if base == 0 else None, 0, start.batches)
+        return RaftLog(base, snapshot.term, snapshot.time, start.batches)
+    return RaftLog(base, 0 if base == 0 else None, 0, start.batches)
 
 
-def history_of(start: Start, log: Log) -> MembershipHistory:
+def history_of(start: InitialState, log: RaftLog) -> MembershipHistory:
     """Return all memberships in the log. The latest one is in effect even if it is uncommitted (pitfall 24)."""
     history = MembershipHistory(start.membership_index, start.membership)
     for batch in log.between(log.first_index, log.last_index):

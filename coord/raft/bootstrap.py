@@ -1,10 +1,10 @@
 """Single-decree Paxos, used by seed nodes that have no data yet to agree on their group's initial membership.
 
 Raft cannot make this decision, because it needs a membership to start with. Each seed has a bootstrap record
-(`Pledge`), which it persists before publishing, and it polls the records of the other seeds. The record stands in for
-every Paxos message: a higher `promised` is both a prepare request and a promise, and a higher `accepted` is both an
-accept request and an acceptance. A quorum is `expect` seeds, which must be more than half. With seeds from DNS, it is
-every listed process.
+(`BootstrapRecord`), which it persists before publishing, and it polls the records of the other seeds. The record stands
+in for every Paxos message: a higher `promised` is both a prepare request and a promise, and a higher `accepted` is both
+an accept request and an acceptance. A quorum is `expect` seeds, which must be more than half. With seeds from DNS, it
+is every listed process.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from coord.raft.membership import Membership, read_membership
 Ballot = tuple[int, int]
 NO_BALLOT = (0, 0)
 #: Any further seeds join later. A record with this many maximum-length names and addresses fits in one response.
-FOUNDERS_MAX = 5
-PLEDGE_BYTES_MAX = 3 << 10
+INITIAL_MEMBERS_MAX = 5
+RECORD_BYTES_MAX = 3 << 10
 _ATTEMPTS_MAX = 1 << 62
 
 
-class Pledge(NamedTuple):
+class BootstrapRecord(NamedTuple):
     #: This seed accepts nothing under a lower ballot.
     promised: Ballot = NO_BALLOT
     #: The ballot under which it accepted `founders`.
@@ -39,9 +39,9 @@ class Pledge(NamedTuple):
         return encoded
 
 
-def read_pledge(encoded: bytes) -> Pledge:
-    """Decode the output of `Pledge.encode`. Raise ValueError for any other input."""
-    if len(encoded) > PLEDGE_BYTES_MAX:
+def read_bootstrap_record(encoded: bytes) -> BootstrapRecord:
+    """Decode the output of `BootstrapRecord.encode`. Raise ValueError for any other input."""
+    if len(encoded) > RECORD_BYTES_MAX:
         raise ValueError(f"the bootstrap record is too long ({len(encoded)} bytes)")
     try:
         row = msgpack.unpackb(encoded)
@@ -50,19 +50,19 @@ def read_pledge(encoded: bytes) -> Pledge:
     if type(row) is not list or [*map(type, row)] != [int, int, int, int, bytes] or min(row[:4]) < 0:
         raise ValueError(f"invalid bootstrap record: {row!r}")
     founders = read_membership(row[4]) if row[4] else None
-    pledge = Pledge((row[0], row[1]), (row[2], row[3]), founders)
-    whole = pledge.accepted <= pledge.promised and (founders is None) == (pledge.accepted == NO_BALLOT)
-    if not whole or row[0] > _ATTEMPTS_MAX or (founders and not founders.group_number) or pledge.encode() != encoded:
+    record = BootstrapRecord((row[0], row[1]), (row[2], row[3]), founders)
+    whole = record.accepted <= record.promised and (founders is None) == (record.accepted == NO_BALLOT)
+    if not whole or row[0] > _ATTEMPTS_MAX or (founders and not founders.group_number) or record.encode() != encoded:
         raise ValueError(f"invalid bootstrap record: {row!r}")
-    return pledge
+    return record
 
 
-def attempt(own: Pledge, incarnation: int) -> Pledge:
+def attempt(own: BootstrapRecord, incarnation: int) -> BootstrapRecord:
     """Return the bootstrap record that starts a new ballot (the Paxos prepare phase)."""
     return own._replace(promised=(min(own.promised[0] + 1, _ATTEMPTS_MAX), incarnation))
 
 
-def follow(own: Pledge, other: Pledge) -> Pledge:
+def follow(own: BootstrapRecord, other: BootstrapRecord) -> BootstrapRecord:
     """Merge another seed's promise and accepted value into the record `own`, as far as Paxos allows, and return the
     result."""
     if other.accepted >= own.promised:
@@ -70,19 +70,21 @@ def follow(own: Pledge, other: Pledge) -> Pledge:
     return own._replace(promised=max(own.promised, other.promised))
 
 
-def propose(own: Pledge, incarnation: int, others: Collection[Pledge], expect: int, founders: Membership) -> Pledge:
+def propose(
+    own: BootstrapRecord, incarnation: int, others: Collection[BootstrapRecord], expect: int, founders: Membership
+) -> BootstrapRecord:
     """Add a proposed membership to the record `own` if its ballot has enough promises, and return the record.
 
     The proposal is the most recently accepted membership, which may already be chosen. If no membership has been
     accepted, the proposal is `founders`.
     """
-    promises = [pledge for pledge in (own, *others) if pledge.promised == own.promised]
+    promises = [record for record in (own, *others) if record.promised == own.promised]
     if own.promised[1] != incarnation or len(promises) < expect:
         return own
-    newest = max(promises, key=lambda pledge: pledge.accepted)
-    return Pledge(own.promised, own.promised, newest.founders or founders)
+    newest = max(promises, key=lambda record: record.accepted)
+    return BootstrapRecord(own.promised, own.promised, newest.founders or founders)
 
 
-def is_chosen(own: Pledge, others: Collection[Pledge], expect: int) -> bool:
+def is_chosen(own: BootstrapRecord, others: Collection[BootstrapRecord], expect: int) -> bool:
     """Return whether a quorum of seeds has accepted the initial membership in the record `own`."""
-    return own.founders is not None and sum(pledge.accepted == own.accepted for pledge in (own, *others)) >= expect
+    return own.founders is not None and sum(record.accepted == own.accepted for record in (own, *others)) >= expect

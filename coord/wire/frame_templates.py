@@ -1,6 +1,6 @@
 """Cached frame headers for a member that repeatedly sends the same kind of message to the same peer.
 
-`coord.wire.peer_codec` defines the frames and validates their senders. It writes every frame with a `Way`.
+`coord.wire.peer_codec` defines the frames and validates their senders. It writes every frame with a `FrameTemplate`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _LENGTH = struct.Struct("<I")
 _CRC_AND_LENGTH = struct.Struct("<II")
 
 
-class Way:
+class FrameTemplate:
     """A frame template for one combination of message kind, sender, recipient and term."""
 
     __slots__ = ("_common", "_crc", "_preamble", "body")
@@ -30,7 +30,7 @@ class Way:
         summed = _LENGTH.pack(self.body + len(fixed) + len(tail)) + self._common + fixed
         return b"".join((self._preamble, CRC.pack(zlib.crc32(summed, self._crc)), summed, tail))
 
-    def is_whole(self, frame: bytes, end: int) -> bool:
+    def is_intact(self, frame: bytes, end: int) -> bool:
         """Return whether the length, version and checksum of `frame` are valid. The checksum covers the frame up to
         offset `end`. The frame must have this template's header."""
         crc, length = _CRC_AND_LENGTH.unpack_from(frame, CRC_START)
@@ -41,7 +41,7 @@ class Way:
         )
 
 
-def beginning_of(frame: bytes) -> bytes:
+def header_key(frame: bytes) -> bytes:
     """Return the part of the frame's header that identifies its template, or b"" if the frame is too short. This part
     starts at the kind field."""
     if len(frame) < HEADER_BYTES:

@@ -7,7 +7,7 @@ import threading
 
 from coord.metrics.by_name import MetricsReader, PerNameTotals, with_labels
 from coord.metrics.families import Key
-from coord.metrics.names import MemoryStore
+from coord.metrics.names import MemoryNameStore
 from coord.system.clock import clock
 
 #: Seconds that a scrape waits for another thread to aggregate events. After that it returns slightly stale counts.
@@ -19,7 +19,7 @@ class LocalSource:
 
     def __init__(self, group: str, name: str, reader: MetricsReader) -> None:
         self.group, self.name = group, name
-        self._reader, self._totals = reader, PerNameTotals(reader, MemoryStore())
+        self._reader, self._totals = reader, PerNameTotals(reader, MemoryNameStore())
         self._updating = threading.Lock()
         self._pid = os.getpid()
 

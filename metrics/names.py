@@ -38,7 +38,7 @@ class Store(Protocol):
         ...
 
 
-class MemoryStore:
+class MemoryNameStore:
     """Stores the name table of a single-process node."""
 
     def __init__(self) -> None:

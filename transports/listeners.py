@@ -31,7 +31,7 @@ _log = Log("coord.net")
 _CHECK_SECONDS = 0.5
 
 
-class _Listener:
+class _ListeningSocket:
     """Accepts connections on the background thread, and passes each connection to the `accepted` callback."""
 
     def __init__(self, poller: Poller, accepted: Callable[[socket.socket], None]) -> None:
@@ -70,7 +70,7 @@ class _Listener:
             listener.close()
 
 
-class _DirectListener(_Listener):
+class _DirectListener(_ListeningSocket):
     """Accepts direct connections for a libzmq endpoint. If this socket is unavailable, frames go through libzmq."""
 
     def __init__(self, poller: Poller, accepted: Callable[[socket.socket], None], endpoint: str) -> None:
@@ -100,7 +100,7 @@ class Listeners:
 
     def __init__(self, poller: Poller, direct: Direct) -> None:
         self._poller, self._direct = poller, direct
-        self._workers = _Listener(poller, partial(direct.accept_worker, ZmtpConnection))
+        self._workers = _ListeningSocket(poller, partial(direct.accept_worker, ZmtpConnection))
         self._attach_claim: PathClaim | None = None
         self._bind_claim: PathClaim | None = None
         self._router: Router | None = None

@@ -34,9 +34,9 @@ def load_bootstrap_record(directory: DataDirectory) -> BootstrapRecord:
         ) from error
 
 
-def save_bootstrap_record(directory: DataDirectory, pledge: BootstrapRecord) -> None:
+def save_bootstrap_record(directory: DataDirectory, record: BootstrapRecord) -> None:
     """Store the bootstrap record durably. Blocks on disk I/O and may raise OSError."""
-    directory.write(BOOTSTRAP_FILE, _framed(pledge.encode()))
+    directory.write(BOOTSTRAP_FILE, _framed(record.encode()))
 
 
 def _framed(payload: bytes) -> bytes:

@@ -53,7 +53,7 @@ def test_a_foreign_value_is_not_a_set(value):
 
 def test_items_are_added_up_and_take_no_names():
     counters = Counters()
-    ledger = PerNameTotals(SimpleNamespace(counters=counters, patterns=()), names.MemoryStore())
+    ledger = PerNameTotals(SimpleNamespace(counters=counters, patterns=()), names.MemoryNameStore())
     planner, items = "election:shards:mail", [lock_name("mail", item) for item in range(1024)]
     held = [*items[:1000], planner, "shard:3"]
     for lock in held:
@@ -70,7 +70,7 @@ def test_items_are_added_up_and_take_no_names():
 
 
 def test_items_do_not_count_as_other_locks():
-    ledger = PerNameTotals(SimpleNamespace(counters=Counters(), patterns=()), names.MemoryStore())
+    ledger = PerNameTotals(SimpleNamespace(counters=Counters(), patterns=()), names.MemoryNameStore())
     reading = MetricsReading(Sample({}, {}), [("shard:mail/1", 1.0, True), ("other", 1.0, True)], ["shard:mail/2"], [])
     ledger.update(reading)
     numbers = with_labels(ledger.sample(reading), ledger.table, 2.0)

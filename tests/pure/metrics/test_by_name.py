@@ -21,7 +21,7 @@ class Node:
 
     def __init__(self, monkeypatch, patterns=()):
         self.counters, self.patterns, self.now = Counters(), patterns, 1000.0
-        self.store = names.MemoryStore()
+        self.store = names.MemoryNameStore()
         monkeypatch.setattr(by_name, "clock", lambda: self.now)
         self.ledger = PerNameTotals(self, self.store)
 

@@ -12,7 +12,7 @@ from coord.options import Options
 from coord.runtime.client import ClientBackend, check_addresses
 from coord.runtime.extras import loading_etcd
 from coord.security.keys import Keys
-from coord.system.texts import plain
+from coord.system.strings import plain
 
 
 def connect(

@@ -149,9 +149,9 @@ class ClientHealth(Health):
         connection = self._view().remote.connection
         if reason := connection.selector.why_not_ready():
             return reason
-        if connection.selector.home is None:
+        if connection.selector.attached_address is None:
             return connection.selector.report() or "the client is not attached to a member"
-        return "" if connection.leader else f"{connection.home_name} has no known leader"
+        return "" if connection.leader else f"{connection.member_name} has no known leader"
 
     def _why_not_leader(self, loop: Loop) -> str:
         leader = self._view().remote.connection.leader

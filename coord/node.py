@@ -17,8 +17,8 @@ from coord.runtime.shared import SharedBackend
 from coord.security.keys import Keys
 from coord.system import shutdown
 from coord.system.callbacks import check_sync
-from coord.system.green_threads import instead_of_threads
-from coord.system.texts import plain
+from coord.system.green_threads import is_gevent_patched
+from coord.system.strings import plain
 
 
 class Node(Coordinator):
@@ -120,7 +120,7 @@ class Node(Coordinator):
             on_majority_lost=on_majority_lost,
         )
         super().__init__(Caller(name or ALONE, group, config.options, self.status))
-        if mode == "thread" and voters is None and (data_dir is None or not instead_of_threads()):
+        if mode == "thread" and voters is None and (data_dir is None or not is_gevent_patched()):
             self._backend = MemberBackend(self, config, healthcheck)
         else:
             # The cache of the whole map keeps plain reads local, as they are on a member.

@@ -18,7 +18,7 @@ from coord.runtime.shared import SharedBackend
 from coord.security.keys import Keys
 from coord.system import shutdown
 from coord.system.callbacks import check_sync
-from coord.system.texts import plain
+from coord.system.strings import plain
 
 
 def open(

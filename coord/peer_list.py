@@ -19,7 +19,7 @@ from itertools import product
 from coord.errors import ConfigurationError, Unavailable
 from coord.raft.membership import is_name
 from coord.system.clock import clock
-from coord.system.texts import split_list, variable
+from coord.system.strings import split_list, variable
 from coord.transports.address import endpoint_of, parse_peer
 
 ENVIRONMENT = "COORD_PEERS"

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _log = Log("coord.host")
 
 #: Held during imports so that forks wait for them. A child could never finish importing a partially imported module.
-_importing = forks.Guard()
+_importing = forks.ForkGuard()
 
 
 def parse_metrics_address(metrics: int | str | None) -> Address | None:
@@ -94,7 +94,7 @@ def expose(
     wanted = collector.Registry() if registry is None else registry
     chosen = collector.GLOBAL if isinstance(wanted, Unset) else wanted
     collector.register(source, chosen)
-    shared = multiprocess.MultiprocessWriter(source, forks.Guard()) if mirror and collector.is_multiprocess() else None
+    shared = multiprocess.MultiprocessWriter(source, forks.ForkGuard()) if mirror and collector.is_multiprocess() else None
 
     def unexport() -> None:
         collector.unregister(source, chosen)
@@ -127,17 +127,17 @@ def _serve(address: Address, health: Health, registry: Registry, unexport: Calla
     from coord.metrics.http import Server
 
     try:
-        server = Server("" if address.host == "*" else address.host, address.port, health, registry, forks.Guard())
+        server = Server("" if address.host == "*" else address.host, address.port, health, registry, forks.ForkGuard())
     except OSError as error:
         raise ConfigurationError(
             f"Cannot listen on {address.text} for metrics ({error}). Each process needs a port of its own, unless the "
             "processes share a member through coord.open."
         ) from error
-    forks.mind(server)
+    forks.register(server)
     _log.info("Serving metrics, health checks and the status page on port %d.", server.server_port)
 
     def close() -> None:
-        forks.forget(server)
+        forks.unregister(server)
         server.close()
         unexport()
 

@@ -169,7 +169,7 @@ _MEMBER_COUNTERS: _Counted = {
     "coord_wal_writes": (_counter("Writes to the log."), lambda c: c.persists),
     "coord_wal_written_bytes": (_counter("Bytes written to the log."), lambda c: c.bytes_written),
     "coord_wal_full": (_counter("Times the disk was too full for the log."), lambda c: c.disk_full),
-    "coord_loop_turns": (_counter("Iterations of the member's loop."), lambda c: c.turns),
+    "coord_loop_turns": (_counter("Iterations of the member's loop."), lambda c: c.iterations),
     "coord_loop_busy_seconds": (_counter("Time that the member's loop spent working."), lambda c: c.busy),
     "coord_session_expirations": (_counter("Number of expired sessions in the group."), lambda c: c.sessions_expired),
     "coord_messages_rejected": (_counter("Received frames that were rejected.", "reason"), lambda c: c.frames_dropped),
@@ -286,7 +286,9 @@ FAMILIES: dict[str, Family] = {
 
 def activity_sample(counters: Counters) -> Sample:
     """Return the application activity metrics of one coordinator, excluding the per-name families."""
-    gauges = {(name,): counters.figures[key] for name, _, key in _ACTIVITY_GAUGES if key in counters.figures}
+    gauges = {
+        (name,): counters.metric_values[key] for name, _, key in _ACTIVITY_GAUGES if key in counters.metric_values
+    }
     return Sample(_counted(_ACTIVITY_COUNTERS, counters), dict(gauges))
 
 
@@ -302,9 +304,11 @@ def member_sample(name: str, status: StatusView, counters: Counters) -> Sample:
     sample = activity_sample(counters)
     sample.counters.update(_counted(_MEMBER_COUNTERS, counters))
     gauges = sample.gauges
-    gauges.update(_up_as("spare" if counters.figures.get("spare") else status.role))
+    gauges.update(_up_as("spare" if counters.metric_values.get("spare") else status.role))
     gauges.update({(family,): read(status) for family, _, read in _GAUGES})
-    gauges.update({(family,): counters.figures[one] for family, _, one in _VALUE_GAUGES if one in counters.figures})
+    gauges.update(
+        {(family,): counters.metric_values[one] for family, _, one in _VALUE_GAUGES if one in counters.metric_values}
+    )
     gauges["coord_insecure",] = counters.insecure
     for peer, seconds in counters.round_trips.items():
         gauges["coord_peer_round_trip_seconds", peer] = seconds

@@ -275,7 +275,7 @@ class Server(ThreadingMixIn, WSGIServer):
         self.shutdown()
         self.server_close()
 
-    def _let_go_in_child(self) -> None:
+    def _release_in_child(self) -> None:
         # The server's thread does not run in a forked child; see `coord.system.forks`.
         self.socket.close()
         for connection in self._open:

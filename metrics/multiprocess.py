@@ -23,7 +23,7 @@ from prometheus_client.multiprocess import MultiProcessCollector
 
 from coord.metrics.collector import MetricsSource, NodeCollector
 from coord.metrics.shared import SharedSource
-from coord.system.forks import Guard
+from coord.system.forks import ForkGuard
 
 logger = logging.getLogger("coord.metrics")
 
@@ -37,7 +37,7 @@ _Key = tuple[str, frozenset[tuple[str, object]]]
 class MultiprocessWriter:
     """Copies one node's metrics to prometheus_client's multiprocess files until `close` is called."""
 
-    def __init__(self, source: MetricsSource, guard: Guard) -> None:
+    def __init__(self, source: MetricsSource, guard: ForkGuard) -> None:
         self._collector = NodeCollector()
         self._collector.add(source)
         self._source, self._guard = source, guard

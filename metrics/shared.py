@@ -22,7 +22,7 @@ from coord.metrics.names import REFRESH_SECONDS
 from coord.system import forks
 from coord.system.clock import clock
 from coord.system.logs import Log
-from coord.system.threads import Event, is_awaited, start_thread
+from coord.system.threads import ReentrantEvent, is_awaited, start_thread
 
 _log = Log("coord.metrics")
 
@@ -38,7 +38,7 @@ _THREAD_SECONDS = 0.5
 #: Seconds that an exiting process waits for its last write. No caller's timeout applies, and the host may be busy.
 _EXIT_SECONDS = 5.0
 
-_publishers: forks.Living[Publisher] = forks.Living()
+_publishers: forks.WeakOrderedSet[Publisher] = forks.WeakOrderedSet()
 
 
 class Publisher:
@@ -57,7 +57,7 @@ class Publisher:
         self._behind_since = clock()
         self._warned = self._closed = False
         self._pid = os.getpid()
-        self._changed, self._urgent, self._tried = Event(), Event(), Event()
+        self._changed, self._urgent, self._tried = ReentrantEvent(), ReentrantEvent(), ReentrantEvent()
         reader.counters.listener = self._wake
         self._thread = threading.Thread(target=self._run, name="coord-metrics", daemon=True)
         start_thread(self._thread, clock() + _THREAD_SECONDS)
@@ -72,7 +72,7 @@ class Publisher:
     def flush(self) -> None:
         """Write the current metrics before the process exits."""
         if self.runs_here():
-            tried = self._tried = Event()
+            tried = self._tried = ReentrantEvent()
             self._wake(urgent=True)
             tried.wait(_EXIT_SECONDS)
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import zmq
 
-from coord.system.green_threads import instead_of_threads
+from coord.system.green_threads import is_gevent_patched
 from coord.transports import contexts
 from coord.transports.address import Target
 from coord.transports.base import Arrival
@@ -84,7 +84,7 @@ class Dialer(ZeroMQTransport):
         """
         link = self._links.get(peer)
         # Greenlets do not wait for the GIL, so inline calls would not help them.
-        if link is None or instead_of_threads():
+        if link is None or is_gevent_patched():
             return None
         direct, target = link.direct, link.reached
         if direct is None or direct.socket is None or target is None:

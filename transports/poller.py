@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from coord.system.green_threads import instead_of_threads
+from coord.system.green_threads import is_gevent_patched
 from coord.transports import nonblocking
 
 _ONE = (1).to_bytes(8, sys.byteorder)
@@ -33,7 +33,7 @@ class Poller:
 
     def __init__(self) -> None:
         # gevent switches to other greenlets in `poll(2)`, but not in epoll.
-        self._has_epoll = hasattr(select, "epoll") and not instead_of_threads()
+        self._has_epoll = hasattr(select, "epoll") and not is_gevent_patched()
         self._poll: Any = select.epoll() if self._has_epoll else select.poll()
         self._handlers: dict[int, Callable[[], None]] = {}
         self._parked = False

@@ -56,7 +56,7 @@ class TrackedContext(zmq.Context[zmq.Socket[bytes]]):
         with _recording(descriptors, _MAILBOX):
             super().__init__(io_threads=1)
             self.descriptors = descriptors
-            forks.mind(self)
+            forks.register(self)
 
     def socket(self, socket_type: int, socket_class: Any = _TrackedSocket, **options: Any) -> zmq.Socket[bytes]:
         with _recording(self.descriptors, () if self._has_threads else _THREADS + _MAILBOX):
@@ -70,7 +70,7 @@ class TrackedContext(zmq.Context[zmq.Socket[bytes]]):
         self.descriptors.clear()
         super().term()
 
-    def _let_go_in_child(self) -> None:
+    def _release_in_child(self) -> None:
         while self.descriptors:
             if _kind(descriptor := self.descriptors.pop()) in (_EVENTFD, _EPOLL):
                 os.close(descriptor)

@@ -22,7 +22,7 @@ from coord.errors import Unavailable
 from coord.system.callbacks import check_callable
 from coord.system.clock import clock
 from coord.system.event_loops import TaskWaiter, outcome_of
-from coord.system.threads import Cancellation, Event
+from coord.system.threads import Cancellation, ReentrantEvent
 
 T = TypeVar("T")
 
@@ -122,7 +122,7 @@ class Bridge:
     async def update(self, update: Callable[..., T], fn: Callable[[Any], Any], timeout: float | None) -> T:
         """Run `update(fn, timeout=timeout)` on a pool thread. If `fn` is async, it runs on the current event loop."""
         check_callable(fn, "update")
-        loop, context, abandoned = asyncio.get_running_loop(), contextvars.copy_context(), Event()
+        loop, context, abandoned = asyncio.get_running_loop(), contextvars.copy_context(), ReentrantEvent()
 
         def apply(value: Any) -> Any:
             # In the caller's context, which the task that awaits the result inherits.

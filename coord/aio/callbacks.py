@@ -19,7 +19,7 @@ from typing import Any
 
 from coord.errors import ClosedError
 from coord.system.callbacks import check_callable, check_ignored, is_async
-from coord.system.event_loops import running_event_loop, tell, this_task, when_set
+from coord.system.event_loops import running_event_loop, schedule_on_loop, this_task, when_set
 from coord.system.logs import Log
 from coord.system.threads import waiting_for_task
 
@@ -89,7 +89,7 @@ class Pump:
         was_waiting = self in self._callbacks.busy
         self._callbacks.busy.add(self)
         if (loop := self._callbacks.event_loop) is not None:
-            tell(loop, self._start)
+            schedule_on_loop(loop, self._start)
         elif not was_waiting:
             _log.warning(
                 "The async function passed to %s cannot run until the coordinator is used from an event loop.",
@@ -165,13 +165,13 @@ def block_on(
         if cancel is not None:
             # The event may be set repeatedly. A second cancellation would interrupt the task's cleanup.
             once = [task.cancel]
-            unsubscribe = when_set(cancel, partial(tell, loop, lambda: once and once.pop()()))
+            unsubscribe = when_set(cancel, partial(schedule_on_loop, loop, lambda: once and once.pop()()))
             task.add_done_callback(lambda task: unsubscribe())
         task.add_done_callback(inbox.put)
 
     if loop is not None and loop is not running_event_loop():
         with waiting_for_task(lambda: running_event_loop() is loop):
-            tell(loop, partial(start, loop))
+            schedule_on_loop(loop, partial(start, loop))
             while not loop.is_closed() or not inbox.empty():
                 try:
                     item = inbox.get(timeout=_CHECK_SECONDS)

@@ -29,12 +29,12 @@ from coord.engine.lock_requests import GRANTED, WAITING
 from coord.errors import CoordError, Moved, Unavailable
 from coord.system import forks, logs
 from coord.system.callbacks import check_ignored
-from coord.system.green_threads import instead_of_threads
-from coord.system.threads import BRIEFLY, needs_caller
+from coord.system.green_threads import is_gevent_patched
+from coord.system.threads import BRIEF_WAIT_SECONDS, needs_caller
 
 if TYPE_CHECKING:
     from coord.engine.lease import Lease
-    from coord.engine.lock_requests import Request
+    from coord.engine.lock_requests import LockRequest
     from coord.engine.loop import Loop
     from coord.system.threads import Dispatcher
 
@@ -56,7 +56,7 @@ _LAST_WORDS_SECONDS = 1.0
 _WAIT_SECONDS_MAX, FOR_EVER = 1e6, float("inf")
 
 #: Guards the `elections` of every `Caller`.
-registering = forks.Guard()
+registering = forks.ForkGuard()
 
 
 class Handle(Protocol):
@@ -135,7 +135,7 @@ class Candidate:
         """Drop the parent's state in a forked child, but keep the settings and hooks."""
         if (term := self.term) is not None:
             term.inherited = True
-            if instead_of_threads():
+            if is_gevent_patched():
                 term.leadership.stopping.set()  # the greenlets of its work continue in the child
         self._reset()
 
@@ -258,7 +258,7 @@ class Candidate:
         stacks = ["".join(traceback.format_stack(frames[thread])) for thread in threads if thread in frames]
         _log.error("%s: the work of %s %r %s. Stack trace:\n%s", member, self._noun, self.name, what, "\n".join(stacks))
 
-    def _decide(self, act: Callable[..., None], *arguments: Any, patience: float = BRIEFLY) -> None:
+    def _decide(self, act: Callable[..., None], *arguments: Any, patience: float = BRIEF_WAIT_SECONDS) -> None:
         """Call `act` with the condition held. Runs on the loop's thread.
 
         If the condition is busy, retry later, because a signal handler may have interrupted its holder and be waiting
@@ -277,7 +277,7 @@ class Candidate:
             loop.dispatcher.run(partial(self._decide, act, *arguments, patience=-1))
         else:
             # Retries do not block, because several blocking retries would starve the loop.
-            loop.later(BRIEFLY, partial(self._decide, act, *arguments, patience=0))
+            loop.later(BRIEF_WAIT_SECONDS, partial(self._decide, act, *arguments, patience=0))
 
     # ----------------------------------------------------------------------------------------------------------------
     # On the loop's thread: campaigning.
@@ -293,7 +293,7 @@ class Candidate:
                 self.term = self._stand()
             term = self.term
         if term is not None:
-            self._the_loop.engine.requests.ask(request_of(term.leadership))
+            self._the_loop.engine.requests.acquire(request_of(term.leadership))
 
     def _stand(self) -> Term:
         term, loop = Term(), self._the_loop
@@ -318,7 +318,7 @@ class Candidate:
         """Resign in response to a call of `Leadership.release`."""
         self.give_up(RESIGNED, "")
 
-    def _answered(self, term: Term, request: Request) -> None:
+    def _answered(self, term: Term, request: LockRequest) -> None:
         """Handle the response to the lock request, which was either granted or rejected."""
         if request.outcome != GRANTED:
             self._refused(term, request.error)
@@ -395,12 +395,12 @@ class Candidate:
 
     def _unregister(self) -> None:
         """Remove this candidate from its coordinator's list, because it is neither campaigning nor leading."""
-        loop, seconds = self._loop, -1.0 if self._loop is None else BRIEFLY
+        loop, seconds = self._loop, -1.0 if self._loop is None else BRIEF_WAIT_SECONDS
         lock = registering.lock
         if not lock.acquire(timeout=seconds):
             # See `_decide`.
             assert loop is not None
-            loop.later(BRIEFLY, partial(self._decide, self._advance, patience=0))
+            loop.later(BRIEF_WAIT_SECONDS, partial(self._decide, self._advance, patience=0))
             return
         try:
             elections = self._caller.elections

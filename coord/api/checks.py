@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coord.errors import ConfigurationError
-from coord.system.texts import plain
+from coord.system.strings import plain
 
 FOR_EVER = float("inf")
 #: The maximum size of the name of a job, counter, party or barrier, in UTF-8 bytes.

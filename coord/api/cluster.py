@@ -18,7 +18,7 @@ from coord.transports.address import parse_peer
 
 if TYPE_CHECKING:
     from coord.calls.status import Member
-    from coord.engine.view import View
+    from coord.engine.view import GroupView
 
 
 #: How long the request to end a session is stored. Each new leader restarts the session's TTL, which can be 300 s.
@@ -146,13 +146,13 @@ class Cluster:
 
     # -- internal
 
-    def _view(self) -> View:
+    def _view(self) -> GroupView:
         """Return the coordinator's view. Raises ClosedError or ForkedError if the coordinator is not running."""
         self._caller.require("cluster")
         self._caller.running_loop().check()
         return self._caller.view
 
-    def _view_to_change(self, timeout: float | None) -> View:
+    def _view_to_change(self, timeout: float | None) -> GroupView:
         self._caller.require_time(timeout)
         return self._view()
 

@@ -37,7 +37,7 @@ from coord.machine.config_store import STRIDE, ConfigStore
 from coord.machine.replies import OK
 from coord.machine.values import Value, decode_value, encode_value
 from coord.system.callbacks import check_result, check_sync
-from coord.system.interpreter import breathe
+from coord.system.gil import yield_gil
 from coord.system.logs import blocking_logger
 
 if TYPE_CHECKING:
@@ -141,7 +141,7 @@ class ConfigMap(MutableMapping[str, Any]):
         for key, record in records:
             found.append(entry_of(key, record, now))
             if len(found) % STRIDE == 0:
-                breathe()
+                yield_gil()
         return found
 
     def keys(  # type: ignore[override]
@@ -434,7 +434,7 @@ class ConfigMap(MutableMapping[str, Any]):
             done += len(piece)
             if done >= STRIDE:
                 done = 0
-                breathe()
+                yield_gil()
 
     def _entry_by(self, key: str, deadline: float) -> Entry | None:
         """Return the entry of `key` with a non-linearizable read that may block until `deadline`."""

@@ -53,7 +53,7 @@ class Coordinator:
 
     def __init__(self, caller: Caller | None = None) -> None:
         """Create the coordinator's handles. `Node` and `Client` pass a `caller`, which is required for startup."""
-        forks.set_hooks()
+        forks.install_hooks()
         if caller is None:
             caller = Caller("", "coord", Options(), self.status)
         self._caller = caller
@@ -176,7 +176,7 @@ class Coordinator:
         If the coordinator stopped because of an error, raises that error. Raises ClosedError if it was never started.
         """
         loop, seconds = self._caller.running_loop(), patience(timeout, self.default_timeout)
-        if not loop.outlast(None if seconds == float("inf") else seconds):
+        if not loop.wait_stopped(None if seconds == float("inf") else seconds):
             return False
         with suppress(ClosedError):
             loop.check()

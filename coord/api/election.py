@@ -41,7 +41,7 @@ from coord.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
 from coord.system.callbacks import check_result, check_sync
 from coord.system.logs import Log
 from coord.system.scopes import Scope
-from coord.system.threads import fresh
+from coord.system.threads import copy_error
 
 if TYPE_CHECKING:
     from coord.calls.caller import Caller, HandleMaker
@@ -257,7 +257,7 @@ class Election:
         after `default_timeout`.
         """
         self._caller.running_loop().check()
-        return read(self._caller.view.sighting(ELECTION + self.name))
+        return read(self._caller.view.leader_info(ELECTION + self.name))
 
     def observe(self, callback: Callable[[Leader | None], object] | None = None) -> Observation:
         """Report the current `Leader` (None if there is no leader), and then each change.
@@ -331,9 +331,9 @@ class Election:
             if not candidate.wait_for(loop, known, seconds):
                 return None
             if candidate.error is not None and candidate.wanted:
-                raise fresh(candidate.error)
+                raise copy_error(candidate.error)
             if isinstance(candidate.refusal, Moved) and candidate.wanted:
-                raise fresh(candidate.refusal)
+                raise copy_error(candidate.refusal)
             term = candidate.term
             if not candidate.wanted or term is None:
                 return None

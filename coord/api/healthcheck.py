@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from coord.errors import CoordError
 from coord.system.callbacks import check_result
 from coord.system.logs import Log
-from coord.system.threads import Event
+from coord.system.threads import ReentrantEvent
 
 if TYPE_CHECKING:
     from coord.api.session import Session
@@ -28,7 +28,7 @@ def watch_health(session: Session, loop: Loop, healthcheck: Callable[[], object]
     The check runs on a dedicated thread until the loop ends.
     """
     options = loop.engine.options
-    ended = Event()
+    ended = ReentrantEvent()
     loop.at_end.append(ended.set)
     session.beat(options.session_ttl)
 

@@ -20,7 +20,7 @@ from coord.api import blocks
 from coord.api.checks import FOR_EVER, check_ttl
 from coord.calls.caller import Caller, HandleMaker, caller_of
 from coord.engine.lease import TTL, HoldLease
-from coord.engine.lock_requests import OVER, Request, refusal
+from coord.engine.lock_requests import OVER, LockRequest, refusal
 from coord.errors import (
     AlreadyHeld,
     ConfigurationError,
@@ -34,7 +34,7 @@ from coord.machine import commands, replies
 from coord.system.callbacks import check_ignored, check_sync
 from coord.system.logs import Log
 from coord.system.scopes import Scope
-from coord.system.threads import BRIEFLY, fresh, is_awaited
+from coord.system.threads import BRIEF_WAIT_SECONDS, copy_error, is_awaited
 
 if TYPE_CHECKING:
     from coord.engine.lease import Lease
@@ -76,16 +76,16 @@ class Hold:
         self,
         coordinator: HandleMaker | Caller,
         loop: Loop,
-        notify: Callable[[Request], None],
+        notify: Callable[[LockRequest], None],
         name: str,
         ttl: float | None = None,
         **arguments: Any,
     ) -> None:
-        """Create a `Hold` before its lock is requested. `ttl` is in seconds. See `Request` for the other arguments."""
+        """Create a `Hold` before its lock is requested. `ttl` is in seconds. See `LockRequest` for other arguments."""
         self._caller = caller_of(coordinator)
         self._loop = loop
         self._pid = os.getpid()
-        self._request = Request(name, notify=notify, lost=self._was_lost, **arguments)
+        self._request = LockRequest(name, notify=notify, lost=self._was_lost, **arguments)
         if ttl is not None:
             self._request.own_lease = HoldLease(ttl, loop.clock(), loop.engine.options)
             self._request.notify = partial(self._notify_with_ttl, notify)
@@ -135,7 +135,7 @@ class Hold:
     def held(self) -> bool:
         """Return whether the lock is still held, by checking the lease against the local clock. Never blocks."""
         lease, now = self._request.lease, self._loop.clock()
-        stands = not self._ended and lease is not None and lease.stands(now) and now < self._request.until
+        stands = not self._ended and lease is not None and lease.is_valid(now) and now < self._request.until
         return stands and os.getpid() == self._pid
 
     def remaining(self) -> float:
@@ -173,7 +173,7 @@ class Hold:
                 f"{self.remaining():.2f} s. Try again."
             )
         if isinstance(answer, CoordError):
-            raise fresh(answer)
+            raise copy_error(answer)
         if answer[0] == replies.NOT_HELD:
             raise self._lost_error(f"{self._kind} {self.name!r} was lost before it was renewed")
         if answer[0] != replies.OK:
@@ -238,7 +238,7 @@ class Hold:
                 "later than the end of the session."
             )
         if isinstance(answer, CoordError):
-            raise fresh(answer)
+            raise copy_error(answer)
         if answer[0] == replies.NOT_HELD and not stood:
             raise NotHeld(f"{self._kind} {self.name!r} was lost before it was released: its lease had run out")
 
@@ -290,17 +290,17 @@ class Hold:
 
     # -- internal
 
-    def _ask(self, what: str, begin: Callable[[Request, Callable[[Any], None]], None]) -> Any:
+    def _ask(self, what: str, begin: Callable[[LockRequest, Callable[[Any], None]], None]) -> Any:
         """Call `begin` with the request on the loop's thread, and return the reply, or None on timeout."""
         waiter = self._loop.waiter()
         self._loop.post(partial(begin, self._request, waiter.done))
         if not waiter.wait(self._caller.default_timeout):
             _log.info("%s: the %s of %s %r timed out", self._loop.name, what, self._kind, self.name)
         if isinstance(waiter.answer, CoordError):
-            raise fresh(waiter.answer)
+            raise copy_error(waiter.answer)
         return waiter.answer
 
-    def _notify_with_ttl(self, notify: Callable[[Request], None], request: Request) -> None:
+    def _notify_with_ttl(self, notify: Callable[[LockRequest], None], request: LockRequest) -> None:
         notify(request)
         self._set_timer()
 
@@ -313,7 +313,7 @@ class Hold:
         now, request = self._loop.clock(), self._request
         if request.state != OVER and not self._ended and request.until < self._look_at:
             self._look_at = min(request.until, now + _TIMER_SECONDS)
-            self._loop.later(max(BRIEFLY, self._look_at - now), partial(self._look, self._look_at))
+            self._loop.later(max(BRIEF_WAIT_SECONDS, self._look_at - now), partial(self._look, self._look_at))
 
     def _look(self, due: float) -> None:
         if due == self._look_at:
@@ -321,7 +321,7 @@ class Hold:
             self._loop.engine.requests.end_if_run_out(self._request, self._loop.clock())
             self._set_timer()
 
-    def _was_lost(self, request: Request, reason: str) -> None:
+    def _was_lost(self, request: LockRequest, reason: str) -> None:
         """Mark the lock as lost, and run the `on_lost` callbacks. Runs on the loop's thread."""
         if self._ended:
             return
@@ -386,7 +386,7 @@ class Hold:
 # Helpers for the modules that acquire and release holds.
 
 
-def request_of(hold: Hold) -> Request:
+def request_of(hold: Hold) -> LockRequest:
     return hold._request
 
 

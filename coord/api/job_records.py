@@ -8,7 +8,7 @@ from contextlib import suppress
 from coord.errors import ConfigurationError
 from coord.machine.job_usage import NEWEST as NEWEST
 from coord.machine.job_usage import RETRY_DELAYS as RETRY_DELAYS
-from coord.system.texts import plain
+from coord.system.strings import plain
 from coord.wire.job_summary import DONE as DONE
 from coord.wire.job_summary import FAILED as FAILED
 from coord.wire.job_summary import LOCK as LOCK

@@ -31,13 +31,13 @@ from coord.machine.commands import LOCK_VALUE_BYTES_MAX
 from coord.machine.values import decode_value, encode_value
 from coord.system.callbacks import check_ignored, check_sync
 from coord.system.logs import Log
-from coord.system.threads import Bell, fresh
+from coord.system.threads import Bell, copy_error
 
 if TYPE_CHECKING:
     from coord.calls.caller import Caller, HandleMaker
-    from coord.engine.lock_requests import Request
+    from coord.engine.lock_requests import LockRequest
     from coord.engine.loop import Loop
-    from coord.engine.view import Sighting, View
+    from coord.engine.view import GroupView, LeaderInfo
 
 _log = Log("coord.locks")
 
@@ -79,7 +79,7 @@ class Leadership(Hold):
         coordinator: HandleMaker | Caller,
         loop: Loop,
         election: str,
-        notify: Callable[[Request], None],
+        notify: Callable[[LockRequest], None],
         ended: Callable[[str], None],
         give_up: Callable[[], None],
         **arguments: Any,
@@ -136,7 +136,7 @@ class Leadership(Hold):
 
     # -- internal
 
-    def _was_lost(self, request: Request, reason: str) -> None:
+    def _was_lost(self, request: LockRequest, reason: str) -> None:
         super()._was_lost(request, reason)
         self._on_end(reason)
 
@@ -150,7 +150,7 @@ class Leadership(Hold):
 # Observing the leader.
 
 
-def read(sighting: Sighting | None) -> Leader | None:
+def read(sighting: LeaderInfo | None) -> Leader | None:
     """Convert the internal leader info to a public `Leader`."""
     if sighting is None:
         return None
@@ -170,7 +170,7 @@ class Observation:
     def __init__(
         self,
         loop: Loop,
-        view: View,
+        view: GroupView,
         lock: str,
         callback: Callable[[Leader | None], object] | None,
         caller: Caller | None = None,
@@ -185,7 +185,7 @@ class Observation:
         #: No lock guards the attributes below. See `Bell`.
         self._bell = Bell()
         #: The latest unread update, and the last known leader without its age.
-        self._news: deque[Sighting | None] = deque(maxlen=1)
+        self._news: deque[LeaderInfo | None] = deque(maxlen=1)
         self._known: tuple[str, int, bytes] | str | None = _UNKNOWN
         #: A task that calls the callback is pending or running.
         self._notified = False
@@ -215,7 +215,7 @@ class Observation:
             with suppress(IndexError):  # another thread may have read it
                 return read(self._news.popleft())
             if self._error is not None:
-                raise fresh(self._error)
+                raise copy_error(self._error)
 
     def __enter__(self) -> Observation:
         return self
@@ -238,7 +238,7 @@ class Observation:
 
     # -- internal
 
-    def _begin(self, loop: Loop, view: View) -> None:
+    def _begin(self, loop: Loop, view: GroupView) -> None:
         if self._closed:
             return
         # Without a callback only its iterator needs this observation, so the feed does not keep it alive.
@@ -272,7 +272,7 @@ class Observation:
     def _is_over_or_new(self) -> bool:
         return bool(self._news) or self._closed or self._error is not None
 
-    def _put(self, sighting: Sighting | None) -> None:
+    def _put(self, sighting: LeaderInfo | None) -> None:
         """Queue an update if the leader has changed. Runs on the loop's thread."""
         known = None if sighting is None else sighting[:3]
         if known == self._known or self._closed:
@@ -316,7 +316,7 @@ class Observation:
 class _Feed:
     """Forwards each leader change to an observation, on the loop's thread."""
 
-    def __init__(self, view: View, lock: str, find: Callable[[], Observation | None]) -> None:
+    def __init__(self, view: GroupView, lock: str, find: Callable[[], Observation | None]) -> None:
         self._view = view
         self._lock = lock
         self._find = find
@@ -339,7 +339,7 @@ class _Feed:
         """Stop forwarding updates in a forked child, where the parent's loop must not be used."""
         self._find = lambda: None
 
-    def _news(self, sighting: Sighting | None) -> None:
+    def _news(self, sighting: LeaderInfo | None) -> None:
         observation = self._find()
         if observation is None:
             self.end()

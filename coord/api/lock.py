@@ -36,7 +36,7 @@ from coord.machine import commands
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.security.permissions import ELECTION as ELECTION
 from coord.system.scopes import Scope
-from coord.system.threads import fresh
+from coord.system.threads import copy_error
 from coord.wire.owner_names import shown
 
 if TYPE_CHECKING:
@@ -188,7 +188,7 @@ class Lock:
         """Release the lock held by this handle or by the caller's `with` block. See `Hold.release`."""
         self._caller.running_loop()
         hold = self._used_here()
-        if hold is None or not request_of(hold).told or end_of(hold) == GIVEN_UP:
+        if hold is None or not request_of(hold).notified or end_of(hold) == GIVEN_UP:
             raise NotHeld(f"lock {self.name!r} cannot be released: this handle does not hold it")
         hold.release()
 
@@ -324,7 +324,7 @@ class Lock:
             raise self._busy(busy)
 
     def _busy(self, hold: Hold | None) -> AlreadyHeld:
-        what = "already holds the lock" if hold and request_of(hold).told else "is being acquired by another thread"
+        what = "already holds the lock" if hold and request_of(hold).notified else "is being acquired by another thread"
         return AlreadyHeld(
             f"This handle on lock {self.name!r} {what}, and locks are not re-entrant. Use one handle per holder."
         )
@@ -411,20 +411,20 @@ class Acquisition:
             lock._occupy(hold, self._user, self._in_block)
             if not self._waits and lock._caller.view.lacks_majority():
                 raise lock._caller.view.no_answer(True, 0.0)
-            loop.post(partial(loop.engine.requests.ask, request))
+            loop.post(partial(loop.engine.requests.acquire, request))
             lost = False
             if not (yield Step(told, deadline - loop.clock())) and request.give_up():
                 if (refusal := loop.engine.own.refusal) is not None:
-                    raise fresh(refusal)
+                    raise copy_error(refusal)
                 if not self._waits:
                     raise lock._caller.no_answer(True, None)
             elif request.outcome == REFUSED:
                 assert request.error is not None
-                raise fresh(request.error)
+                raise copy_error(request.error)
             elif request.outcome == GRANTED:
                 # This process may have been paused since the grant. If the lease has expired, wait until it is
                 # renewed or has ended permanently.
-                lost = lease_of(hold).stands(loop.clock()) or (yield partial(_is_known, loop, hold, deadline))
+                lost = lease_of(hold).is_valid(loop.clock()) or (yield partial(_is_known, loop, hold, deadline))
                 if hold.held():
                     # Another thread or task may have used the handle until now.
                     lock._keep(hold, self._user)
@@ -444,7 +444,7 @@ class Acquisition:
 def _is_known(loop: Loop, hold: Hold, deadline: float) -> bool:
     """Block until the lease of a granted lock is either valid again or has ended. Return False on timeout."""
     lease = lease_of(hold)
-    return loop.when(lambda: bool(lease.ended or lease.stands(loop.clock())) or None, deadline) is not None
+    return loop.when(lambda: bool(lease.ended or lease.is_valid(loop.clock())) or None, deadline) is not None
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -493,7 +493,7 @@ def check_sequencer(caller: Caller, text: str, *, linearizable: bool = True, tim
     cluster, mode, token, session, request, name = found.groups()
     caller.running_loop().check()
     hold = HoldName(cluster, name, int(session, 16), int(request), int(token), mode == "s")
-    return caller.view.stands(hold, linearizable, timeout)
+    return caller.view.is_held(hold, linearizable, timeout)
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from numbers import Real
 from coord.calls.caller import Caller
 from coord.calls.remote_view import Position, RemoteView
 from coord.engine.loop import Loop
-from coord.engine.view import View
+from coord.engine.view import GroupView
 from coord.engine.watches import Event, Watch
 from coord.errors import ClosedError, CoordError, ForkedError
 from coord.machine import commands
@@ -22,8 +22,8 @@ from coord.machine.values import decode_value
 from coord.system import forks
 from coord.system.callbacks import check_ignored, check_sync
 from coord.system.logs import blocking_logger
-from coord.system.texts import plain
-from coord.system.threads import Task, Waits, attempt
+from coord.system.strings import plain
+from coord.system.threads import Task, Waitable, attempt
 
 #: Events that one watch's callback gets before the callbacks of other watches run.
 _EVENTS_PER_TASK = 100
@@ -31,7 +31,7 @@ _EVENTS_PER_TASK = 100
 _log = blocking_logger("coord.config")
 
 #: Held while an event moves from its watch to `_Source._delivering`, so that a forked child finds it in one of them.
-_taking = forks.Guard()
+_taking = forks.ForkGuard()
 
 
 class _Source:
@@ -41,7 +41,7 @@ class _Source:
         self._caller, self._callback = caller, callback
         #: None in a forked child, until it has attached.
         self._loop: Loop | None = caller.running_loop()
-        self._view: View = caller.view
+        self._view: GroupView = caller.view
         self._find: Callable[[], Watch | None] = lambda: None
         #: Where the parent's subscription was at the fork, or why the watch cannot continue.
         self._position: Position | CoordError | None = None
@@ -129,7 +129,7 @@ class _Source:
         else:
             self._view.unwatch(watch)
 
-    def _wait_for(self, waits: Waits, predicate: Callable[[], bool], seconds: float | None) -> object:
+    def _wait_for(self, waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> object:
         # In a forked child, `running_loop` attaches or raises ForkedError.
         return predicate() or self._caller.running_loop().wait_for(waits, predicate, seconds)
 

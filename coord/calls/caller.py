@@ -18,12 +18,12 @@ from coord.calls.status import Status
 from coord.engine.conditions import RESPONSE_SECONDS
 from coord.engine.loop import Loop
 from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker
-from coord.engine.view import Reader, View
+from coord.engine.view import ConfigReader, GroupView
 from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, QueueFull, Unavailable, Unsupported
 from coord.machine.commands import WINDOW
 from coord.options import Options
 from coord.system import forks
-from coord.system.threads import fresh
+from coord.system.threads import copy_error
 
 Feature = Literal["cluster", "registers", "transactions"]
 
@@ -86,7 +86,7 @@ class Caller:
     """Sends requests to the group on behalf of a coordinator's handles, and stores their shared state."""
 
     #: The view through which handles read the group's state. Set once there is a loop.
-    view: View
+    view: GroupView
     #: On a client, the function that sends a write inline. See `coord.calls.inline_caller`.
     side_write: steps.InlineCall | None = None
 
@@ -110,7 +110,7 @@ class Caller:
         self.starter: Starter | None = None
         #: The next use starts the coordinator, or waits for the thread that is starting it.
         self.waits = False
-        self._registrations: forks.Living[Registration] = forks.Living()
+        self._registrations: forks.WeakOrderedSet[Registration] = forks.WeakOrderedSet()
         self._kept: set[Registration] = set()
         #: The jobs that the application has defined, so that their metrics exist before their first run.
         self.job_names: dict[str, None] = {}
@@ -188,7 +188,7 @@ class Caller:
     def start_if_waiting(self) -> None:
         """Start the coordinator if its startup was deferred until first use."""
         if os.getpid() != self.pid:
-            forks.catch_up()
+            forks.run_missed_hooks()
         if self.starter is not None:
             self.starter.start_if_waiting()
 
@@ -220,7 +220,7 @@ class Caller:
             "Hold.sequencer instead, and create a separate coordinator in the other process."
         )
 
-    def _let_go_in_child(self) -> None:
+    def _release_in_child(self) -> None:
         """Release the loop in a forked child, after which `loop.check` raises ForkedError.
 
         The child inherits all file descriptors but no background thread, and must not keep the port bound after the
@@ -252,7 +252,7 @@ class Caller:
 
         A sole voter can confirm a read without another process, so it gets time to respond even with `timeout=0`.
         """
-        return loop.clock() + max(self._seconds(timeout), RESPONSE_SECONDS if loop.engine.is_lone else 0.0)
+        return loop.clock() + max(self._seconds(timeout), RESPONSE_SECONDS if loop.engine.is_sole_voter else 0.0)
 
     def require_time(self, timeout: float | None) -> None:
         """Raise Unavailable if the timeout is 0, because the caller could not wait for the outcome of a request."""
@@ -273,7 +273,7 @@ class Caller:
         previous = own.refusal
         loop.when(lambda: own.is_open or own.refusal is not previous or not self.view.is_ready() or None, deadline)
         if (refusal := own.refusal) is not None:
-            raise fresh(refusal)
+            raise copy_error(refusal)
 
     def _seconds(self, timeout: float | None) -> float:
         seconds = self.default_timeout if timeout is None else timeout
@@ -285,7 +285,7 @@ class Caller:
             )
         return seconds
 
-    def config(self) -> Reader:
+    def config(self) -> ConfigReader:
         """Return a reader for default (non-linearizable) reads of the config map."""
         # Skip `running_loop`, whose `getpid` call takes longer than the read itself. In a forked child, `check` raises
         # ForkedError. A `starter` may have to run first.
@@ -299,7 +299,7 @@ class Caller:
         timeout: float | None,
         max_age: float | None = None,
         min_revision: int | None = None,
-    ) -> Reader:
+    ) -> ConfigReader:
         """Return the config map for a read with the consistency options of `ConfigMap.get`."""
         if not linearizable and timeout is None and max_age is None and min_revision is None:
             return self.config()
@@ -389,7 +389,7 @@ class _Completion:
             if reply is EXPIRED or reply is WITHDRAWN:
                 raise self.caller.no_answer(reply is WITHDRAWN, self.timeout)
             if isinstance(reply, CoordError):
-                raise fresh(reply)
+                raise copy_error(reply)
             result = self.convert(reply)
         except Exception as error:
             self.future.set_exception(error)

@@ -15,10 +15,10 @@ from coord.machine import commands, replies
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.values import Value, decode_value, encode_value
 from coord.security.permissions import not_allowed
-from coord.system.texts import plain
+from coord.system.strings import plain
 
 if TYPE_CHECKING:
-    from coord.engine.view import Reader
+    from coord.engine.view import ConfigReader
     from coord.machine.records import KeyRecord
 
 
@@ -96,7 +96,7 @@ def entry_of(key: str, record: KeyRecord, now: int = 0) -> Entry:
     return Entry(key, decode_value(value), revision, created, version, session, expires)
 
 
-def outcome(reply: Any, config: Reader) -> tuple[int, int, int]:
+def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
     """Return the state machine's reply if the write succeeded. Otherwise raise the corresponding exception."""
     status = reply[0]
     if status == replies.OK:

@@ -1,6 +1,6 @@
 """Makes inline calls, in which the caller's thread borrows a dedicated connection, sends a request and waits.
 
-`coord.remote.side_calls` decides which calls are eligible and applies their responses.
+`coord.remote.inline_calls` decides which calls are eligible and applies their responses.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from typing import Any
 
 from coord.engine.loop import Loop
 from coord.engine.proposals import Proposal
-from coord.remote import side_calls
+from coord.remote import inline_calls
 from coord.remote.queries import Query
-from coord.system.interpreter import hurry, relax
+from coord.system.gil import lower_switch_interval, restore_switch_interval
 from coord.transports.dialer import Dialer
 
 #: The maximum inline wait in seconds. During it, the caller cannot notice that its client stopped or switched members.
@@ -26,7 +26,7 @@ def side_write(loop: Loop, proposal: Proposal, deadline: float) -> Any:
     """
     remote: Any = loop.engine
     reply = side_call(loop, proposal, deadline)
-    if reply is None and side_calls.needs_sending(remote, proposal):
+    if reply is None and inline_calls.needs_sending(remote, proposal):
         loop.send(proposal)
     elif remote.numbering.lags:
         loop.post(remote.numbering.advance)
@@ -44,16 +44,16 @@ def side_call(loop: Loop, call: Proposal | Query, deadline: float) -> Any:
     remote: Any = loop.engine
     if not isinstance(dialer, Dialer) or deadline - now <= PATIENCE:
         return None
-    home = side_calls.home_for(remote, call)
+    home = inline_calls.home_for(remote, call)
     if home is None or (connection := dialer.borrow_inline_connection(home)) is None:
         return None
     thread = threading.get_ident()
     try:
-        hurry(thread)
-        frame = connection.exchange(side_calls.frame_of(remote, call, now), PATIENCE)
+        lower_switch_interval(thread)
+        frame = connection.exchange(inline_calls.frame_of(remote, call, now), PATIENCE)
     finally:
-        relax(thread)
+        restore_switch_interval(thread)
     if frame is None:
         return None
     dialer.inline_pool.put_back(connection)
-    return side_calls.answer_in(remote, call, frame)
+    return inline_calls.answer_in(remote, call, frame)

@@ -59,7 +59,7 @@ class Lifecycle:
         self._inherited = False
         self._forget_threads()
         caller.starter, caller.waits = self, lazy
-        forks.mind(caller)
+        forks.register(caller)
 
     def _forget_threads(self) -> None:
         self._starting = self._attaching = False
@@ -82,7 +82,7 @@ class Lifecycle:
 
     def start(self, timeout: float) -> None:
         """Start or restart the coordinator, unless it is running."""
-        forks.catch_up()
+        forks.run_missed_hooks()
         with self._only_starter(timeout) as deadline:
             if self._stopped and not self._starting:
                 if not self._stop_ended.wait_for(lambda: not self._stops, deadline - clock()):
@@ -103,7 +103,7 @@ class Lifecycle:
 
     def stop(self, timeout: float) -> None:
         """Stop the coordinator. If another thread is starting it, return immediately and let that thread stop it."""
-        forks.catch_up()
+        forks.run_missed_hooks()
         caller = self._caller
         if os.getpid() != caller.pid:
             return  # it belongs to the parent
@@ -162,7 +162,7 @@ class Lifecycle:
         self._renew(forked=True)
         caller.waits = (caller.waits or running) and not self._stopped
         self._inherited = inherited
-        forks.mind(caller)
+        forks.register(caller)
         if inherited and caller.activities():
             forks.call_later_in_child(_ATTACH_DELAY, self._resume_activities)
 

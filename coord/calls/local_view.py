@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, TypeVar
 from coord.calls.caller import Caller
 from coord.engine.view import (
     Answered,
-    Following,
+    ConfigReader,
     HoldName,
     Later,
+    LeaderInfo,
     LockFacts,
-    Reader,
-    Sighting,
-    late,
-    sighting_of,
+    PrefixCopy,
+    leader_info_of,
+    timeout_error,
     too_stale,
 )
 from coord.engine.watches import Event, Watch
@@ -33,9 +33,9 @@ from coord.member.membership_requests import Wish
 from coord.member.replica import member_of
 from coord.member.status import FIRST_COPY_SECONDS
 from coord.paxos.operations import UNSENT, Call
-from coord.system.interpreter import breathe
+from coord.system.gil import yield_gil
 from coord.system.logs import Log
-from coord.system.threads import fresh, is_awaited
+from coord.system.threads import copy_error, is_awaited
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
@@ -53,7 +53,7 @@ _MANY, _PRESENT_TRIES = 2000, 3
 class _OnceCurrent:
     """A placeholder for `LocalView.config` that makes the first read wait for the group. The local copy replaces it."""
 
-    def __get__(self, view: LocalView, kind: type[LocalView]) -> Reader:
+    def __get__(self, view: LocalView, kind: type[LocalView]) -> ConfigReader:
         return view._first_copy(view._caller.deadline(view._loop, None))
 
 
@@ -75,7 +75,7 @@ class LocalView:
 
     def config_as_of(
         self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
-    ) -> Reader:
+    ) -> ConfigReader:
         caller, loop = self._caller, self._loop
         deadline = caller.deadline(loop, timeout)
         if linearizable:
@@ -115,7 +115,7 @@ class LocalView:
     def lacks_majority(self) -> bool:
         return self._replica.status.lacks_majority()
 
-    def _first_copy(self, deadline: float) -> Reader:
+    def _first_copy(self, deadline: float) -> ConfigReader:
         """Return the local copy, after waiting for the group if possible. At startup the copy is stale or empty."""
         replica, loop = self._replica, self._loop
         store = replica.machine.store
@@ -167,7 +167,7 @@ class LocalView:
         store = self._replica.machine.store
         if initial and from_revision is None and len(store) > _MANY and len(store.keys(watch.prefix)) > _MANY:
             for _ in range(_PRESENT_TRIES):
-                present = InitialEvents(store, watch.prefix, breathe)
+                present = InitialEvents(store, watch.prefix, yield_gil)
                 if self._loop.call(partial(_begin_with, self._replica, watch, present), self._caller.default_timeout):
                     return
         # On the loop's thread, so that nothing can change between the first events and those that follow.
@@ -176,7 +176,7 @@ class LocalView:
     def unwatch(self, watch: Watch) -> None:
         self._replica.watches.discard(watch)
 
-    def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> Following:
+    def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
         return _LocalFollowing(self._loop, prefix, changed, ended)
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
@@ -185,13 +185,13 @@ class LocalView:
         facts: LockFacts = loop.call(lambda: queries.lock(self._replica, name), deadline - loop.clock())
         return facts
 
-    def sighting(self, name: str) -> Sighting | None:
+    def leader_info(self, name: str) -> LeaderInfo | None:
         self._await_data()
         find = partial(queries.election_leader, self._replica, name)
-        return sighting_of(self._loop.call(find, self._caller.default_timeout))
+        return leader_info_of(self._loop.call(find, self._caller.default_timeout))
 
     def observe(
-        self, name: str, news: Callable[[Sighting | None], None], ended: Callable[[CoordError], None]
+        self, name: str, news: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:
         replica, loop, is_open = self._replica, self._loop, True
 
@@ -199,7 +199,7 @@ class LocalView:
             if replica.failure is not None:
                 ended(replica.failure)
             elif not replica.status.is_loading(loop.clock()):
-                news(sighting_of(queries.election_leader(replica, name)))
+                news(leader_info_of(queries.election_leader(replica, name)))
 
         def look_first() -> None:
             if is_open and replica.failure is None and replica.status.is_loading(loop.clock()):
@@ -216,7 +216,7 @@ class LocalView:
         look_first()
         return close
 
-    def stands(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
+    def is_held(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
         replica = self._replica
         if hold.cluster[:16] != f"{replica.identity.fingerprint:016x}":
             return False
@@ -307,7 +307,7 @@ class LocalView:
             loop.post(partial(changing.abandon, wish))
             raise _unanswered(wish, self.leader())
         if waiter.answer is not None:
-            raise fresh(waiter.answer)
+            raise copy_error(waiter.answer)
 
     def no_answer(self, unsent: bool, seconds: float) -> CoordError:
         replica, name = self._replica, self._caller.name
@@ -320,7 +320,7 @@ class LocalView:
             why = f"{name!r} is the leader, but no majority of its group has responded"
         else:
             why = f"leader {leader!r} has not answered"
-        return late(unsent, seconds, why, leader)
+        return timeout_error(unsent, seconds, why, leader)
 
     def lock_names(self, prefix: str) -> list[str]:
         self._await_data()
@@ -377,7 +377,7 @@ class _LocalFollowing:
         self._ended = ended
         self._loop = loop
         watches = member_of(loop).watches
-        self.store: Reader = member_of(loop).machine.store
+        self.store: ConfigReader = member_of(loop).machine.store
         self._watch = Watch(
             prefix,
             conflate=True,

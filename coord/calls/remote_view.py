@@ -23,14 +23,14 @@ from coord.calls.caller import Caller
 from coord.calls.inline_caller import side_call, side_write
 from coord.engine.view import (
     Answered,
-    Following,
+    ConfigReader,
     HoldName,
     Later,
+    LeaderInfo,
     LockFacts,
-    Reader,
-    Sighting,
-    late,
-    sighting_of,
+    PrefixCopy,
+    leader_info_of,
+    timeout_error,
     too_stale,
 )
 from coord.engine.watches import Watch
@@ -54,21 +54,19 @@ from coord.remote.caches import Caches
 from coord.remote.connection import NEVER
 from coord.remote.engine import Remote
 from coord.remote.queries import Query
-from coord.remote.subscriptions import BEGINNING, Mirror, Subscription, WatchSink
+from coord.remote.subscriptions import BEGINNING, KeyMirror, KeySubscription, WatchSink
 from coord.security.permissions import not_allowed
-from coord.system.threads import fresh
-from coord.wire.client_messages import (
-    COMPACTED,
-    DENIED,
-    LATE,
-    LIMITS,
-    NOT_LEADER,
-    OK,
-    REFUSED,
-    KeyRow,
-    QueryResponse,
-    WatchPosition,
-)
+from coord.system.threads import copy_error
+from coord.wire.client_messages import COMPACTED
+from coord.wire.client_messages import DENIED
+from coord.wire.client_messages import KeyRow
+from coord.wire.client_messages import LATE
+from coord.wire.client_messages import LIMITS
+from coord.wire.client_messages import NOT_LEADER
+from coord.wire.client_messages import OK
+from coord.wire.client_messages import QueryResponse
+from coord.wire.client_messages import REFUSED
+from coord.wire.client_messages import WatchPosition
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
@@ -85,7 +83,7 @@ class Position(NamedTuple):
     """The position of a watch at the time of a fork."""
 
     cluster_id: str
-    stream: Subscription
+    stream: KeySubscription
 
 
 class RemoteView:
@@ -97,7 +95,7 @@ class RemoteView:
         self._loop = loop
         caller.side_write = side_write
         self.caches = Caches(caches, loop.post)
-        self.config: Reader = RemoteReader(self, None)
+        self.config: ConfigReader = RemoteReader(self, None)
         self._tickets = itertools.count(1)
         #: The stream number of each watch. Only the loop's thread accesses this.
         self._numbers: weakref.WeakKeyDictionary[Watch, int] = weakref.WeakKeyDictionary()
@@ -163,13 +161,13 @@ class RemoteView:
         if answer is None or (isinstance(answer, QueryResponse) and answer.status == LATE):
             raise caller.no_answer(not once or asked.sent is None, timeout)
         if isinstance(answer, CoordError):
-            raise fresh(answer)
+            raise copy_error(answer)
         assert isinstance(answer, QueryResponse)
         if answer.status == DENIED:
             raise not_allowed(answer.value)
         if answer.status not in (OK, COMPACTED, NOT_LEADER, REFUSED) and not optional:
             raise CoordError(
-                f"Member {remote.connection.home_name!r} cannot answer the {question!r} query (status: "
+                f"Member {remote.connection.member_name!r} cannot answer the {question!r} query (status: "
                 f"{answer.status}), because it runs an older release than this client."
             )
         return answer
@@ -191,7 +189,7 @@ class RemoteView:
 
     def config_as_of(
         self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
-    ) -> Reader:
+    ) -> ConfigReader:
         min_index = min_revision or 0
         if max_age is not None and not linearizable and self.age() > max_age:
             deadline = self._caller.deadline(self._loop, timeout)
@@ -227,7 +225,7 @@ class RemoteView:
 
     def local_member(self) -> str | None:
         connection = self.remote.connection
-        return connection.home_name if (connection.selector.home or "").startswith("ipc://") else None
+        return connection.member_name if (connection.selector.attached_address or "").startswith("ipc://") else None
 
     def saw(self, revision: int) -> None:
         self.caches.saw(revision)
@@ -260,7 +258,7 @@ class RemoteView:
         if not waiter.wait(self._caller.default_timeout):
             raise self._caller.no_answer(True, None)
         if isinstance(waiter.answer, CoordError):
-            raise fresh(waiter.answer)
+            raise copy_error(waiter.answer)
 
     def detach(self, watch: Watch) -> Position | None:
         """Detach `watch` from the parent's client in a forked child. Return its position, or None if it has none."""
@@ -284,7 +282,7 @@ class RemoteView:
         place: WatchPosition,
         initial: bool,
         begun: Callable[[CoordError | None], None] | None,
-        previous: Subscription | None = None,
+        previous: KeySubscription | None = None,
     ) -> None:
         """Open the subscription for `watch`. Runs on the loop's thread."""
         loop, subscriptions = self._loop, self.remote.subscriptions
@@ -309,11 +307,11 @@ class RemoteView:
         if self._loop.running:
             self._loop.post(end)
 
-    def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> Following:
+    def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
         return _RemoteFollowing(self.remote, prefix, changed, ended)
 
     def observe(
-        self, name: str, news: Callable[[Sighting | None], None], ended: Callable[[CoordError], None]
+        self, name: str, news: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:
         return self.remote.subscriptions.observe(name, news, ended)
 
@@ -343,10 +341,10 @@ class RemoteView:
         loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
         return [(name, self.lock(name, max(0.0, deadline - loop.clock()))) for name in names]
 
-    def sighting(self, name: str) -> Sighting | None:
-        return sighting_of(self.ask("leader", name).value)
+    def leader_info(self, name: str) -> LeaderInfo | None:
+        return leader_info_of(self.ask("leader", name).value)
 
-    def stands(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
+    def is_held(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
         if not is_possible(hold.name):
             return False
         answer = self.ask(
@@ -411,7 +409,7 @@ class RemoteView:
         return self.remote.connection.leader or None
 
     def is_ready(self) -> bool:
-        return self.remote.connection.selector.home is not None and bool(self.remote.connection.leader)
+        return self.remote.connection.selector.attached_address is not None and bool(self.remote.connection.leader)
 
     def lacks_majority(self) -> bool:
         return self.is_hopeless
@@ -421,15 +419,15 @@ class RemoteView:
         """Whether every address has failed, and at least one belongs to another group or rejected the CURVE keys."""
         connection = self.remote.connection
         return (
-            connection.selector.home is None
+            connection.selector.attached_address is None
             and connection.selector.round_failed
-            and bool(connection.strangers or connection.denied)
+            and bool(connection.foreign_addresses or connection.denied)
         )
 
     def no_answer(self, unsent: bool, seconds: float) -> CoordError:
         connection, name, group = self.remote.connection, self._caller.name, self._caller.group
         leader = connection.leader or None
-        if connection.selector.home is None:
+        if connection.selector.attached_address is None:
             if unsent and connection.denied and self.is_hopeless:
                 return AuthenticationError(
                     f"client {name!r} and the members do not trust each other's keys: {connection.selector.report()}"
@@ -442,15 +440,16 @@ class RemoteView:
             why = f"no member of group {group!r} can be reached: {connection.selector.report()}"
         elif leader is None:
             why = (
-                f"member {connection.home_name!r} has no known leader; an election is in progress or there is no quorum"
+                f"member {connection.member_name!r} has no known leader; "
+                "an election is in progress or there is no quorum"
             )
         else:
-            why = f"member {connection.home_name!r} has not answered"
+            why = f"member {connection.member_name!r} has not answered"
             if self.remote.shed_reason:
                 why += (
                     f", and refused an earlier request ({LIMITS.get(self.remote.shed_reason, self.remote.shed_reason)})"
                 )
-        return late(unsent, seconds, why, leader)
+        return timeout_error(unsent, seconds, why, leader)
 
     def transfer(self, to: str | None, timeout: float | None) -> None:
         answer = self.ask_leader("transfer", to or "", timeout=timeout)
@@ -469,7 +468,7 @@ class RemoteView:
 
 
 class RemoteReader:
-    """Implements `coord.engine.view.Reader` by querying the attached member, except for cached keys."""
+    """Implements `coord.engine.view.ConfigReader` by querying the attached member, except for cached keys."""
 
     def __init__(
         self, view: RemoteView, timeout: float | None, *, linearizable: bool = False, min_index: int = 0
@@ -516,7 +515,7 @@ class RemoteReader:
             return self._shown(mirror.copy.keys(prefix), mirror)
         return [key for key, _ in self._range(prefix, values=False)[1]]
 
-    def _shown(self, found: T, mirror: Mirror) -> T:
+    def _shown(self, found: T, mirror: KeyMirror) -> T:
         """Return `found`, and record the revision of `mirror` so that later reads from other caches stay monotonic."""
         self._view.caches.saw(mirror.changed_at)
         return found
@@ -550,7 +549,7 @@ class RemoteReader:
                 return None
         return revision, found
 
-    def _cached(self, text: str) -> Mirror | None:
+    def _cached(self, text: str) -> KeyMirror | None:
         if self._linearizable:
             return None
         self._view._loop.check()
@@ -573,11 +572,11 @@ class _RemoteFollowing:
         self, remote: Remote, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]
     ) -> None:
         self._remote = remote
-        self._mirror = mirror = Mirror(lambda: remote.defer(changed), ended)
+        self._mirror = mirror = KeyMirror(lambda: remote.defer(changed), ended)
         self._stream = remote.subscriptions.watch(prefix, BEGINNING, mirror)
 
     @property
-    def store(self) -> Reader | None:
+    def store(self) -> ConfigReader | None:
         return self._mirror.store
 
     def includes(self, revision: int) -> bool:

@@ -17,10 +17,10 @@ from typing import Any, Generic, Protocol, TypeVar
 from coord.engine.loop import Loop
 from coord.engine.proposals import EXPIRED, WITHDRAWN, Maker, Proposal
 from coord.engine.reads import Read
-from coord.engine.view import View
+from coord.engine.view import GroupView
 from coord.errors import CoordError
 from coord.machine.replies import DENIED, intent_in
-from coord.system.threads import Waiter, fresh
+from coord.system.threads import Waiter, copy_error
 
 
 class Told(Protocol):
@@ -50,7 +50,7 @@ InlineCall = Callable[[Loop, Proposal, float], Any]
 class Sender(Protocol):
     """The part of `coord.calls.caller.Caller` that these steps use."""
 
-    view: View
+    view: GroupView
     default_timeout: float
 
     def deadline(self, loop: Loop, timeout: float | None) -> float: ...
@@ -123,7 +123,7 @@ def write(
         if reply is None or reply is EXPIRED or reply is WITHDRAWN:
             raise caller.no_answer(unsent or reply is WITHDRAWN, timeout)
         if isinstance(reply, CoordError):
-            raise fresh(reply)
+            raise copy_error(reply)
         replies.append(reply)
         if not retry or reply[0] != DENIED:
             return
@@ -154,4 +154,4 @@ def confirm_reads(caller: Sender, loop: Loop, timeout: float | None, new_waiter:
     if not answered:
         raise caller.no_answer(True, timeout)
     if waiter.answer is not None:
-        raise fresh(waiter.answer)
+        raise copy_error(waiter.answer)

@@ -12,7 +12,7 @@ from coord.cli.output import complain, print_json, print_value, printable, show_
 from coord.cli.stopped import reader_of
 from coord.control.errors import FAILED, OK, TIMEOUT, USAGE, CommandError
 from coord.machine.values import encode_value
-from coord.system.texts import decode
+from coord.system.strings import decode
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:

@@ -8,7 +8,7 @@ from coord.cli.remote import attach
 from coord.control.client import ControlClient, control_address
 from coord.control.errors import USAGE, CommandError
 from coord.system.paths import expand_path
-from coord.system.texts import variable
+from coord.system.strings import variable
 from coord.transports.address import Address
 
 #: The settings needed to reach a remote group, in addition to its addresses.

@@ -14,7 +14,7 @@ from dataclasses import asdict
 from typing import Any
 
 from coord.engine.counters import Durations
-from coord.runtime.helper_main import Sender, serve
+from coord.runtime.helper_main import WorkerSender, serve
 from coord.runtime.metric_readers import MemberReader
 
 #: The counters known to protocol 1 and protocol 2 workers. Both kinds of worker fail on an unknown name.
@@ -35,7 +35,7 @@ def main(known: frozenset[str] = _COUNTERS_2) -> int:
         return asdict(reader.status()), {name: _encoded(getattr(counters, name)) for name in known}
 
     # Redirect stdout to stderr, so that printed output cannot corrupt the message stream.
-    sender = Sender(os.dup(1))
+    sender = WorkerSender(os.dup(1))
     os.dup2(2, 1)
     sender.send("loaded")
     return serve(0, sender, report_known)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
 from coord.system.paths import expand_path
-from coord.system.texts import printable
+from coord.system.strings import printable
 
 #: Arguments with these metavars are paths.
 _PATHS = ("FILE", "DIR")

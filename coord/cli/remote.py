@@ -21,7 +21,7 @@ from coord.options import Options
 from coord.remote.engine import Remote
 from coord.runtime.client import ClientBackend
 from coord.security.keys import Keys
-from coord.system.texts import split_list
+from coord.system.strings import split_list
 
 #: Seconds allowed for finding a member, and for finishing in-flight requests on exit.
 _START_SECONDS, _END_SECONDS = 10.0, 1.0

@@ -15,7 +15,7 @@ from coord.errors import ConfigurationError
 from coord.options import Options
 from coord.peer_list import DnsName
 from coord.system.paths import expand_path
-from coord.system.texts import decode_settings, split_list, unquote, variable
+from coord.system.strings import decode_settings, split_list, unquote, variable
 
 #: String settings and their help texts. The environment variables are COORD_NAME and so on.
 TEXTS = {

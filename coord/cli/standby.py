@@ -86,7 +86,7 @@ class _StandbyHost(Host):
         assert isinstance(member, _StandbyMember)
         with suppress(CoordError):  # the member has ended, which the base class handles
             while not member.serves_application():
-                member.outlast(_POLL_SECONDS)
+                member.wait_stopped(_POLL_SECONDS)
             with self._changing:
                 self.member = None
             member.stop(_STOP_SECONDS)

@@ -24,7 +24,7 @@ from coord.storage.records import (
 )
 from coord.storage.recovery import is_segment_name, read_log
 from coord.storage.snapshots import DamagedSnapshot, is_snapshot_name, read_meta, verify_content
-from coord.system.texts import printable
+from coord.system.strings import printable
 
 OK, DAMAGED, USAGE = 0, 1, 2
 #: A running member may delete a segment during a read, in which case the whole read is retried.

@@ -192,7 +192,7 @@ class _CommandHold:
     def serve(self, timeout: float | None) -> None:
         deadline = clock() + timeout if timeout is not None else float("inf")
         self._caller.await_session(min(deadline, clock() + _TRY_SECONDS))
-        self._loop.post(partial(self._loop.engine.requests.ask, request_of(self.hold)))
+        self._loop.post(partial(self._loop.engine.requests.acquire, request_of(self.hold)))
         try:
             if not self._acquire(deadline):
                 return

@@ -19,7 +19,7 @@ from coord.control.server import ControlServer
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError
 from coord.system.logs import Log
-from coord.system.threads import Event
+from coord.system.threads import ReentrantEvent
 from coord.transports.address import Address
 
 _log = Log("coord.host")
@@ -65,7 +65,7 @@ class Control:
         #: `_starting` is true once a thread was started to create the server.
         #: `_start_finished` is set when that thread finishes.
         self._starting = False
-        self._start_finished = Event()
+        self._start_finished = ReentrantEvent()
         if address is not None or directory is not None:
             # Open the socket inside a loop iteration, because a fork waits for the current iteration to finish.
             loop.post(self._open)
@@ -83,7 +83,7 @@ class Control:
                 self._loop.later(_RETRY_SECONDS, self._open)
             return
         self._loop.at_end.append(partial(self._close_listener, listener))
-        self._loop.chores.append(partial(self._rebind, listener))
+        self._loop.periodic_tasks.append(partial(self._rebind, listener))
         self._watch(listener)
 
     def _rebind(self, listener: Listener) -> None:

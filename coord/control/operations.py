@@ -29,7 +29,7 @@ from coord.errors import Conflict, Unavailable
 from coord.machine import commands
 from coord.machine.sessions import ENDING
 from coord.member.replica import Replica, member_of
-from coord.system.interpreter import breathe
+from coord.system.gil import yield_gil
 from coord.transactions.records import TransactionRecords, TransactionStatus
 from coord.transports.poller import wait_readable
 
@@ -345,7 +345,7 @@ def _snapshot(request: ControlRequest, linearizable: bool, timeout: float) -> No
         request.node.config.entry("coord", linearizable=True, timeout=timeout)
     description, cut = request.caller.running_loop().call(partial(snapshot_state, request.caller), timeout)
     request.send(description)
-    for chunk in cut.chunks(breathe):
+    for chunk in cut.chunks(yield_gil):
         request.send_pages(chunk, _BYTES_PER_ITEM)
 
 

@@ -12,7 +12,7 @@ from typing import cast
 from coord.api.coordinator import Coordinator
 from coord.calls.caller import Caller
 from coord.calls.status import Member, Status
-from coord.engine.view import LockFacts, Reader, View
+from coord.engine.view import ConfigReader, GroupView, LockFacts
 from coord.machine.state_machine import Machine
 from coord.member import queries
 from coord.options import Options
@@ -42,7 +42,7 @@ class StoredView:
 class _StoredCaller(Caller):
     def config_as_of(
         self, linearizable: bool, timeout: float | None, max_age: float | None = None, min_revision: int | None = None
-    ) -> Reader:
+    ) -> ConfigReader:
         if linearizable:
             self.running_loop()
         return cast(StoredView, self.view).machine.store
@@ -53,7 +53,7 @@ class StoredCoordinator(Coordinator):
 
     def __init__(self, identity: StoredIdentity, membership: Membership, machine: Machine) -> None:
         caller = _StoredCaller(identity.name, identity.group, Options(), self.status)
-        caller.view = cast(View, StoredView(machine))
+        caller.view = cast(GroupView, StoredView(machine))
         super().__init__(caller)
         self.identity, self.membership, self.machine = identity, membership, machine
 

@@ -80,7 +80,7 @@ class Context(Protocol):
         ...
 
     @property
-    def is_lone(self) -> bool:
+    def is_sole_voter(self) -> bool:
         """Whether this engine is a member that is the only voter in its group."""
         ...
 

@@ -16,7 +16,7 @@ from coord.raft.roles import CANDIDATE, LEADER
 from coord.wire.frame import REASONS as FRAME_REASONS
 
 #: The number of recent events to keep. Older events are discarded.
-NOTES_MAX = 64
+RECENT_MAX = 64
 #: Histogram bucket bounds in seconds (0.5 ms to 8.2 s), for disk, network and scheduling latencies.
 BOUNDS = tuple(0.0005 * 2**k for k in range(15))
 #: Histogram bucket bounds in seconds (1 ms to 17 minutes), for lock wait and hold times.
@@ -36,7 +36,7 @@ GRANTED, ENDED, LOST, SUCCEEDED, FAILED = "granted", "ended", "lost", "succeeded
 Event = tuple[str, str, float]
 
 
-class Note(NamedTuple):
+class NotableEvent(NamedTuple):
     """A notable event, such as a role change, a membership change or the first rejected frame."""
 
     #: Seconds, by the loop's clock.
@@ -106,7 +106,7 @@ class Counters:
     #: The number of times the disk was too full to append to the log.
     disk_full: int = 0
     #: The number of loop iterations, and the longest delay before an iteration started, in seconds.
-    turns: int = 0
+    iterations: int = 0
     loop_lag_max: float = 0.0
     #: The delay of each loop timer. Timers are late if the machine is busy or other threads hold the GIL.
     loop_lag: Durations = field(default_factory=Durations)
@@ -132,8 +132,8 @@ class Counters:
     registers: Mapping[str, int] = field(default_factory=dict)
     #: Functions called by elections that raised an exception.
     hook_errors: int = 0
-    #: Values as of the last scrape. Each scrape refreshes them: see `coord.member.figures`.
-    figures: Mapping[str, float] = field(default_factory=dict)
+    #: Values as of the last scrape. Each scrape refreshes them: see `coord.member.metric_values`.
+    metric_values: Mapping[str, float] = field(default_factory=dict)
     round_trips: Mapping[str, float] = field(default_factory=dict)
     #: Events for per-name metrics. `coord.metrics.by_name` replaces this queue with one that has capacity.
     events: deque[Event] = field(default_factory=lambda: deque(maxlen=0))
@@ -143,15 +143,15 @@ class Counters:
     listener: Callable[[bool], None] | None = None
     published: bool = False
     #: Newest last. Replaced, never changed in place, so a reader's tuple stays as it is.
-    recent: tuple[Note, ...] = ()
+    recent: tuple[NotableEvent, ...] = ()
     #: Whether the first leader that this member learns of counts as a change.
     first_leader_counts: bool = True
     _led: bool = False
     _last_leader: str | None = None
 
-    def note(self, at: float, kind: str, text: str) -> None:
+    def record_event(self, at: float, kind: str, text: str) -> None:
         """Record a notable event."""
-        self.recent = (*self.recent[1 - NOTES_MAX :], Note(at, kind, text))
+        self.recent = (*self.recent[1 - RECENT_MAX :], NotableEvent(at, kind, text))
 
     def dropped(self, reason: str) -> bool:
         """Count a rejected frame. Return True for the first rejection with this reason, so the caller can log it."""
@@ -210,7 +210,7 @@ class Counters:
         self.hook_errors += 1
         self.changed()
 
-    def late(self, seconds: float) -> None:
+    def record_lag(self, seconds: float) -> None:
         """Record that a loop timer fired `seconds` late."""
         self.loop_lag.add(seconds)
         self.loop_lag_max = max(self.loop_lag_max, seconds)
@@ -224,4 +224,4 @@ class Counters:
             self.leader_changes += self._last_leader is not None or self.first_leader_counts
         self._led = leads
         self._last_leader = leader or self._last_leader
-        self.note(at, "role", f"{role} in term {term}, leader {leader or 'unknown'}: {reason}")
+        self.record_event(at, "role", f"{role} in term {term}, leader {leader or 'unknown'}: {reason}")

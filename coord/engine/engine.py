@@ -6,7 +6,7 @@ from collections.abc import Sequence, Sized
 from typing import Protocol
 
 from coord.engine.context import Context
-from coord.engine.lock_requests import Requests
+from coord.engine.lock_requests import LockRequests
 from coord.engine.proposals import Proposal
 from coord.engine.reads import Read
 from coord.engine.session import OwnSession
@@ -21,7 +21,7 @@ class Engine(Context, Protocol):
     failure: CoordError | None
 
     @property
-    def requests(self) -> Requests: ...
+    def requests(self) -> LockRequests: ...
 
     @property
     def own(self) -> OwnSession: ...
@@ -35,7 +35,7 @@ class Engine(Context, Protocol):
         ...
 
     @property
-    def under_way(self) -> int:
+    def in_flight(self) -> int:
         """The number of in-flight operations that a local or remote caller is waiting for."""
         ...
 
@@ -44,7 +44,7 @@ class Engine(Context, Protocol):
         """The time until which local reads are linearizable without contacting the group."""
         ...
 
-    def turn(
+    def iterate(
         self,
         now: float,
         frames: Sequence[Arrival] = (),
@@ -86,9 +86,9 @@ class Engine(Context, Protocol):
         """Stop the engine permanently. Waiting callers get `error`, or OutcomeUnknown if their command was sent."""
         ...
 
-    def close(self, patience: float = 0.0) -> None:
+    def close(self, timeout: float = 0.0) -> None:
         """Release the resources that remain after `end`.
 
-        Spend up to `patience` seconds on work that speeds up the next start.
+        Spend up to `timeout` seconds on work that speeds up the next start.
         """
         ...

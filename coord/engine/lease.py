@@ -64,7 +64,7 @@ class Lease:
         """Return how many more seconds this session's locks are guaranteed to be valid, or 0 if they may be lost."""
         return 0.0 if self.ended else max(0.0, self.confirmed_at + self._length - now)
 
-    def stands(self, now: float) -> bool:
+    def is_valid(self, now: float) -> bool:
         return not self.ended and now < self.confirmed_at + self._length
 
     def lapsed(self, now: float) -> bool:

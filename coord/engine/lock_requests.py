@@ -39,7 +39,7 @@ Done = Callable[[Any], None]
 _NOT_HELD: replies.Reply = (replies.NOT_HELD,)
 
 
-class Request:
+class LockRequest:
     """The state of one acquire call. Its fields belong to the loop thread until `notify` is called.
 
     `claim` resolves the race between the loop, which takes it before calling `notify`, and the caller, which takes it
@@ -68,7 +68,7 @@ class Request:
         "shared",
         "slot",
         "state",
-        "told",
+        "notified",
         "token",
         "value",
         "wait",
@@ -85,8 +85,8 @@ class Request:
         delay: int = 0,
         reclaim: bool = False,
         value: bytes = b"",
-        notify: Callable[[Request], None],
-        lost: Callable[[Request, str], None],
+        notify: Callable[[LockRequest], None],
+        lost: Callable[[LockRequest, str], None],
     ) -> None:
         """Create a request with the arguments of `commands.acquire`. `delay` is in nanoseconds.
 
@@ -120,7 +120,7 @@ class Request:
         #: The lease of the hold itself, or None if the hold has no TTL.
         self.own_lease: HoldLease | None = None
         #: Whether the caller has been notified of the outcome.
-        self.told = False
+        self.notified = False
         #: When the caller made the request, and when it was notified of the grant.
         self.asked_at = self.granted_at = 0.0
         #: Called when the release is done.
@@ -152,7 +152,7 @@ class Request:
     def give_up(self) -> bool:
         """Stop waiting for the lock. Any thread may call this.
 
-        Return True if `notify` will not be called, in which case the caller must call `Requests.abandon`. Return False
+        Return True if `notify` will not be called, in which case the caller must call `LockRequests.abandon`. Return False
         if `notify` has been or is being called, in which case every field is set.
         """
         try:
@@ -162,7 +162,7 @@ class Request:
         return True
 
 
-class Requests:
+class LockRequests:
     """All lock requests of one member or client.
 
     Invariant: `_named` contains exactly the WAITING and HELD requests, keyed by (session, id). They all belong to the
@@ -172,10 +172,10 @@ class Requests:
     def __init__(self, context: Context) -> None:
         self._context = context
         #: All unfinished requests, in the order in which they were made.
-        self._live: dict[Request, None] = {}
-        self._named: dict[tuple[int, int], Request] = {}
+        self._live: dict[LockRequest, None] = {}
+        self._named: dict[tuple[int, int], LockRequest] = {}
         #: Commands waiting for space in the proposal queue: (request, maker, arguments, done).
-        self._backlog: deque[tuple[Request, Maker, tuple[Any, ...], Done]] = deque()
+        self._backlog: deque[tuple[LockRequest, Maker, tuple[Any, ...], Done]] = deque()
         #: Callbacks by lock name. They run on any change to the lock, including changes made by other sessions.
         self._observers: dict[str, list[Callable[[], object]]] = {}
         #: The error that stopped this member permanently, or None.
@@ -189,7 +189,7 @@ class Requests:
     @property
     def held(self) -> int:
         """The number of locks that callers currently hold. Any thread may read this."""
-        return sum(request.state == HELD and request.told for request in list(self._named.values()))
+        return sum(request.state == HELD and request.notified for request in list(self._named.values()))
 
     def snapshot(self, now: float) -> tuple[list[tuple[str, float, bool]], list[str]]:
         """Return the held locks as (name, grant time, whether the lease is valid), and the names of awaited locks.
@@ -198,9 +198,9 @@ class Requests:
         """
         holds, waiting = [], []
         for request in list(self._live):
-            if request.state == HELD and request.told:
+            if request.state == HELD and request.notified:
                 lease = request.lease
-                holds.append((request.name, request.granted_at, lease is not None and lease.stands(now)))
+                holds.append((request.name, request.granted_at, lease is not None and lease.is_valid(now)))
             elif request.wait and request.state not in (LEAVING, OVER):
                 waiting.append(request.name)
         return holds, waiting
@@ -208,7 +208,7 @@ class Requests:
     # ----------------------------------------------------------------------------------------------------------------
     # Caller operations. They run on the loop thread, through `Loop.post`.
 
-    def ask(self, request: Request) -> None:
+    def acquire(self, request: LockRequest) -> None:
         """Send the request to the group."""
         if request.state != NEW:
             return
@@ -218,9 +218,9 @@ class Requests:
         self._live[request] = None
         request.asked_at = self._context.now
         self._context.counters.changed()
-        self._acquire(request)
+        self._submit_acquire(request)
 
-    def abandon(self, request: Request) -> None:
+    def abandon(self, request: LockRequest) -> None:
         """Cancel the request, or release the lock if it was granted. This method is idempotent."""
         if request.state in (LEAVING, OVER):
             return
@@ -232,7 +232,7 @@ class Requests:
         else:
             self._cancel(request)
 
-    def release(self, request: Request, done: Done, successor: str = "") -> None:
+    def release(self, request: LockRequest, done: Done, successor: str = "") -> None:
         """Release the lock, and call `done` with the result.
 
         The result is (OK, ...), an exception, or (NOT_HELD,) if the session ended first. `successor` names the member
@@ -247,35 +247,35 @@ class Requests:
         arguments = (request.name, request.id, request.token, successor)
         self._submit(request, commands.release, arguments, partial(self._released, request))
 
-    def downgrade(self, request: Request, done: Done) -> None:
+    def downgrade(self, request: LockRequest, done: Done) -> None:
         """Downgrade an exclusive lock to a shared lock.
 
         `done` is called with (GRANTED, token, slot), (NOT_HELD,), or an exception.
         """
         self._while_held(request, commands.downgrade, (request.name, request.id, request.token), done)
 
-    def set_value(self, request: Request, value: bytes, done: Done) -> None:
+    def set_value(self, request: LockRequest, value: bytes, done: Done) -> None:
         """Replace the value stored with the held lock. `done` is called with (OK, ...), (NOT_HELD,) or an exception."""
         self._while_held(request, commands.set_value, (request.name, request.id, request.token, value), done)
 
-    def renew(self, request: Request, ttl: float, now: float, done: Done) -> None:
+    def renew(self, request: LockRequest, ttl: float, now: float, done: Done) -> None:
         """Set the held lock to expire `ttl` seconds from `now`. `done` is called with the reply or an exception."""
         lease = request.own_lease = request.own_lease or HoldLease(float("inf"), now, self._context.options)
         renewed = partial(self._renewed, request, lease, lease.send(ttl, now), done)
         self._while_held(request, commands.renew_hold, (request.name, request.id, int(ttl * NANOSECONDS)), renewed)
 
-    def _renewed(self, request: Request, lease: HoldLease, renewal: Renewal, done: Done, reply: Any) -> None:
+    def _renewed(self, request: LockRequest, lease: HoldLease, renewal: Renewal, done: Done, reply: Any) -> None:
         self.end_if_run_out(request, self._context.now)
         if not isinstance(reply, CoordError) and reply[0] != replies.NOT_HELD:
             lease.answered(renewal, reply[0] == replies.OK)
         done(reply)
 
-    def end_if_run_out(self, request: Request, now: float) -> None:
+    def end_if_run_out(self, request: LockRequest, now: float) -> None:
         """Mark the lock as lost if its TTL has expired. A renewal that is acknowledged later does not restore it."""
-        if request.state == HELD and request.told and now >= request.until:
+        if request.state == HELD and request.notified and now >= request.until:
             self._lose(request, TTL)
 
-    def _while_held(self, request: Request, maker: Maker, arguments: tuple[Any, ...], done: Done) -> None:
+    def _while_held(self, request: LockRequest, maker: Maker, arguments: tuple[Any, ...], done: Done) -> None:
         if request.state != HELD:
             done(_NOT_HELD if self._error is None else self._error)
         else:
@@ -337,7 +337,7 @@ class Requests:
         for request in list(self._live):
             if request.session != lease.session:
                 continue
-            if request.state == HELD and request.told:
+            if request.state == HELD and request.notified:
                 self._lose(request, lease.ended)
             elif request.state in (WAITING, HELD):
                 self._forget(request)
@@ -355,7 +355,7 @@ class Requests:
             lease = request.lease
             if request.state != HELD or lease is None:
                 continue
-            if not request.told:
+            if not request.notified:
                 self._tell_later(request)
             elif lease.ended:
                 # The leader reported that the session has ended. Do not wait for the log to confirm it.
@@ -365,7 +365,7 @@ class Requests:
         """Retry backlogged commands and pending grant notifications. Called once per heartbeat."""
         self._drain()
         for request in self._named.values():
-            if request.state == HELD and not request.told:
+            if request.state == HELD and not request.notified:
                 self._tell_later(request)
 
     def end(self, error: CoordError) -> None:
@@ -375,7 +375,7 @@ class Requests:
         """
         self._error = error
         for request in list(self._live):
-            if request.state == HELD and request.told:
+            if request.state == HELD and request.notified:
                 ended = request.lease.ended if request.lease is not None else ""
                 self._lose(request, ended or "stopped")
             elif request.state != LEAVING:
@@ -388,15 +388,15 @@ class Requests:
     # ----------------------------------------------------------------------------------------------------------------
     # Acquiring.
 
-    def _acquire(self, request: Request) -> None:
+    def _submit_acquire(self, request: LockRequest) -> None:
         request.state = ASKED
         self._submit(request, request.make, (), partial(self._answered, request))
 
-    def _ask_again(self, request: Request) -> None:
+    def _ask_again(self, request: LockRequest) -> None:
         if request.state == NEW and self._error is None:
-            self._acquire(request)
+            self._submit_acquire(request)
 
-    def _answered(self, request: Request, reply: Any) -> None:
+    def _answered(self, request: LockRequest, reply: Any) -> None:
         """Handle the reply to an acquire command.
 
         This runs while results are being delivered to callers, so the caller is notified immediately.
@@ -429,7 +429,7 @@ class Requests:
             self._over(request)
             self._refuse(request, refusal(request, reply))
 
-    def _look(self, request: Request, tell: Callable[[Request], None]) -> None:
+    def _look(self, request: LockRequest, tell: Callable[[LockRequest], None]) -> None:
         """Update a WAITING or HELD request from the lock table."""
         locks = self._context.machine.locks
         hold = locks.hold(request.session, request.id)
@@ -440,27 +440,27 @@ class Requests:
                 request.state = HELD
                 request.lease = self._context.lease
                 tell(request)
-        elif request.state == HELD and request.told:
+        elif request.state == HELD and request.notified:
             self._lose(request, TTL if self._context.now >= request.until else "gone")
         elif request.state == HELD or locks.waiting(request.session, request.id) is None:
             self._forget(request)
             self._context.defer(self._ask_again, request)
 
-    def _tell_later(self, request: Request) -> None:
+    def _tell_later(self, request: LockRequest) -> None:
         """Notify the caller at the end of the loop iteration, when it is known whether the lease is valid."""
         self._context.defer(self._tell, request)
 
-    def _tell(self, request: Request, renewed: bool = False) -> None:
+    def _tell(self, request: LockRequest, renewed: bool = False) -> None:
         """Notify the caller of the grant if the lease is valid.
 
         Otherwise, `lease_state` retries the notification when the lease becomes valid.
         """
-        if request.state != HELD or request.told or request.lease is None:
+        if request.state != HELD or request.notified or request.lease is None:
             return
         if self._in_present_session(request):
             # The session may have another lease than when it was granted.
             request.lease = self._context.lease
-        if request.lease.stands(self._context.now):
+        if request.lease.is_valid(self._context.now):
             own, now = request.own_lease, self._context.now
             if own is None or own.is_fresh(now) or (renewed and now < own.until):
                 self._announce(request, GRANTED)
@@ -468,21 +468,21 @@ class Requests:
                 # The TTL started at the grant, which may have happened at any time since the acquire was sent.
                 self.renew(request, own.ttl, now, partial(self._freshened, request))
 
-    def _freshened(self, request: Request, reply: Any) -> None:
+    def _freshened(self, request: LockRequest, reply: Any) -> None:
         if isinstance(reply, CoordError) or reply[0] == replies.NOT_HELD:
             return  # the request is resubmitted when the hold or its session ends
         if reply[0] == replies.OK:
             self._tell(request, renewed=True)
-        elif request.state == HELD and not request.told:
+        elif request.state == HELD and not request.notified:
             self._over(request)
             self._refuse(request, refusal(request, reply))
 
-    def _refuse(self, request: Request, error: CoordError) -> None:
+    def _refuse(self, request: LockRequest, error: CoordError) -> None:
         request.state = OVER
         request.error = error
         self._announce(request, REFUSED)
 
-    def _announce(self, request: Request, outcome: str) -> None:
+    def _announce(self, request: LockRequest, outcome: str) -> None:
         """Notify the caller of the outcome, unless the caller has stopped waiting.
 
         A caller that has stopped waiting cleans up by calling `abandon`.
@@ -490,7 +490,7 @@ class Requests:
         request.outcome = outcome
         if request.give_up():
             request.granted_at = self._context.now
-            request.told = True
+            request.notified = True
             if outcome == GRANTED:
                 self._context.counters.lock_granted(request.name, request.granted_at - request.asked_at)
             request.notify(request)
@@ -498,16 +498,16 @@ class Requests:
     # ----------------------------------------------------------------------------------------------------------------
     # Ending a request.
 
-    def _withdrawn(self, request: Request) -> bool:
+    def _withdrawn(self, request: LockRequest) -> bool:
         """Stop waiting for the acquire command's reply. Return True if the command was never sent and never will be."""
         proposal = self._context.numbering.end(request.id)
         return proposal is not None and proposal.give_up()
 
-    def _cancel(self, request: Request) -> None:
+    def _cancel(self, request: LockRequest) -> None:
         self._leave(request)
         self._submit(request, commands.cancel, (request.name, request.id), partial(self._cancelled, request))
 
-    def _cancelled(self, request: Request, reply: Any) -> None:
+    def _cancelled(self, request: LockRequest, reply: Any) -> None:
         if request.state == OVER:
             return
         if isinstance(reply, OutcomeUnknown) and self._error is None and self._in_present_session(request):
@@ -517,7 +517,7 @@ class Requests:
         if done is not None:
             done(reply)
 
-    def _released(self, request: Request, reply: Any) -> None:
+    def _released(self, request: LockRequest, reply: Any) -> None:
         if request.state == OVER:
             return
         locks = self._context.machine.locks
@@ -532,10 +532,10 @@ class Requests:
             # Wake the next holder first if it is in this process, because the lock is idle until that holder runs.
             self._context.defer(done, reply)
 
-    def _note_end(self, request: Request) -> None:
+    def _note_end(self, request: LockRequest) -> None:
         self._context.counters.hold_ended(request.name, self._context.now - request.granted_at)
 
-    def _lose(self, request: Request, reason: str) -> None:
+    def _lose(self, request: LockRequest, reason: str) -> None:
         self._note_end(request)
         self._context.counters.lock_lost(request.name, reason)
         if reason == LAPSED:
@@ -549,13 +549,13 @@ class Requests:
             self._over(request)
         request.lost(request, reason)
 
-    def _leave(self, request: Request) -> None:
+    def _leave(self, request: LockRequest) -> None:
         """Mark the request as being released or cancelled. Later changes in the lock table are ignored."""
         request.state = LEAVING
         self._context.counters.changed()
         self._named.pop((request.session, request.id), None)
 
-    def _forget(self, request: Request) -> None:
+    def _forget(self, request: LockRequest) -> None:
         """Reset the request so that it can be resubmitted in another session."""
         self._named.pop((request.session, request.id), None)
         request.state = NEW
@@ -565,7 +565,7 @@ class Requests:
         if request.own_lease is not None:
             request.own_lease.unanswered.clear()
 
-    def _over(self, request: Request) -> Done | None:
+    def _over(self, request: LockRequest) -> Done | None:
         """Finish the request, and return the callback that is waiting for its release, if any."""
         self._named.pop((request.session, request.id), None)
         self._live.pop(request, None)
@@ -577,10 +577,10 @@ class Requests:
     # ----------------------------------------------------------------------------------------------------------------
     # Commands.
 
-    def _in_present_session(self, request: Request) -> bool:
+    def _in_present_session(self, request: LockRequest) -> bool:
         return request.session == self._context.lease.session
 
-    def _submit(self, request: Request, maker: Maker, arguments: tuple[Any, ...], done: Done) -> None:
+    def _submit(self, request: LockRequest, maker: Maker, arguments: tuple[Any, ...], done: Done) -> None:
         """Submit a command, preserving order. If the proposal queue is full, add the command to the backlog."""
         if self._backlog or not self._context.submit(maker, arguments, done):
             self._backlog.append((request, maker, arguments, done))
@@ -596,7 +596,7 @@ class Requests:
             backlog.popleft()
 
 
-def refusal(request: Request, reply: replies.Reply) -> CoordError:
+def refusal(request: LockRequest, reply: replies.Reply) -> CoordError:
     """Return the exception to raise when the group rejects a lock request."""
     status, name = reply[0], request.name
     if status == replies.PERMITS_DIFFER:

@@ -31,18 +31,18 @@ from coord.engine.shared_thread import Guest, Turns, share
 from coord.errors import ClosedError, CoordError, Unavailable
 from coord.system import logs
 from coord.system.clock import clock
-from coord.system.forks import Guard
+from coord.system.forks import ForkGuard
+from coord.system.gil import FEW_WAITERS, lower_switch_interval, restore_switch_interval
 from coord.system.green_threads import refuse_eventlet
-from coord.system.interpreter import FEW, hurry, relax
 from coord.system.threads import (
     Bell,
     Dispatcher,
-    Event,
     LoopFuture,
+    ReentrantEvent,
     Waiter,
     WaitFor,
     awaited,
-    fresh,
+    copy_error,
     is_awaited,
     start_thread,
     wait_for,
@@ -57,7 +57,7 @@ _FRAMES_PER_TURN = 256
 #: The loop runs at least this often, even when idle. A member detects that its thread is starved by measuring timer
 #: delays, and a follower that is in contact with its leader has no other timers.
 _BEAT_SECONDS = 0.25
-#: The minimum interval between two runs of `Loop.chores`, in seconds.
+#: The minimum interval between two runs of `Loop.periodic_tasks`, in seconds.
 _CHORES_SECONDS = 0.9
 #: The maximum time that `stop` waits for pending log records to reach the handlers.
 _FLUSH_SECONDS = 0.5
@@ -94,7 +94,7 @@ class Loop:
         self._beat, self._next_beat = beat, float("inf")
         self._build: Callable[[Loop, random.Random], Engine] | None = build
         #: Keeps an object alive for as long as the thread runs, even if it has no other references.
-        self.keeps: object = None
+        self.keep_alive: object = None
         self._engine: Engine | None = None
         self._proposals: deque[Proposal] = deque()
         self._reads: deque[Read] = deque()
@@ -105,14 +105,14 @@ class Loop:
         self._timer_numbers = itertools.count()
         self._executors: list[Dispatcher] = []
         #: Called on the loop thread about once a second, without causing an extra wake-up.
-        self.chores: list[Callable[[], None]] = []
+        self.periodic_tasks: list[Callable[[], None]] = []
         self._chores_due = -math.inf
         #: Called once on the loop's thread when it ends, or in a forked child.
         self.at_end: list[Callable[[], None]] = []
-        self._ready = Event()
-        self._ended = Event()
+        self._ready = ReentrantEvent()
+        self._ended = ReentrantEvent()
         #: Set when the thread has ended, or when `stop` has given up waiting for it.
-        self._gone = Event()
+        self._gone = ReentrantEvent()
         self._problem: BaseException | None = None
         self._stop_deadline: float | None = None
         #: More frames may be waiting than one loop iteration can receive.
@@ -124,7 +124,7 @@ class Loop:
         self._workers: set[threading.Thread] = set()
         self._sweeping = threading.RLock()
         #: Held while the thread works. A fork waits for it, since the thread's locks would stay locked in the child.
-        self._still = Guard()
+        self._fork_guard = ForkGuard()
         self._thread = threading.Thread(target=self._run, name=f"coord-{name}", daemon=True)
         #: `_shares`: the loop runs on the shared client thread, which outlives it. `_left`: its last iteration has run.
         self._shares = self._left = False
@@ -152,7 +152,7 @@ class Loop:
         return Waiter()
 
     def event(self) -> threading.Event:
-        return Event()
+        return ReentrantEvent()
 
     def future(self) -> LoopFuture:
         return LoopFuture(self.dispatcher)
@@ -194,7 +194,7 @@ class Loop:
         """Raise an error if this member or client has stopped. The error gives the reason."""
         engine = self._engine
         if engine is not None and engine.failure is not None:
-            raise fresh(engine.failure)
+            raise copy_error(engine.failure)
         if self._closed or engine is None:
             raise ClosedError(f"member {self.name!r} has been stopped. Start a new one.")
 
@@ -215,12 +215,12 @@ class Loop:
         maker: Maker,
         arguments: tuple[Any, ...],
         done: Callable[[Any], None],
-        patience: float,
+        timeout: float,
         expires_at: float = float("inf"),
     ) -> Proposal | None:
-        """Queue a command. Return None if the queue is still full after `patience` seconds. See `Proposal` for `done`
+        """Queue a command. Return None if the queue is still full after `timeout` seconds. See `Proposal` for `done`
         and `expires_at`."""
-        proposal = self.begin(maker, arguments, done, patience, expires_at)
+        proposal = self.begin(maker, arguments, done, timeout, expires_at)
         if proposal is not None:
             self._proposals.append(proposal)
             self._wake()
@@ -231,7 +231,7 @@ class Loop:
         maker: Maker,
         arguments: tuple[Any, ...],
         done: Callable[[Any], None],
-        patience: float,
+        timeout: float,
         expires_at: float = float("inf"),
     ) -> Proposal | None:
         """Create a proposal without queuing it. The caller must then send, end or abandon the proposal."""
@@ -248,7 +248,7 @@ class Loop:
                 done,
                 most=options.max_pending,
                 max_bytes=options.max_batch_bytes,
-                patience=patience,
+                timeout=timeout,
                 expires_at=expires_at,
             )
         finally:
@@ -264,7 +264,7 @@ class Loop:
         """Wake the thread to process queued work. If the thread has ended, fail that work instead."""
         # In a forked child, no thread would restore the switch interval.
         if not self._many and not self._closed:
-            hurry(self)
+            lower_switch_interval(self)
         self.transport.wake()
         if self._ended.is_set():
             self._sweep()
@@ -319,7 +319,7 @@ class Loop:
         if not waiter.wait(seconds):
             self.post(partial(self._conditions.discard, entry))
         if isinstance(waiter.answer, CoordError):
-            raise fresh(waiter.answer)
+            raise copy_error(waiter.answer)
         return waiter.answer
 
     def post(self, function: Callable[[], None]) -> None:
@@ -382,7 +382,7 @@ class Loop:
         asyncio = sys.modules.get("asyncio")
         return asyncio is not None and asyncio._get_running_loop() is not None
 
-    def outlast(self, timeout: float | None = None) -> bool:
+    def wait_stopped(self, timeout: float | None = None) -> bool:
         """Block until the thread has ended or `stop` has abandoned it.
 
         A `timeout` of None waits forever. Afterwards, `check` raises an error that gives the reason for the stop.
@@ -451,7 +451,7 @@ class Loop:
         try:
             transport.poll((yield 0.0))
             while self._stop_deadline is None and engine.failure is None:
-                if (seconds := self._turn()) is not None:
+                if (seconds := self._iterate()) is not None:
                     transport.poll((yield seconds))
             if engine.failure is None:
                 for seconds in self._leave():
@@ -476,9 +476,9 @@ class Loop:
         self._engine.counters.transport_dropped = self.transport.dropped()
         self.started_at = time.time()
         self._next_beat = clock() + self._beat
-        self._turn()
+        self._iterate()
 
-    def _turn(self) -> float | None:
+    def _iterate(self) -> float | None:
         """Run one engine iteration. Return the maximum seconds to sleep, or None to continue without polling."""
         engine, began = self._engine, clock()
         assert engine is not None
@@ -488,8 +488,8 @@ class Loop:
             self._note_lag(began - min(self._due, self._next_beat))
         self._next_beat = beat = began + self._beat
         if not self._many:
-            hurry(self)
-        with self._still.lock:
+            lower_switch_interval(self)
+        with self._fork_guard.lock:
             due = self._work()
         now = clock()
         self._worked = worked = now - began
@@ -498,10 +498,10 @@ class Loop:
             self._due = math.inf
             # Poll even under heavy load, to handle connection events and to let other clients on this thread run.
             return 0.0 if self._flooded or self._shares else None
-        under_way = engine.under_way
-        self._many = under_way > FEW
-        if self._many or not under_way:
-            relax(self)
+        in_flight = engine.in_flight
+        self._many = in_flight > FEW_WAITERS
+        if self._many or not in_flight:
+            restore_switch_interval(self)
         if due > beat:
             due = beat
         self._due = due if due > now else now
@@ -509,7 +509,7 @@ class Loop:
 
     def _note_lag(self, lag: float) -> None:
         self.lag = lag
-        self.engine.counters.late(lag)
+        self.engine.counters.record_lag(lag)
         if lag > _LATE_SECONDS:
             cause = "the application holds the GIL or the CPU is overloaded"
             if self._worked > lag / 2:
@@ -520,7 +520,7 @@ class Loop:
         self._chores_due = now + _CHORES_SECONDS
         for executor in (self.dispatcher, *self._executors):
             executor.go_on()  # an earlier attempt to start its thread may have failed
-        for chore in self.chores:
+        for chore in self.periodic_tasks:
             chore()
 
     def _work(self) -> float | None:
@@ -529,7 +529,7 @@ class Loop:
         assert engine is not None
         while self._calls:
             count = len(self._calls)
-            # Calls and timers run before `engine.turn`, and must not see the time at which the thread went to sleep.
+            # Calls and timers run before `engine.iterate`, and must not see the time at which the thread went to sleep.
             engine.now = clock()
             # If a thread began a write and then posted a call, the write goes before what the call submits.
             if self._proposals:
@@ -546,7 +546,7 @@ class Loop:
         proposals = _drain(self._proposals) if self._proposals else ()
         reads = _drain(self._reads) if self._reads else ()
         now = clock()
-        due = engine.turn(now, frames, transport.events(), proposals, reads)
+        due = engine.iterate(now, frames, transport.events(), proposals, reads)
         if now >= self._chores_due:
             self._do_chores(now)
         if self._conditions.awaited:
@@ -560,7 +560,7 @@ class Loop:
         """End the session and transfer leadership, within the stop timeout. Yield the seconds to sleep."""
         engine = self.engine
         # Process the requests that callers made before the stop first.
-        self._turn()
+        self._iterate()
         yield 0.0
         if self._end_session:
             yield from self._turn_until(lambda: not engine.close_session())
@@ -571,22 +571,22 @@ class Loop:
         """Run loop iterations until `over()` is true, the stop timeout expires, or the group appears unavailable."""
         assert self._stop_deadline is not None
         while not over() and self.engine.may_decide() and self.clock() < self._stop_deadline:
-            seconds = self._turn()
+            seconds = self._iterate()
             if not over():
                 yield min(seconds or 0.0, _LEAVING_SECONDS)
 
     def _let_go(self) -> None:
         self._closed = True
-        engine, patience = self._engine, 0.0
+        engine, timeout = self._engine, 0.0
         if engine is not None:
             if engine.failure is None and self._stop_deadline is not None:
-                patience = self._stop_deadline - self.clock()
+                timeout = self._stop_deadline - self.clock()
             logs.clean_up(_log, partial(engine.end, ClosedError(f"member {self.name!r} has been stopped")))
         # From here on, posted functions run on the caller's thread.
         self._ended.set()
         for worker in list(self._workers):
             worker.join(2.0)
-        close_engine = [partial(engine.close, patience)] if engine is not None else []
+        close_engine = [partial(engine.close, timeout)] if engine is not None else []
         executors = [executor.close for executor in (self.dispatcher, *self._executors)]
         logs.clean_up(_log, self._sweep, *self.at_end, self.transport.close, *close_engine, *executors)
         self._gone.set()
@@ -607,7 +607,7 @@ class Loop:
             while self._calls:
                 self._calls.popleft()()
             self._conditions.end(error)
-        relax(self)
+        restore_switch_interval(self)
 
 
 def _raise(error: Exception) -> None:

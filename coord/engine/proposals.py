@@ -146,16 +146,16 @@ class Numbering:
         *,
         most: int,
         max_bytes: int,
-        patience: float,
+        timeout: float,
         expires_at: float,
     ) -> Proposal | None:
         """Create and encode a proposal. Any thread may call this.
 
-        If `most` proposals are open or the session's window is full, wait up to `patience` seconds for space, then
+        If `most` proposals are open or the session's window is full, wait up to `timeout` seconds for space, then
         return None. Raise QuotaExceeded if the entry exceeds `max_bytes`. If no proposal is returned and `lags` is
         true, the caller must schedule `advance` on the loop thread.
         """
-        deadline = clock() + patience
+        deadline = clock() + timeout
         is_full = len(self._open) >= most or self._drawn - self._low_water >= WINDOW
         if is_full and not self._wait_until(partial(self._has_room, most), deadline):
             return None

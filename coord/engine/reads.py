@@ -54,7 +54,7 @@ class Reads:
     def add(self, reads: Sequence[Read]) -> None:
         self.gathered += reads
 
-    def ask(self, now: float) -> int | None:
+    def start_request(self, now: float) -> int | None:
         """Start a ReadIndex request for all queued reads, and return its number. Return None if there are no reads, or
         if the last request was refused too recently."""
         if not self.gathered or now < self._not_before:

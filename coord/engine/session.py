@@ -316,7 +316,7 @@ class OwnSession:
 
     # -- watchers of the state
 
-    def tell(self) -> None:
+    def notify_watchers(self) -> None:
         """Notify the watchers if the state has changed."""
         self._tell(self.lease, self.lease.state(self._context.now))
 

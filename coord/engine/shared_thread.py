@@ -129,7 +129,7 @@ class _Shared:
         guest.ended(last)
         return False
 
-    def _let_go_in_child(self) -> None:
+    def _release_in_child(self) -> None:
         _shared.clear()
         if self.poller is not None:
             self.poller.abandon()
@@ -149,7 +149,7 @@ def share(guest: Guest) -> bool:
         return False
     shared = _shared.setdefault(os.getpid(), _Shared())
     try:
-        forks.mind(shared)
+        forks.register(shared)
         with forks.postponed():
             poller = shared.admit(guest)
     except OSError:

@@ -28,7 +28,7 @@ Later = Callable[[float], Answered | None]
 LeaderRow = tuple[str, int, bytes, int]
 
 
-class Reader(Protocol):
+class ConfigReader(Protocol):
     """Thread-safe read access to the config map. `ConfigStore` implements it."""
 
     @property
@@ -81,7 +81,7 @@ class LockFacts(NamedTuple):
         return {slot: (end - self.time) / NANOSECONDS for slot, end in ends.items() if end > self.time}
 
 
-class Sighting(NamedTuple):
+class LeaderInfo(NamedTuple):
     """The leader of an election, according to the replicated state."""
 
     name: str
@@ -92,19 +92,19 @@ class Sighting(NamedTuple):
     since: float
 
 
-def sighting_of(row: LeaderRow | None) -> Sighting | None:
+def leader_info_of(row: LeaderRow | None) -> LeaderInfo | None:
     """Decode a member's response to a query for an election's leader."""
     if row is None:
         return None
     owner, token, value, since = row
-    return Sighting(shown(owner), token, value, since / NANOSECONDS)
+    return LeaderInfo(shown(owner), token, value, since / NANOSECONDS)
 
 
-class Following(Protocol):
+class PrefixCopy(Protocol):
     """A continuously updated copy of the keys under one prefix. Use it only on the loop thread."""
 
     @property
-    def store(self) -> Reader | None:
+    def store(self) -> ConfigReader | None:
         """The local copy of the keys, or None until the initial load is complete."""
         ...
 
@@ -117,17 +117,17 @@ class Following(Protocol):
         ...
 
 
-class View(Protocol):
+class GroupView(Protocol):
     """A coordinator's view of its group."""
 
     @property
-    def config(self) -> Reader:
+    def config(self) -> ConfigReader:
         """The reader for plain reads, which are monotonic and include this coordinator's own writes."""
         ...
 
     def config_as_of(
         self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
-    ) -> Reader:
+    ) -> ConfigReader:
         """Return a reader with the consistency requested from `ConfigMap.get`. The arguments are already validated."""
         ...
 
@@ -160,7 +160,7 @@ class View(Protocol):
         """Stop sending changes to `watch`. This is idempotent and never blocks."""
         ...
 
-    def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> Following:
+    def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
         """Maintain a local copy of the keys with `prefix`. This method and its callbacks run on the loop thread.
 
         `changed` is called when the copy is complete and after each change, but never while a state update is partly
@@ -178,12 +178,12 @@ class View(Protocol):
         """Return the name and state of each lock in `names`. `timeout` applies to the whole call."""
         ...
 
-    def sighting(self, name: str) -> Sighting | None:
+    def leader_info(self, name: str) -> LeaderInfo | None:
         """Return the leader of the election whose lock is `name`, or None."""
         ...
 
     def observe(
-        self, name: str, news: Callable[[Sighting | None], None], ended: Callable[[CoordError], None]
+        self, name: str, news: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:
         """Observe an election, and return an idempotent function that cancels the observation.
 
@@ -193,7 +193,7 @@ class View(Protocol):
         """
         ...
 
-    def stands(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
+    def is_held(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
         """Return whether the lock grant identified by `hold` is still valid in the group."""
         ...
 
@@ -262,8 +262,8 @@ class HoldName(NamedTuple):
     shared: bool
 
 
-def late(unsent: bool, seconds: float, why: str, leader: str | None) -> CoordError:
-    """Return the timeout error for `View.no_answer`, for cases in which a retry may succeed."""
+def timeout_error(unsent: bool, seconds: float, why: str, leader: str | None) -> CoordError:
+    """Return the timeout error for `GroupView.no_answer`, for cases in which a retry may succeed."""
     # Transactions drop the advice after the first "; ", because it does not apply to them.
     if unsent:
         return Unavailable(

@@ -11,7 +11,7 @@ from coord.api.coordinator import Coordinator
 from coord.calls.config_writes import Entry, check_prefix
 from coord.calls.status import Status
 from coord.engine.loop import Loop
-from coord.engine.view import View
+from coord.engine.view import GroupView
 from coord.errors import Unsupported
 from coord.etcd import kv
 from coord.etcd.address import parse
@@ -99,10 +99,10 @@ class EtcdBackend(ClientBackend):
 
         return Loop(self._caller.name, cast(Transport, wakeups), build, beat=self._options.keepalive)
 
-    def _make_view(self, loop: Loop) -> View:
+    def _make_view(self, loop: Loop) -> GroupView:
         return EtcdView(self._caller, loop, self._gateway, self._layout)
 
-    def _await_home(self, loop: Loop, deadline: float) -> bool:
+    def _await_attached(self, loop: Loop, deadline: float) -> bool:
         return bool(loop.when(lambda: loop.engine.own.is_open or None, deadline))
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Generic, TypeVar
 
 from coord.system.logs import Log
-from coord.system.texts import decode
+from coord.system.strings import decode
 
 _log = Log("coord.net")
 

@@ -13,13 +13,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from coord.engine.base import EngineBase
 from coord.engine.counters import Counters
-from coord.engine.lock_requests import Requests
+from coord.engine.lock_requests import LockRequests
 from coord.engine.loop import Loop
 from coord.engine.proposals import Numbering, Proposal
 from coord.engine.reads import Read
 from coord.engine.session import OwnSession
-from coord.engine.turn import Turn
 from coord.errors import CoordError, OutcomeUnknown, Unavailable, Unsupported
 from coord.etcd import config, kv
 from coord.etcd.feed import Changed, WatchFeed
@@ -77,14 +77,14 @@ class _WriteQueue(deque[Proposal]):
         self.append(proposal)
 
 
-class EtcdEngine(Turn):
+class EtcdEngine(EngineBase):
     """Implements `coord.engine.engine.Engine` for etcd. The session is replaced only while the writer thread is idle,
     which guarantees that no pending command has taken effect."""
 
     #: Every read goes to etcd, and is therefore linearizable.
     reads_until = math.inf
     can_send = True
-    is_lone = False
+    is_sole_voter = False
 
     def __init__(
         self, loop: Loop, gateway: Gateway, poller: Poller, layout: Layout, options: Options, owner: str
@@ -97,7 +97,7 @@ class EtcdEngine(Turn):
         self.machine = SessionState()
         self.numbering = Numbering(new_lease(SESSION))
         self.own = OwnSession(self, _SessionIds(), alone=False)
-        self.requests = Requests(self)
+        self.requests = LockRequests(self)
         #: The start time of the latest request that confirmed that etcd has a leader.
         self.leader_confirmed_at = -math.inf
         self._answers = []
@@ -123,10 +123,10 @@ class EtcdEngine(Turn):
         return Identity(self._owner, 1, self.layout.fingerprint, self.gateway.cluster_id)
 
     @property
-    def under_way(self) -> int:
+    def in_flight(self) -> int:
         return self.unanswered if self.may_decide() else 0
 
-    def turn(
+    def iterate(
         self,
         now: float,
         frames: Sequence[Arrival] = (),
@@ -135,17 +135,17 @@ class EtcdEngine(Turn):
         reads: Sequence[Read] = (),
     ) -> float:
         self.now = now
-        self.counters.turns += 1
+        self.counters.iterations += 1
         self.enqueue(proposals)
         self.own.give_up_if_lapsed()
-        self.own.tell()
+        self.own.notify_watchers()
         if self._session.over and not self._writer.busy:
             self.machine.ended()
             self.own.applied()
         if now >= self._housekeeping_due:
             self._housekeep()
         self.own.when_due()
-        self.own.tell()
+        self.own.notify_watchers()
         self._answer()
         if not self._writer.busy:
             self._write_next()
@@ -182,7 +182,7 @@ class EtcdEngine(Turn):
         self.own.stop(error)
         self.feeds.end(error)
 
-    def close(self, patience: float = 0.0) -> None:
+    def close(self, timeout: float = 0.0) -> None:
         self._workers.join(self._loop.clock() + _JOIN_SECONDS)
 
     # -- watches

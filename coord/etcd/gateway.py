@@ -39,7 +39,7 @@ from coord.etcd.login import Login, LoginPending
 from coord.etcd.retry import ConflictRetries, backoff
 from coord.etcd.stream import Stream
 from coord.system.clock import clock
-from coord.system.threads import Event
+from coord.system.threads import ReentrantEvent
 
 Json = dict[str, Any]
 
@@ -135,7 +135,7 @@ class Gateway:
         #: Each connection's socket, once connected. A connection drops its own reference after "Connection: close".
         self._open: dict[HTTPConnection, socket.socket | None] = {}
         self._streams: set[HTTPConnection] = set()
-        self._closed = Event()
+        self._closed = ReentrantEvent()
 
     @property
     def server(self) -> str:

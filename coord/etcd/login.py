@@ -16,7 +16,7 @@ from coord.etcd.address import EtcdAddress
 from coord.etcd.retry import backoff
 from coord.system.clock import clock
 from coord.system.logs import Log
-from coord.system.threads import Event, awaited, fresh, is_awaited, start_thread
+from coord.system.threads import ReentrantEvent, awaited, copy_error, is_awaited, start_thread
 
 _log = Log("coord.net")
 
@@ -35,7 +35,7 @@ class LoginPending(Exception):
 
 @dataclass(slots=True)
 class _LoginAttempt:
-    done: Event = field(default_factory=Event)
+    done: ReentrantEvent = field(default_factory=ReentrantEvent)
     #: The fatal error, if there was one.
     error: CoordError | None = None
 
@@ -78,7 +78,7 @@ class Login:
         if self.token is None and (attempt := self._begin()) is not None:
             attempt.done.wait(max(0.0, min(deadline - clock(), threading.TIMEOUT_MAX)))
             if attempt.error is not None:
-                raise fresh(attempt.error)
+                raise copy_error(attempt.error)
         return self.token
 
     def _begin(self) -> _LoginAttempt | None:

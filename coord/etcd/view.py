@@ -17,7 +17,7 @@ from coord.calls.caller import Caller, Feature
 from coord.calls.config_writes import Entry, entry_of
 from coord.calls.remote_view import is_possible
 from coord.engine.loop import Loop
-from coord.engine.view import Following, HoldName, LockFacts, Reader, Sighting, late
+from coord.engine.view import ConfigReader, HoldName, LeaderInfo, LockFacts, PrefixCopy, timeout_error
 from coord.engine.watches import Watch
 from coord.errors import CoordError, Unavailable, Unsupported
 from coord.etcd import kv
@@ -27,10 +27,16 @@ from coord.etcd.gateway import Gateway, Json
 from coord.etcd.layout import Layout, from_etcd, record_of, session_of
 from coord.etcd.lock_state import EXCLUSIVE, TAKEN, ClaimKey, LockClaim, LockState
 from coord.machine.cluster_clock import NANOSECONDS
-from coord.machine.lock_table import Delay, HoldRecord, Waiting
-from coord.machine.records import DELETE, PUT, KeyChange, KeyRecord
-from coord.remote.subscriptions import Mirror, WatchSink
-from coord.system.threads import fresh
+from coord.machine.lock_table import Delay
+from coord.machine.lock_table import HoldRecord
+from coord.machine.lock_table import Waiting
+from coord.machine.records import DELETE
+from coord.machine.records import KeyChange
+from coord.machine.records import KeyRecord
+from coord.machine.records import PUT
+from coord.remote.subscriptions import KeyMirror
+from coord.remote.subscriptions import WatchSink
+from coord.system.threads import copy_error
 from coord.wire.owner_names import shown
 
 #: Maximum seconds between polls while waiting for etcd to reach a revision.
@@ -68,7 +74,7 @@ class EtcdView:
     def __init__(self, caller: Caller, loop: Loop, gateway: Gateway, layout: Layout) -> None:
         self._caller, self._loop = caller, loop
         self.gateway, self.layout = gateway, layout
-        self.config: Reader = EtcdReader(self, None, 0)
+        self.config: ConfigReader = EtcdReader(self, None, 0)
         self._feeds: WeakKeyDictionary[Watch, WatchFeed] = WeakKeyDictionary()
 
     @property
@@ -101,7 +107,7 @@ class EtcdView:
 
     def config_as_of(
         self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
-    ) -> Reader:
+    ) -> ConfigReader:
         return EtcdReader(self, timeout, min_revision or 0)
 
     def age(self) -> float:
@@ -145,14 +151,14 @@ class EtcdView:
         if not waiter.wait(self._caller.default_timeout):
             raise self._caller.no_answer(True, None)
         if isinstance(waiter.answer, CoordError):
-            raise fresh(waiter.answer)
+            raise copy_error(waiter.answer)
 
     def unwatch(self, watch: Watch) -> None:
         feed = self._feeds.pop(watch, None)
         if feed is not None:
             feed.close()
 
-    def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> Following:
+    def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
         return _PrefixMirror(self.engine, prefix, changed, ended)
 
     # -- locks
@@ -179,16 +185,16 @@ class EtcdView:
         loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
         return [(name, self.lock(name, max(0.0, deadline - loop.clock()))) for name in names]
 
-    def sighting(self, name: str) -> Sighting | None:
+    def leader_info(self, name: str) -> LeaderInfo | None:
         with self.reading(None) as deadline:
             return _sighting(self._lock(name, EXCLUSIVE, deadline))
 
     def observe(
-        self, name: str, news: Callable[[Sighting | None], None], ended: Callable[[CoordError], None]
+        self, name: str, news: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:
         return self.engine.follow_lock(name, EXCLUSIVE, lambda state: news(_sighting(state)), ended).close
 
-    def stands(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
+    def is_held(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
         if not is_possible(hold.name) or hold.cluster != self.engine.identity.cluster_id:
             return False
         with self.reading(timeout) as deadline:
@@ -214,11 +220,11 @@ class EtcdView:
         return False
 
     def no_answer(self, unsent: bool, seconds: float) -> CoordError:
-        return late(unsent, seconds, self.gateway.report(), None)
+        return timeout_error(unsent, seconds, self.gateway.report(), None)
 
 
 class EtcdReader:
-    """Implements `coord.engine.view.Reader`."""
+    """Implements `coord.engine.view.ConfigReader`."""
 
     def __init__(self, view: EtcdView, timeout: float | None, min_revision: int) -> None:
         self._view, self._gateway, self._layout = view, view.gateway, view.layout
@@ -276,7 +282,7 @@ class EtcdReader:
             return kv.scan(self._gateway, {**kv.under(self._layout.key(prefix)), "keys_only": keys_only}, deadline)
 
 
-class _PrefixMirror(Mirror):
+class _PrefixMirror(KeyMirror):
     """A local copy of the keys that a recipe watches. Runs on the loop thread."""
 
     def __init__(
@@ -319,8 +325,8 @@ def _waiting(name: str, found: ClaimKey) -> Waiting:
     return Waiting(name, claim.session, claim.request, claim.owner, claim.shared, claim.priority, *rest)
 
 
-def _sighting(state: LockState) -> Sighting | None:
+def _sighting(state: LockState) -> LeaderInfo | None:
     for found in state.holders.values():
         since = max(0.0, (time.time_ns() - found.claim.since) / NANOSECONDS)
-        return Sighting(shown(found.claim.owner), found.token, _published(found.claim), since)
+        return LeaderInfo(shown(found.claim.owner), found.token, _published(found.claim), since)
     return None

@@ -12,7 +12,7 @@ from coord.fencing.memory import MemoryStore
 from coord.fencing.sql import SCHEMA, SqlStore, TokenTable, check_table_name
 from coord.fencing.sqlite import TIMEOUT, SqliteConnectionStore, SqliteFileStore
 from coord.fencing.store import TokenStore, reject_stale
-from coord.system.texts import plain
+from coord.system.strings import plain
 
 if TYPE_CHECKING:
     import sqlite3

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, closing
 from typing import Any
 
 from coord.errors import ConfigurationError
-from coord.system.texts import plain
+from coord.system.strings import plain
 
 _TABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*(\.[A-Za-z_][A-Za-z0-9_]*){0,2}")
 _TABLE_LENGTH_MAX = 128

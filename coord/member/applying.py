@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
+from coord.engine.base import Answers
 from coord.engine.counters import Counters
-from coord.engine.lock_requests import Requests
+from coord.engine.lock_requests import LockRequests
 from coord.engine.proposals import Numbering
 from coord.engine.reads import REFUSED, Confirmation, Reads
 from coord.engine.session import OwnSession
-from coord.engine.turn import Answers
 from coord.engine.watches import Watches
 from coord.errors import CoordError, StorageError
 from coord.machine.replies import SESSION_ENDED
@@ -47,7 +47,7 @@ class Owner(Protocol):
     watches: Watches
     numbering: Numbering
     own: OwnSession
-    requests: Requests
+    requests: LockRequests
     reads: Reads
     service: Service
     freshness: Freshness
@@ -94,7 +94,7 @@ class Applier:
 
     def on_apply(self, command: Apply) -> None:
         batches = command.batches
-        if self._counters.turns == 1 and not (len(self._numbering) or len(self._watches) or self._service.clients):
+        if self._counters.iterations == 1 and not (len(self._numbering) or len(self._watches) or self._service.clients):
             batches = batches[self._replay(batches) :]
         # Publish in chunks, because collecting all changes of a long log at once would slow down startup.
         last, untold = batches[-1], 0
@@ -105,7 +105,7 @@ class Applier:
                 untold = 0
                 self._core.applied_to(batch.last)
                 self.publish()
-        if self._counters.turns == 1 and self._machine.store.revision:
+        if self._counters.iterations == 1 and self._machine.store.revision:
             self._freshness.recovered_data = True
 
     def _replay(self, batches: Sequence[Batch]) -> int:

@@ -21,7 +21,7 @@ from coord.paxos.sites import Resources
 from coord.raft.batch import encode_entry
 from coord.raft.membership import ANY
 from coord.storage.base import Recovered, Storage
-from coord.system.interpreter import breathe
+from coord.system.gil import yield_gil
 from coord.system.logs import Log
 from coord.transports.base import Arrival
 from coord.wire.frame import KIND_AT, Identity, common_header
@@ -176,7 +176,7 @@ class Registers:
 
         def slowly() -> Iterator[bytes]:
             for piece in pieces:
-                breathe()
+                yield_gil()
                 yield piece
 
         try:

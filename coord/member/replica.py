@@ -16,13 +16,13 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from coord.engine.base import LATE_HEARTBEATS, EngineBase
 from coord.engine.counters import Counters
-from coord.engine.lock_requests import Requests
+from coord.engine.lock_requests import LockRequests
 from coord.engine.loop import Loop
 from coord.engine.proposals import Numbering, Outbox, Proposal
 from coord.engine.reads import Read, Reads
 from coord.engine.session import OwnSession
-from coord.engine.turn import LATE_HEARTBEATS, Turn
 from coord.engine.watches import Watches
 from coord.errors import CoordError, IdentityError, StorageError
 from coord.machine.state_machine import Machine
@@ -96,7 +96,7 @@ _LAST = {Send}
 _ROUTINE = {Send, Persist, Apply, ProposalsTaken, ReadOk}
 
 
-class Replica(Turn):
+class Replica(EngineBase):
     outbox: Outbox
     #: When the leader's read lease expires. Until then the local state is up to date for a reader that checks the clock
     #: before reading. The lease is suspended while entries wait to be applied, because other members may see them
@@ -171,7 +171,7 @@ class Replica(Turn):
 
         self.numbering = Numbering(rng.getrandbits(64) or 1)
         self.own = OwnSession(self, rng, alone=alone)
-        self.requests = Requests(self)
+        self.requests = LockRequests(self)
         self.registers = Registers(self, recovered, background, volatile)
         self.membership_requests, self.service = MembershipRequests(self, self.registers.changes), Service(self, group)
         self.joining = Joining(self, group, addresses, volatile)
@@ -204,7 +204,7 @@ class Replica(Turn):
     # ----------------------------------------------------------------------------------------------------------------
     # Inputs, on the loop's thread.
 
-    def turn(
+    def iterate(
         self,
         now: float,
         frames: Sequence[Arrival] = (),
@@ -217,7 +217,7 @@ class Replica(Turn):
         # Set the time even if the core has no input, because cluster time and its timers depend on the core's clock.
         core.set_time(now)
         self.now = now
-        self.counters.turns += 1
+        self.counters.iterations += 1
         # Enqueue before giving up the lease, which cancels requests, to preserve FIFO order.
         if proposals:
             self.enqueue(proposals)
@@ -230,7 +230,7 @@ class Replica(Turn):
             if now > self._due + LATE_HEARTBEATS * self.options.heartbeat:
                 self.own.lease.late = True
             own.give_up_if_lapsed()
-            own.tell()  # report the expiry to watchers before a pending response can renew the lease
+            own.notify_watchers()  # report the expiry to watchers before a pending response can renew the lease
         fast = bool(has_input) and not (due or events) and now < self._fast_path.until
         if not fast:
             self._look_at_disk()
@@ -279,11 +279,11 @@ class Replica(Turn):
         return self.core.leader is not None
 
     @property
-    def is_lone(self) -> bool:
+    def is_sole_voter(self) -> bool:
         return self.core.lone
 
     @property
-    def under_way(self) -> int:
+    def in_flight(self) -> int:
         """The number of in-flight commands that are expected to complete soon."""
         core = self.core
         own, uncommitted = self.unanswered, core.log.last_index - core.commit
@@ -296,10 +296,10 @@ class Replica(Turn):
         core = self.core
         return max(self.machine.time, core.cluster_time() if core.role == LEADER else core.clock_base)
 
-    def close(self, patience: float = 0.0) -> None:
+    def close(self, timeout: float = 0.0) -> None:
         """Close the storage after the last loop iteration. Spend up to `patience` seconds on a snapshot that speeds up
         the next start."""
-        self.snapshots.close(0.0 if self.service.clients else patience)
+        self.snapshots.close(0.0 if self.service.clients else timeout)
 
     def transfer(self, to: str | None) -> str:
         """Start a leadership transfer in the next loop iteration. Return "" on success, or the reason for rejecting
@@ -344,7 +344,7 @@ class Replica(Turn):
         """Deliver results to callers, and return the earliest deadline of any component."""
         if self.leader_tasks is not None:
             self.freshness.note_quorum()
-        self.own.tell()
+        self.own.notify_watchers()
         self._answer_and_send(self._work)
         deadline = self._deadline()
         self._fast_path.start(deadline)
@@ -423,7 +423,7 @@ class Replica(Turn):
                     self.send(core.leader, Propose(core.term, *found))
             elif core.accepting:
                 self.outbox.local(partial(core.propose, self.now))
-        if self.reads.gathered and (number := self.reads.ask(self.now)) is not None:
+        if self.reads.gathered and (number := self.reads.start_request(self.now)) is not None:
             core.read(self.now, number)
 
     def _deadline(self) -> float:

@@ -92,7 +92,7 @@ def report_of(replica: Reported) -> dict[str, Any]:
         "quorum": majority(len(core.voters)),
         "commit_index": core.commit,
         "applied_index": machine.applied_index,
-        "turns": counters.turns,
+        "turns": counters.iterations,
         "lag_bounds": counters.loop_lag.bounds,
         "lag_counts": list(counters.loop_lag.buckets),
         "members": [_member(member, replica) for member in queries.members(replica)],

@@ -33,7 +33,7 @@ from coord.raft.core import Core
 from coord.raft.messages import SnapshotMeta, StoreSnapshot
 from coord.storage.base import SnapshotSink, Storage
 from coord.storage.volatile import VolatileStorage
-from coord.system.interpreter import breathe
+from coord.system.gil import yield_gil
 from coord.system.logs import Log
 
 _log = Log("coord.wal")
@@ -254,7 +254,7 @@ class Snapshots:
             return
         meta = self._described(core, core.applied, term)
         try:
-            finished = save(self._storage, meta, _until(until, self._machine.cut().chunks(breathe)), optional=True)
+            finished = save(self._storage, meta, _until(until, self._machine.cut().chunks(yield_gil)), optional=True)
         except OSError as error:
             _log.info("%s: skipped the final snapshot: %s. The next start will replay the log.", self._name, error)
         else:
@@ -264,7 +264,7 @@ class Snapshots:
         self._cutting, self.cut_index = True, last
         meta = self._described(core, last, term)
         # The reference to the frozen state is released after the last chunk is consumed.
-        chunks = self._machine.cut().chunks(breathe)
+        chunks = self._machine.cut().chunks(yield_gil)
         self._background(lambda: self._write(meta, chunks))
 
     def _described(self, core: Core, last: int, term: int) -> SnapshotMeta:
@@ -322,7 +322,7 @@ class Snapshots:
         doubt = "the downloaded snapshot does not have the expected size or checksum"
         try:
             if sink.finish() == (meta.size, meta.sha256):
-                state = read_state(_pieces(meta.size, sink.read_at, self._chunk_bytes), breathe)
+                state = read_state(_pieces(meta.size, sink.read_at, self._chunk_bytes), yield_gil)
                 doubt = ""
                 if (state.index, state.digest()) != (meta.index, meta.state_hash):
                     doubt = "the downloaded snapshot does not have the expected log index or state hash"
@@ -340,7 +340,7 @@ class Snapshots:
             problem = f"the downloaded snapshot cannot be decoded: {error}"
             return lambda: self._pull_failed(meta, problem, doubted=True)
         difference = Difference(present, state.store)
-        difference.compare(breathe)
+        difference.compare(yield_gil)
         ready = _Ready(meta, state, present, difference)
         return lambda: self._pull_done(ready)
 
@@ -384,7 +384,7 @@ class Snapshots:
 
             def work() -> Callable[[], None]:
                 for rows in discarded:
-                    rows.dismantle(breathe)
+                    rows.dismantle(yield_gil)
                 return nothing
 
             self._background(work)

@@ -18,7 +18,7 @@ from coord.member.replica import Replica
 from coord.raft.core import CORE_MESSAGES
 from coord.storage import liveness
 from coord.system.logs import Log
-from coord.system.processes import Process, attached, may_be_alive
+from coord.system.processes import ProcessIdentity, attached, may_be_alive
 from coord.wire.frame import BadFrame, version_of
 from coord.wire.peer_codec import decode
 from coord.wire.peer_messages import Introduction
@@ -41,7 +41,7 @@ class WorkerVersions:
         self._replica, self._directory, self._is_worker, self._lowest = replica, directory, is_worker, lowest
         #: Processes that may be version 1 workers, and until when they count, by owner. The list of attached processes
         #: does not distinguish workers from `coord.connect` clients.
-        self._version_1: dict[str, tuple[Process | None, float]] = {
+        self._version_1: dict[str, tuple[ProcessIdentity | None, float]] = {
             owner: (process, replica.now + _GRACE_SECONDS)
             for owner, process in attached(os.path.join(directory, CLIENTS)).items()
             if process.pid != os.getpid() and not liveness.exists(directory, owner.rpartition("~")[2])

@@ -20,9 +20,12 @@ from coord.errors import CoordError
 from coord.machine import commands, replies
 from coord.remote.engine import Remote
 from coord.remote.queries import Query
-from coord.remote.subscriptions import BEGINNING, Mirror, Subscription
-from coord.system.threads import Highest
-from coord.wire.client_messages import OK, QueryResponse
+from coord.remote.subscriptions import BEGINNING
+from coord.remote.subscriptions import KeyMirror
+from coord.remote.subscriptions import KeySubscription
+from coord.system.threads import AtomicMax
+from coord.wire.client_messages import OK
+from coord.wire.client_messages import QueryResponse
 
 
 class Cache:
@@ -31,8 +34,8 @@ class Cache:
     def __init__(self, prefix: str) -> None:
         self.prefix = prefix
         self.age = Age()
-        self.mirror: Mirror = Mirror(self._changed, self._ended)
-        self.subscription: Subscription | None = None
+        self.mirror: KeyMirror = KeyMirror(self._changed, self._ended)
+        self.subscription: KeySubscription | None = None
         #: The revision at which the copy was first complete; below 0 until then.
         self._loaded_at = -1
 
@@ -70,9 +73,9 @@ class Caches:
             self._index.add(cache.prefix, cache)
         self._post = post
         self._has_begun = False
-        self._floor = Highest()
+        self._floor = AtomicMax()
         #: The log index of the newest answer that named no revision.
-        self._answered_at = Highest()
+        self._answered_at = AtomicMax()
         #: Answers up to this log index are included in `_floor`.
         self._dated_to = 0
         self._is_asking = False
@@ -96,7 +99,7 @@ class Caches:
         for cache in self._caches:
             cache.age = Age()
 
-    def copy_of(self, text: str, revision: int) -> Mirror | None:
+    def copy_of(self, text: str, revision: int) -> KeyMirror | None:
         """Return a readable cache that covers the prefix `text` and includes `revision`, or None.
 
         After reading from the cache, the caller must pass its `changed_at` to `saw`.

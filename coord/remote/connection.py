@@ -14,8 +14,8 @@ from coord.machine.cluster_clock import NANOSECONDS
 from coord.options import Options
 from coord.remote.member_selector import HELLO_AGAIN, MemberSelector
 from coord.system.logs import Log
-from coord.system.processes import Process
-from coord.system.threads import Highest
+from coord.system.processes import ProcessIdentity
+from coord.system.threads import AtomicMax
 from coord.transports.base import DENIED, DOWN, GONE, PeerEvent
 from coord.wire.client_codec import decode_from_member, encode
 from coord.wire.client_messages import (
@@ -62,7 +62,7 @@ class Owner(Protocol):
     now: float
     options: Options
     counters: Counters
-    seen: Highest
+    seen: AtomicMax
     own: OwnSession
 
     def on_connected(self) -> None:
@@ -82,7 +82,7 @@ class Owner(Protocol):
         ...
 
 
-class HomeConnection:
+class MemberConnection:
     """A client's connection to one member at a time."""
 
     def __init__(
@@ -97,13 +97,13 @@ class HomeConnection:
         """Create the connection. See `Remote` for the arguments other than `owner`."""
         self._owner = owner
         self.identity = identity
-        #: The destination of requests: `selector.home` once that member has reported the session's state, else None.
+        #: The destination of requests: the attached member's address once it has reported the session's state, or None.
         self.address: str | None = None
         #: The identity of this process, which is sent to an attached member on the same machine.
-        self.process: Process | None = None
+        self.process: ProcessIdentity | None = None
         self.selector = selector
         #: The attached member's name, and the options that it shares with clients.
-        self.home_name = ""
+        self.member_name = ""
         self.settings: dict[str, int] = {}
         #: The cluster protocol version, taken from the attached member's last message.
         self.protocol = OLDEST
@@ -111,7 +111,7 @@ class HomeConnection:
         self.leader = ""
         self.members: list[tuple[str, str, bool]] = []
         #: Addresses at which another group answered.
-        self.strangers: set[str] = set()
+        self.foreign_addresses: set[str] = set()
         #: Addresses where one end of the connection does not accept the other's key.
         self.denied: set[str] = set()
         #: `seen` includes every write that was committed before this time.
@@ -167,7 +167,7 @@ class HomeConnection:
         """Check that the attached member still responds and is healthy."""
         now = self._owner.now
         if self._unheard >= _UNANSWERED_MAX:
-            self._lose_home(f"{self.home_name!r} stopped responding")
+            self._lose_home(f"{self.member_name!r} stopped responding")
             return
         if self._renewals_sent > _UNANSWERED_MAX or self._home_is_behind():
             # The member responds, but may be partitioned from the group or out of disk space.
@@ -197,14 +197,14 @@ class HomeConnection:
         self.send(QueryRequest(self._ping_number, "revision", min_index=self._home_revision))
 
     def _dial(self) -> None:
-        home = [] if self.selector.home is None else [self.selector.home]
+        home = [] if self.selector.attached_address is None else [self.selector.attached_address]
         self._set_peers({address: address for address in (*home, *self.selector.dialled)})
 
     def on_up(self, address: str) -> None:
         """Handle a new transport connection."""
         if address in self.selector.dialled:
             self.selector.dialled[address][0] = self._owner.now
-        elif address == self.selector.home:
+        elif address == self.selector.attached_address:
             # The transport reconnected, so messages in flight on the old connection are lost.
             self._lose_home("the connection was re-established", first=address)
 
@@ -213,7 +213,7 @@ class HomeConnection:
         address, why = event.peer, event.why or _WHY[event.kind]
         if event.kind == DENIED:
             self.denied.add(address)
-        if address == self.selector.home:
+        if address == self.selector.attached_address:
             self._lose_home(why)
         elif event.kind != DOWN:
             self.selector.failed(address, why, self._owner.now)
@@ -221,12 +221,12 @@ class HomeConnection:
     def go_to(self, name: str) -> None:
         """Switch to the member `name`, if it is reachable."""
         address = self.selector.address_of(name)
-        if address is not None and self.selector.home is not None and self.home_name != name:
+        if address is not None and self.selector.attached_address is not None and self.member_name != name:
             self._lose_home(f"the request must be sent to {name!r}", first=address)
 
     def _lose_home(self, why: str, *, first: str | None = None) -> None:
         """Detach from the current member and search for another, starting at the address `first`."""
-        _log.info("%s: detached from the member at %s: %s", self.identity.name, self.selector.home, why)
+        _log.info("%s: detached from the member at %s: %s", self.identity.name, self.selector.attached_address, why)
         self.send(Bye())
         self.selector.lost(why, self._owner.now, first=first)
         self._ping_at, self._pings, self._unheard = float("inf"), {}, 0
@@ -237,7 +237,7 @@ class HomeConnection:
         """Decode a frame and return its message. Return None if the frame was dropped or needs no further handling."""
         self._owner.counters.frames_received += 1
         selector = self.selector
-        if address != selector.home and address not in selector.dialled:
+        if address != selector.attached_address and address not in selector.dialled:
             return None  # it was in flight from a member that this client has left
         try:
             sender, message = decode_from_member(frame, self.identity)
@@ -248,9 +248,9 @@ class HomeConnection:
         if type(message) is Welcome:
             self._on_welcome(address, sender, message)
         elif type(message) is Declined:
-            if address != selector.home and message.group_hash == self._group_hash:
+            if address != selector.attached_address and message.group_hash == self._group_hash:
                 selector.declined(address, message, self._owner.now)
-        elif address != selector.home:
+        elif address != selector.attached_address:
             # A HELLO reason refers to a message sent before the member knew this client. The Hello is in flight.
             if type(message) is Busy and message.reason != HELLO:
                 selector.failed(address, f"the member is overloaded: {message.reason}", self._owner.now)
@@ -272,7 +272,7 @@ class HomeConnection:
         """
         selector, unbound = self.selector, self.identity._replace(fingerprint=0, group_number=0)
         number = read_header(frame, unbound.speaks).sender.group_number
-        if address == selector.home or not number or not selector.may_change_group(address, number):
+        if address == selector.attached_address or not number or not selector.may_change_group(address, number):
             return False
         try:
             sender, message = decode_from_member(frame, unbound)
@@ -285,7 +285,7 @@ class HomeConnection:
             "its session and locks, and continues in the new group. Config keys may be outdated or missing.",
             *(self.identity.name, sender.name),
         )
-        if selector.home is not None:
+        if selector.attached_address is not None:
             self._lose_home("the member's group was replaced")
         self._fresh_at, self._pinged_revision = float("-inf"), 0
         self._owner.on_group_changed(message.index)
@@ -293,7 +293,7 @@ class HomeConnection:
         return True
 
     def _on_bad_frame(self, address: str, error: BadFrame) -> None:
-        if error.reason == "cluster" and address == self.selector.home and not self.identity.group_number:
+        if error.reason == "cluster" and address == self.selector.attached_address and not self.identity.group_number:
             # The member belonged to no group when it accepted this client, and has joined one since.
             self._lose_home("the member joined a group", first=address)
             self.identity = self.identity._replace(fingerprint=0)
@@ -301,7 +301,7 @@ class HomeConnection:
         if self._owner.counters.dropped(error.reason):
             _log.warning("%s: dropped a frame: %s (only the first occurrence is logged)", self.identity.name, error)
         if error.reason == "cluster":
-            self.strangers.add(address)
+            self.foreign_addresses.add(address)
             self.selector.failed(
                 address, "the member belongs to another group, or the group was recreated", self._owner.now
             )
@@ -309,21 +309,21 @@ class HomeConnection:
     def _on_welcome(self, address: str, sender: Identity, message: Welcome) -> None:
         selector, now = self.selector, self._owner.now
         if message.group_hash != self._group_hash or message.state not in (ATTACHED, FULL):
-            self.strangers.add(address)
+            self.foreign_addresses.add(address)
             selector.failed(address, "the member belongs to another group", now)
             return
         if message.state == FULL:
             selector.failed(address, f"{sender.name!r} has reached its limit on clients (max_clients)", now)
             return
-        if selector.settled or address == selector.home:
+        if selector.settled or address == selector.attached_address:
             return
-        if selector.home is not None:
+        if selector.attached_address is not None:
             if not message.leader:
                 selector.failed(address, f"{sender.name!r} does not know of a leader either", now)
                 return
             if selector.restless:
-                behind = f"{self.home_name!r} is lagging behind the group"
-                unheard = f"no session renewal sent through {self.home_name!r} was acknowledged"
+                behind = f"{self.member_name!r} is lagging behind the group"
+                unheard = f"no session renewal sent through {self.member_name!r} was acknowledged"
                 self._lose_home(behind if self._home_is_behind() else unheard)
             elif self._owner.may_move(message.index):
                 self._lose_home(f"the preferred member {sender.name!r} is available again")
@@ -336,11 +336,11 @@ class HomeConnection:
         self.identity = self.identity._replace(fingerprint=sender.fingerprint, group_number=number)
         for other in selector.found(address, now):
             self._send_to(other, Bye())
-        self.strangers.discard(address)
+        self.foreign_addresses.discard(address)
         self.denied.discard(address)
-        self.home_name, self.settings = sender.name, message.settings
+        self.member_name, self.settings = sender.name, message.settings
         self.learn(message.leader, message.members)
-        _log.info("%s: attached to member %s at %s", self.identity.name, self.home_name, address)
+        _log.info("%s: attached to member %s at %s", self.identity.name, self.member_name, address)
         self._ping_at, self._renewals_sent, self._home_age, self._spares_ping = now, 0, 0, False
         self._home_revision = 0
         if self.process is not None:
@@ -352,7 +352,7 @@ class HomeConnection:
         self.leader, self.members = leader, members
         self.selector.learn(members, leader)
         # The members of an elastic group have new addresses after each roll-out.
-        self.strangers.intersection_update(self.selector.addresses())
+        self.foreign_addresses.intersection_update(self.selector.addresses())
         self.denied.intersection_update(self.selector.addresses())
 
     def renew(self, session: int, number: int) -> None:
@@ -393,7 +393,7 @@ class HomeConnection:
 
     def send(self, message: Any) -> bool:
         """Send a message to the attached member. Return False if it was dropped."""
-        home = self.selector.home
+        home = self.selector.attached_address
         return home is not None and self._send_to(home, message)
 
     def _send_to(self, address: str, message: Any) -> bool:

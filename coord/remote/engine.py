@@ -13,22 +13,22 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from coord.engine.base import LATE_HEARTBEATS, EngineBase
 from coord.engine.counters import Counters
-from coord.engine.lock_requests import Requests
+from coord.engine.lock_requests import LockRequests
 from coord.engine.proposals import Numbering, Outbox, Proposal
 from coord.engine.reads import Read
 from coord.engine.session import OwnSession
-from coord.engine.turn import LATE_HEARTBEATS, Turn
 from coord.errors import CoordError, OutcomeUnknown
 from coord.machine import commands, replies, sessions
 from coord.machine.lock_table import LockEvent
 from coord.options import Options
-from coord.remote.connection import HomeConnection
+from coord.remote.connection import MemberConnection
 from coord.remote.member_selector import MemberSelector
 from coord.remote.queries import Queries, Query
 from coord.remote.session_state import SessionState
 from coord.remote.subscriptions import Subscriptions
-from coord.system.threads import Highest
+from coord.system.threads import AtomicMax
 from coord.transports.base import UP, Arrival, PeerEvent
 from coord.wire.client_messages import (
     BYTES,
@@ -67,12 +67,12 @@ _FRUITLESS_MAX = 3
 _SIDE_CALL_SECONDS = 0.25
 
 
-class Remote(Turn):
+class Remote(EngineBase):
     """The engine of a client. It sends requests only while `connection.address` is set."""
 
     #: See `Replica`: a client has no read lease.
     reads_until = float("-inf")
-    is_lone = False
+    is_sole_voter = False
 
     def __init__(
         self,
@@ -94,11 +94,11 @@ class Remote(Turn):
         self.counters = Counters()
         self.now = now
         self.failure = None
-        self.connection = HomeConnection(self, identity, group, selector, send, set_peers)
+        self.connection = MemberConnection(self, identity, group, selector, send, set_peers)
         #: The cluster time in the last acknowledged renewal, in nanoseconds.
         self.cluster_time = 0
         #: The newest log index this client has heard of: all later answers must include it.
-        self.seen = Highest()
+        self.seen = AtomicMax()
         #: Called with each command of this client and its reply, once `seen` includes that and before the caller is
         #: answered. For an inline call, it runs on the caller's thread.
         self.replied: Callable[[Proposal, replies.Reply], None] | None = None
@@ -118,7 +118,7 @@ class Remote(Turn):
         self.numbering = Numbering(rng.getrandbits(64) or 1)
         self.machine.begin(self.numbering.session)
         self.own: OwnSession = OwnSession(self, rng, alone=False)
-        self.requests = Requests(self)
+        self.requests = LockRequests(self)
         self.outbox: Outbox = Outbox(lambda: rng.getrandbits(64), self._pause, options.max_batch_bytes)
         self.queries = Queries(max(1.0, options.keepalive), options.max_pending)
         self.subscriptions = Subscriptions(self.connection.send, self.seen.raise_to, max(1.0, options.keepalive))
@@ -141,7 +141,7 @@ class Remote(Turn):
     # ----------------------------------------------------------------------------------------------------------------
     # Inputs, on the loop thread. They match those of `Replica`.
 
-    def turn(
+    def iterate(
         self,
         now: float,
         frames: Sequence[Arrival] = (),
@@ -151,14 +151,14 @@ class Remote(Turn):
     ) -> float:
         """Process all input received by `now`. Return the deadline for the next loop iteration."""
         self.now = now
-        self.counters.turns += 1
+        self.counters.iterations += 1
         if now > self._due + LATE_HEARTBEATS * self.options.heartbeat:
             self.own.lease.late = True
         if proposals:
             self.enqueue(proposals)
         if now >= self._due:
             self.own.give_up_if_lapsed()
-            self.own.tell()  # before a waiting response can renew the lease: watchers must learn that it was over
+            self.own.notify_watchers()  # before a waiting response can renew the lease: watchers must learn that it was over
         for event in events:
             if event.kind == UP:
                 self.connection.on_up(event.peer)
@@ -178,7 +178,7 @@ class Remote(Turn):
             self._housekeep()
         self.own.when_due()
         self._work()
-        self.own.tell()
+        self.own.notify_watchers()
         self._answer_and_send(self._work)
         self._due = self._deadline()
         return self._due
@@ -200,7 +200,7 @@ class Remote(Turn):
         """Resend all unanswered commands, after a change of member or session."""
         if self.numbering.session != self._attached_to:
             self.connection.address = None
-            if self.connection.selector.home is not None:
+            if self.connection.selector.attached_address is not None:
                 self._attach()
         else:
             self.outbox.restart(self.own.opening(), self.numbering.unanswered())
@@ -219,14 +219,14 @@ class Remote(Turn):
     def may_decide(self) -> bool:
         """Return whether an answer can be expected soon."""
         selector = self.connection.selector
-        return self.failure is None and (selector.home is not None or not selector.round_failed)
+        return self.failure is None and (selector.attached_address is not None or not selector.round_failed)
 
     @property
-    def under_way(self) -> int:
+    def in_flight(self) -> int:
         """The number of in-flight requests."""
         return 0 if self.connection.address is None else self.unanswered + len(self.queries)
 
-    def close(self, patience: float = 0.0) -> None:
+    def close(self, timeout: float = 0.0) -> None:
         """Do nothing, because the loop owns and closes a client's resources."""
 
     @property
@@ -339,8 +339,8 @@ class Remote(Turn):
         self._attached_to, self._attach_at = 0, float("inf")
         self._parts = []
         self._hold_until = 0.0
-        self.queries.home_lost()
-        self.subscriptions.home_lost()
+        self.queries.member_lost()
+        self.subscriptions.member_lost()
 
     def on_group_changed(self, index: int) -> None:
         # A recovered group continues above all revisions of the old one. A new group starts from 0.
@@ -399,7 +399,7 @@ class Remote(Turn):
             self._settle(sequence, reply, sure=index <= known.complete)
         self._attach_at = float("inf")
         first = self._attached_to != message.session
-        self._attached_to, self.connection.address = message.session, self.connection.selector.home
+        self._attached_to, self.connection.address = message.session, self.connection.selector.attached_address
         # The session may have been opened, or ended, and what was held in it may be gone.
         self.own.applied()
         self.requests.jumped()

@@ -70,7 +70,7 @@ class MemberSelector:
         #: Addresses of members, from the last host that declined this client.
         self._referred: tuple[str, ...] = ()
         #: The address of the attached member, or None.
-        self.home: str | None = None
+        self.attached_address: str | None = None
         #: The attached member is unhealthy. The client stays attached until it finds another member.
         self.restless = False
         #: The reason for the last failed attempt or disconnection, by address.
@@ -109,7 +109,7 @@ class MemberSelector:
         return before != self._looked_at
 
     def _dial_next(self, now: float) -> None:
-        if self._dns is not None and (self.home is None or self.restless):
+        if self._dns is not None and (self.attached_address is None or self.restless):
             self._follow(self._dns(True))
         if self._round is None:
             # Members come and go, so forget the addresses that are no longer known.
@@ -126,7 +126,7 @@ class MemberSelector:
         if answer.error:
             self._dns_error = answer.error
         elif answer.addresses:
-            known = {*self.addresses(), self.home}
+            known = {*self.addresses(), self.attached_address}
             self._listed, self._dns_error = answer.addresses, ""
             if self._round is not None:
                 new = [address for address in self._listed if address not in known]
@@ -141,7 +141,7 @@ class MemberSelector:
         if self._round:
             self._next_at = now
         elif not self.dialled:
-            self.round_failed = self.home is None
+            self.round_failed = self.attached_address is None
             self._wait(now)
 
     def declined(self, address: str, message: Declined, now: float) -> None:
@@ -152,7 +152,7 @@ class MemberSelector:
         if address in self.dialled and message.addresses:
             new = [other for other in message.addresses if other not in self.addresses()]
             self._referred = tuple(message.addresses)
-            if self._round is not None and (self.home is None or self.restless):
+            if self._round is not None and (self.attached_address is None or self.restless):
                 self._rng.shuffle(new)
                 self._round.extendleft(new)
         self.failed(address, message.reason, now)
@@ -163,7 +163,7 @@ class MemberSelector:
         `number` is the other group's number. A client with a DNS name switches to the group that the name resolves to,
         but only after all members of the previous group have failed to respond.
         """
-        return address in self._listed and self.home is None and self.round_failed
+        return address in self._listed and self.attached_address is None and self.round_failed
 
     def why_not_ready(self) -> str:
         """Return a reason why this process is not ready despite being attached to a member, or "" if there is none."""
@@ -181,15 +181,15 @@ class MemberSelector:
     def found(self, address: str, now: float) -> list[str]:
         """Record that the client has attached to `address`. Return the other addresses that were being dialled."""
         others = [other for other in self.dialled if other != address]
-        self.home, self._rest, self.round_failed = address, 0.0, False
+        self.attached_address, self._rest, self.round_failed = address, 0.0, False
         self.why.pop(address, None)
         self._settle(now)
         return others
 
     def lost(self, why: str, now: float, *, first: str | None = None) -> None:
         """Record the loss of the attached member and start a search, beginning with the address `first` if given."""
-        assert self.home is not None, "no member is attached"
-        address, self.home, self.restless = self.home, None, False
+        assert self.attached_address is not None, "no member is attached"
+        address, self.attached_address, self.restless = self.attached_address, None, False
         self.why[address] = why
         self._last = None if first == address else address
         self._round, self._next_at = None, now
@@ -199,12 +199,12 @@ class MemberSelector:
     @property
     def away(self) -> bool:
         """Whether the client is attached to a member other than its preferred member."""
-        return self.home is not None and self._own not in (None, self.home)
+        return self.attached_address is not None and self._own not in (None, self.attached_address)
 
     @property
     def settled(self) -> bool:
         """Whether the client is attached and has no reason to search for another member."""
-        return self.home is not None and not self.restless and self._own in (None, self.home)
+        return self.attached_address is not None and not self.restless and self._own in (None, self.attached_address)
 
     def look_further(self, now: float) -> None:
         """Start searching for another member, because the attached member is unhealthy."""
@@ -243,7 +243,7 @@ class MemberSelector:
     def _ordered(self) -> list[str]:
         if self._own is not None and self.away and not self.restless:
             return [self._own]
-        addresses = [address for address in self.addresses() if address != self.home]
+        addresses = [address for address in self.addresses() if address != self.attached_address]
         self._rng.shuffle(addresses)
         leader = self._members.get(self._leader) if self._prefer_leader else None
 

@@ -132,7 +132,7 @@ class Queries:
         if question is not None:
             self._again(question)
 
-    def home_lost(self) -> None:
+    def member_lost(self) -> None:
         """Requeue in-flight queries for the next member. Queries that cannot be retried fail with OutcomeUnknown."""
         self._not_before = 0.0
         asked, self._asked = self._asked, {}
@@ -149,7 +149,7 @@ class Queries:
                 self._waiting.appendleft(question)
 
     def forget_indexes(self) -> None:
-        """Clear the minimum log index of queued queries after a change of group. Call this after `home_lost`."""
+        """Clear the minimum log index of queued queries after a change of group. Call this after `member_lost`."""
         for question in self._waiting:
             question.min_index = 0
 

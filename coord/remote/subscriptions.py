@@ -14,7 +14,7 @@ from itertools import count
 from typing import Any, Protocol
 
 from coord.engine.prefixes import PrefixIndex
-from coord.engine.view import Sighting, sighting_of
+from coord.engine.view import LeaderInfo, leader_info_of
 from coord.engine.watches import DELETE, PUT, Watch
 from coord.errors import Compacted, CoordError, IdentityError, QueueFull
 from coord.machine.config_store import ConfigStore
@@ -71,7 +71,7 @@ class Sink(Protocol):
     def end(self, error: CoordError) -> None: ...
 
 
-class Subscription:
+class KeySubscription:
     """A subscription to the keys with one prefix.
 
     Invariant: `known` has the revision of every key with the prefix at `place`. It is None if the subscription began in
@@ -95,7 +95,7 @@ class Subscription:
         """Whether the attached member has answered the last request for this subscription."""
         return self.asked_at == float("inf")
 
-    def continue_from(self, previous: Subscription) -> None:
+    def continue_from(self, previous: KeySubscription) -> None:
         """Take over the state of an earlier subscription.
 
         `previous` must have started, and must have ended at this subscription's position.
@@ -214,7 +214,7 @@ class WatchSink:
             begun(result)
 
 
-class Mirror:
+class KeyMirror:
     """A local copy of the keys under one prefix. Any thread may read the copy once it has been fully loaded."""
 
     def __init__(self, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> None:
@@ -293,7 +293,7 @@ class Observed:
     """A subscription to the leader of one election."""
 
     def __init__(
-        self, number: int, name: str, news: Callable[[Sighting | None], None], ended: Callable[[CoordError], None]
+        self, number: int, name: str, news: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
     ) -> None:
         self.number = number
         self.name = name
@@ -316,11 +316,11 @@ class Subscriptions:
         self._note = note
         self._retry_after = retry_after
         self._numbers = count(1)
-        self._streams: dict[int, Subscription] = {}
+        self._streams: dict[int, KeySubscription] = {}
         self._observed: dict[int, Observed] = {}
         #: Subscriptions that the member has not answered yet. After it answers, the member resends lost messages
         #: itself.
-        self._unanswered: dict[int, Subscription | Observed] = {}
+        self._unanswered: dict[int, KeySubscription | Observed] = {}
         #: The numbers of users' watches, for any thread to search.
         self.watched: PrefixIndex[int] = PrefixIndex()
         self._error: CoordError | None = None
@@ -330,19 +330,19 @@ class Subscriptions:
 
     # -- subscribing and unsubscribing
 
-    def watch(self, prefix: str, place: WatchPosition, sink: Sink) -> Subscription | None:
+    def watch(self, prefix: str, place: WatchPosition, sink: Sink) -> KeySubscription | None:
         """Subscribe to the keys with `prefix`. If the client has stopped, notify the sink and return None."""
         if self._error is not None:
             sink.end(self._error)
             return None
-        stream = Subscription(next(self._numbers), prefix, place, sink)
+        stream = KeySubscription(next(self._numbers), prefix, place, sink)
         self._streams[stream.number] = self._unanswered[stream.number] = stream
         if isinstance(sink, WatchSink):
             self.watched.add(prefix, stream.number)
         return stream
 
     def observe(
-        self, name: str, news: Callable[[Sighting | None], None], ended: Callable[[CoordError], None]
+        self, name: str, news: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:
         if self._error is not None:
             ended(self._error)
@@ -356,7 +356,7 @@ class Subscriptions:
         if self._remove(number):
             self._say(Unwatch(number))
 
-    def detach(self, number: int) -> Subscription | None:
+    def detach(self, number: int) -> KeySubscription | None:
         """Remove and return a key subscription, without notifying the member or the sink."""
         stream = self._streams.get(number)
         self._remove(number)
@@ -369,13 +369,13 @@ class Subscriptions:
             return True
         return self._observed.pop(number, None) is not None
 
-    def ask_again(self, each: Subscription | Observed) -> None:
+    def ask_again(self, each: KeySubscription | Observed) -> None:
         """Send the subscription again. The member answers immediately, even if only other keys have changed."""
         each.asked_at, self._unanswered[each.number] = None, each
 
     # -- messages from the attached member
 
-    def home_lost(self) -> None:
+    def member_lost(self) -> None:
         """Mark every subscription to be resent to the next member."""
         for stream in self._streams.values():
             self.ask_again(stream)
@@ -383,13 +383,13 @@ class Subscriptions:
             self.ask_again(observed)
 
     def start_over(self, goes_back: bool) -> None:
-        """Resume all subscriptions in another group. Call this after `home_lost`.
+        """Resume all subscriptions in another group. Call this after `member_lost`.
 
         Set `goes_back` if the new group's revisions are lower than those seen so far, which ends the application's
         watches.
         """
         for stream in list(self._streams.values()):
-            if isinstance(stream.sink, Mirror):
+            if isinstance(stream.sink, KeyMirror):
                 stream.sink.told = -1
             elif goes_back and stream.ready:
                 self._remove(stream.number)
@@ -403,12 +403,12 @@ class Subscriptions:
         for each in self._unanswered.values():
             if each.asked_at is None or now >= each.asked_at + self._retry_after:
                 each.asked_at = now
-                if isinstance(each, Subscription):
+                if isinstance(each, KeySubscription):
                     self._say(WatchRequest(each.number, each.prefix, each.place))
                 else:
                     self._say(Observe(each.number, each.name))
 
-    def _answered(self, each: Subscription | Observed) -> None:
+    def _answered(self, each: KeySubscription | Observed) -> None:
         each.asked_at = float("inf")
         self._unanswered.pop(each.number, None)
 
@@ -438,7 +438,7 @@ class Subscriptions:
         observed.ready, observed.index = True, message.index
         self._note(message.index)
         # Notify the granted callers first, so that this process is already leading when an observer sees it elected.
-        defer(observed.news, sighting_of(message.holder))
+        defer(observed.news, leader_info_of(message.holder))
 
     def shed(self, message: Busy, now: float) -> None:
         """Handle a subscription that the member rejected, because it is forbidden or exceeds the client's limit."""
@@ -448,13 +448,13 @@ class Subscriptions:
         each.asked_at, self._unanswered[each.number] = now, each
         error: CoordError | None = None
         if message.reason == FORBIDDEN:
-            what = f"watch {each.prefix!r}" if isinstance(each, Subscription) else f"observe {each.name!r}"
+            what = f"watch {each.prefix!r}" if isinstance(each, KeySubscription) else f"observe {each.name!r}"
             error = not_allowed(what)
         elif message.reason == WATCHES and not each.ready:
             error = QueueFull(f"This client has reached the limit of {WATCHES_MAX} watches. Close some first.")
         if error is not None:
             self._remove(message.number)
-            if isinstance(each, Subscription):
+            if isinstance(each, KeySubscription):
                 each.sink.end(error)
             else:
                 each.ended(error)

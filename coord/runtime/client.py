@@ -115,13 +115,13 @@ class ClientBackend:
         loop = self._make_loop()
         self._caller.view = self._make_view(loop)
         self._caller.loop = loop
-        forks.mind(self._caller)
-        shutdown.mind(self)
+        forks.register(self._caller)
+        shutdown.register(self)
         deadline = loop.clock() + timeout
         try:
             loop.start(timeout)
             self._start_metrics(loop)
-            if not self._await_home(loop, deadline):
+            if not self._await_attached(loop, deadline):
                 raise self._caller.no_answer(True, timeout)
             self._caller.started()
         except BaseException:
@@ -139,13 +139,13 @@ class ClientBackend:
         # Work that is still running keeps its lock until the session expires, so that no other process starts it.
         loop.stop(max(0.0, deadline - loop.clock()), end_session=stopped)
         self._stop_metrics()
-        shutdown.forget(self)
+        shutdown.unregister(self)
 
     def _start_metrics(self, loop: Loop) -> None:
         if load(self._registry, self._site):
             reader = ClientReader(self._caller, loop)
             source = LocalSource(self._caller.group, self._caller.name, reader)
-            loop.chores += source.catch_up, reader.load_job_records
+            loop.periodic_tasks += source.catch_up, reader.load_job_records
             self._unexpose = expose(source, self._registry, self._site, self.health())
             self._caller.outlive()  # only `stop` takes it out of the registry
 
@@ -184,12 +184,12 @@ class ClientBackend:
     def home(self) -> str | None:
         self._caller.running_loop().check()
         connection = self._view.remote.connection
-        return connection.home_name if connection.selector.home is not None else None
+        return connection.member_name if connection.selector.attached_address is not None else None
 
     def _make_view(self, loop: Loop) -> Any:
         return RemoteView(self._caller, loop, self._cache)
 
-    def _await_home(self, loop: Loop, deadline: float) -> bool:
+    def _await_attached(self, loop: Loop, deadline: float) -> bool:
         view = self._view
         loop.post(view.begin)
         return bool(loop.when(lambda: view.remote.connection.address or ("" if view.is_hopeless else None), deadline))

@@ -16,7 +16,7 @@ from coord.errors import ConfigurationError
 from coord.member.seeds import Answer
 from coord.system.clock import clock
 from coord.system.logs import Log
-from coord.system.texts import split_list
+from coord.system.strings import split_list
 from coord.transports.address import HOST_BYTES_MAX, endpoint_of
 
 _log = Log("coord.net")

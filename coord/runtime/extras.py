@@ -11,7 +11,7 @@ from coord.errors import ConfigurationError
 from coord.system import forks
 
 #: A fork waits for the import, because a child cannot finish importing a module that its parent has started.
-_importing = forks.Guard()
+_importing = forks.ForkGuard()
 _checked = False
 
 
@@ -23,7 +23,7 @@ def loading_etcd() -> Iterator[None]:
     differs from the release that this process imported.
     """
     global _checked
-    forks.set_hooks()
+    forks.install_hooks()
     with _importing.lock:
         if not _checked:
             _check_urllib3()

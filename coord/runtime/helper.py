@@ -34,7 +34,7 @@ from coord.system import logs
 from coord.system.clock import clock
 from coord.system.processes import this_process
 from coord.system.spawn import PythonProcess, SpawnError
-from coord.system.threads import Event, start_thread
+from coord.system.threads import ReentrantEvent, start_thread
 
 #: Seconds that the process may take to stop beyond the timeout it was given.
 _SLACK = 2.0
@@ -108,7 +108,7 @@ class Helper:
         self._source = SharedSource(config.group, name, str(config.data_dir))
         self._row = {"attach": attach, "publish": config.registry is not None, **to_row(config)}
         self._process: PythonProcess | None = None
-        self._answered, self._over = Event(), Event()
+        self._answered, self._over = ReentrantEvent(), ReentrantEvent()
         self._error: CoordError | None = None
         #: Held while a message is written, because several threads may call `stop`.
         self._writing = threading.Lock()
@@ -205,7 +205,7 @@ class Helper:
         self._process.close(kill=not self._over.wait(timeout + _SLACK))
         logs.flush(_FLUSH_SECONDS)
 
-    def outlast(self) -> None:
+    def wait_stopped(self) -> None:
         """Block until the helper process has ended, then raise an error that gives the reason."""
         self._over.wait()
         raise self._error or CoordError(f"the helper process for member {self.name!r} has died")

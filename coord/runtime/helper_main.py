@@ -22,7 +22,7 @@ from coord.errors import CoordError
 from coord.runtime.helper import ENDED, FAILED, LOG, READY, REPORTED, STOP, describe, from_row, receive
 from coord.runtime.host import HostMember
 from coord.runtime.metric_readers import MemberReader
-from coord.system.processes import Process, open_process
+from coord.system.processes import ProcessIdentity, open_process
 
 #: Seconds for stopping the member, if the worker gives no timeout.
 _STOP_SECONDS = 5.0
@@ -33,7 +33,7 @@ _IGNORED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal
 Reporter = Callable[[MemberReader], tuple[dict[str, Any], ...]]
 
 
-class Sender(logging.Handler):
+class WorkerSender(logging.Handler):
     """Sends messages to the worker, including log records for its handlers."""
 
     def __init__(self, fd: int) -> None:
@@ -54,10 +54,10 @@ class Sender(logging.Handler):
 def main(channel: int) -> int:
     """Serve the worker at the other end of the socket `channel`, and return the exit status."""
     os.set_blocking(channel, True)
-    return serve(channel, Sender(channel), lambda reader: (asdict(reader.status()),))
+    return serve(channel, WorkerSender(channel), lambda reader: (asdict(reader.status()),))
 
 
-def serve(incoming: int, sender: Sender, reporter: Reporter) -> int:
+def serve(incoming: int, sender: WorkerSender, reporter: Reporter) -> int:
     """Run the member, controlled by messages read from the file descriptor `incoming`. Return the exit status."""
     for number in _IGNORED:
         signal.signal(number, signal.SIG_IGN)
@@ -82,7 +82,7 @@ def serve(incoming: int, sender: Sender, reporter: Reporter) -> int:
 
     def outlast() -> None:
         try:
-            member.outlast()
+            member.wait_stopped()
         except CoordError as error:
             sender.send(ENDED, *describe(error))
         os.write(wake, b".")
@@ -95,12 +95,12 @@ def serve(incoming: int, sender: Sender, reporter: Reporter) -> int:
 
     for work in (outlast, answer):
         threading.Thread(target=work, name=f"coord-{work.__name__}", daemon=True).start()
-    _wait(asleep, Process(*worker) if worker else None)
+    _wait(asleep, ProcessIdentity(*worker) if worker else None)
     member.stop(timeouts[-1])
     return 0
 
 
-def _answer_until_stop(requests: Iterator[Any], sender: Sender, read: Callable[[], tuple[Any, ...]]) -> float:
+def _answer_until_stop(requests: Iterator[Any], sender: WorkerSender, read: Callable[[], tuple[Any, ...]]) -> float:
     """Answer status requests until the worker asks to stop. Return the timeout for stopping the member."""
     for kind, *rest in requests:
         if kind == STOP:
@@ -112,7 +112,7 @@ def _answer_until_stop(requests: Iterator[Any], sender: Sender, read: Callable[[
     return _STOP_SECONDS
 
 
-def _wait(fd: int, worker: Process | None) -> None:
+def _wait(fd: int, worker: ProcessIdentity | None) -> None:
     """Wait until `fd` is readable or the worker is dead."""
     poll = select.poll()
     poll.register(fd, select.POLLIN)

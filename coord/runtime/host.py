@@ -41,10 +41,10 @@ from coord.storage.directory import (
 from coord.storage.files import OsFiles
 from coord.system import forks, shutdown
 from coord.system.clock import clock
-from coord.system.interpreter import Rivals
+from coord.system.gil import ContentionDetector
 from coord.system.logs import Log
 from coord.system.spawn import Noticeable, SpawnError
-from coord.system.threads import Event, is_awaited, start_thread
+from coord.system.threads import ReentrantEvent, is_awaited, start_thread
 from coord.transports.address import look_up, parse_peer
 from coord.transports.base import Transport
 from coord.transports.probe import has_listener
@@ -107,7 +107,7 @@ class HostMember(MemberBackend):
                 lowest = features["elastic groups"]
         versions = WorkerVersions(replica, directory.path, loop.transport.is_worker, lowest)
         versions.update()  # before the first loop iteration, which may raise the cluster protocol version
-        loop.chores.append(versions.update)
+        loop.periodic_tasks.append(versions.update)
         replica.inbox.overhearers.append(versions.overhear)
         return replica
 
@@ -163,10 +163,10 @@ class HostMember(MemberBackend):
         known = found.fingerprint if self._unresolved is not None else self._fingerprint
         check_identity(path, found, self.group, self.name, known)
 
-    def outlast(self, timeout: float | None = None) -> None:
+    def wait_stopped(self, timeout: float | None = None) -> None:
         """Block until the member stops, then raise an error that gives the reason. Return if `timeout` passes first."""
         assert self._caller.loop is not None, "the member has not been started"
-        if self._caller.loop.outlast(timeout):
+        if self._caller.loop.wait_stopped(timeout):
             self._caller.loop.check()
 
 
@@ -217,8 +217,8 @@ class Host:
         self._failures = 0
         self._not_before = float("-inf")
         self._dying_since: float | None = None
-        self._leaving = Event()
-        self._wake = Event()
+        self._leaving = ReentrantEvent()
+        self._wake = ReentrantEvent()
         #: Re-entrant, because a signal handler may call `stop`.
         self._changing = threading.RLock()
         self._thread = threading.Thread(target=self._watch, name=f"coord-host-{os.path.basename(path)}", daemon=True)
@@ -241,7 +241,7 @@ class Host:
                 )
             self._leaving.wait(self._pause())
         self._compare()
-        forks.mind(self)
+        forks.register(self)
         start_thread(self._thread, deadline)
 
     def attached(self, here: bool) -> None:
@@ -309,9 +309,9 @@ class Host:
             return f"process {_holder(self._path)} has the lock on {self._path!r}"
         return ""
 
-    def _let_go_in_child(self) -> None:
+    def _release_in_child(self) -> None:
         # Under gevent the thread is a greenlet, which continues in the child and must not run the member there.
-        self._leaving = Event()
+        self._leaving = ReentrantEvent()
         self._leaving.set()
 
     # -- the thread
@@ -336,12 +336,12 @@ class Host:
     def _mind(self, member: HostMember | Helper) -> None:
         """Supervise the member until it fails or this process stops. Move it to a helper process if necessary."""
         try:
-            busy, rivals = 0, Rivals()
+            busy, rivals = 0, ContentionDetector()
             while self._apart is not None and isinstance(member, HostMember) and busy < _BUSY_LOOKS:
-                member.outlast(_LOOK_SECONDS)
-                busy = busy + 1 if rivals.compute() else max(0, busy - 1)
+                member.wait_stopped(_LOOK_SECONDS)
+                busy = busy + 1 if rivals.is_contended() else max(0, busy - 1)
             if self._apart is None or isinstance(member, Helper):
-                member.outlast()
+                member.wait_stopped()
             else:
                 self._move(member, self._apart)
         except CoordError as error:
@@ -434,7 +434,7 @@ class Host:
             self._candidate = None
             raise
         self._dying_since = None
-        shutdown.forget(member)  # it stops after the client of this process, which needs it until then
+        shutdown.unregister(member)  # it stops after the client of this process, which needs it until then
         with self._changing:
             self._candidate = None
             if not self._leaving.is_set():

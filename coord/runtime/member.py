@@ -53,11 +53,11 @@ from coord.storage.files import OsFiles
 from coord.storage.liveness import LivenessLock, acquire_member_lock
 from coord.storage.retirement import PREVIOUS, set_aside_if_retired
 from coord.storage.volatile import VolatileStorage
-from coord.system import forgotten, forks, shutdown
+from coord.system import forks, shutdown, unreferenced
 from coord.system.clock import clock
 from coord.system.logs import Log
 from coord.system.paths import expand_path
-from coord.system.processes import Deaths
+from coord.system.processes import ExitWatcher
 from coord.transports.address import Address
 from coord.transports.base import Transport
 from coord.transports.zeromq import ZeroMQTransport
@@ -122,9 +122,9 @@ class MemberBackend:
             encrypted=self._keys is not None,
         )
         self._caller.view, self._caller.loop = LocalView(self._caller, loop), loop
-        forks.mind(self._caller)
-        forks.mind(self)
-        shutdown.mind(self)
+        forks.register(self._caller)
+        forks.register(self)
+        shutdown.register(self)
         try:
             loop.start(timeout)
         except BaseException:
@@ -150,9 +150,9 @@ class MemberBackend:
             self.stop()
             raise
         if directory is None:
-            loop.keeps = self
+            loop.keep_alive = self
         else:
-            forgotten.keep(
+            unreferenced.keep(
                 self, self._place(), partial(_stop_forgotten, loop, self._control, self._unexpose, self._life)
             )
 
@@ -176,10 +176,10 @@ class MemberBackend:
         if stopped and self._life is not None:
             self._life.release()
         self._control.close(max(0.0, deadline - loop.clock()))
-        forks.forget(self._caller)
-        forks.forget(self)
-        shutdown.forget(self)
-        forgotten.let_go(self, self._place())
+        forks.unregister(self._caller)
+        forks.unregister(self)
+        shutdown.unregister(self)
+        unreferenced.release(self, self._place())
 
     def _leave(self, loop: Loop, timeout: float, end_session: bool) -> None:
         """Apply any membership change that the settings require before stopping, within `timeout` seconds."""
@@ -201,10 +201,10 @@ class MemberBackend:
         if not load(self.config.registry, self._site):
             return None
         source = LocalSource(self.group, self.name, self.reader)
-        loop.chores.append(source.catch_up)
+        loop.periodic_tasks.append(source.catch_up)
         return expose(source, self.config.registry, self._site, self.health())
 
-    def _let_go_in_child(self) -> None:
+    def _release_in_child(self) -> None:
         if self._release_storage is not None:
             self._release_storage()
 
@@ -263,7 +263,7 @@ class MemberBackend:
         try:
             directory = lock()
         except IdentityError as error:
-            if not isinstance(error.__cause__, BlockingIOError) or not forgotten.make_room(self._place()):
+            if not isinstance(error.__cause__, BlockingIOError) or not unreferenced.stop_if_unreferenced(self._place()):
                 raise
             directory = lock()
         try:
@@ -355,7 +355,7 @@ class MemberBackend:
             replica.own.wait_until(promised(directory.path).undelayed)
             conflict = read_conflict(directory.files, directory.path)
             replica.seeking.rivals.remember(conflict, partial(record_conflict, directory))
-        loop.chores.append(partial(_check_files, replica, directory, loop.transport))
+        loop.periodic_tasks.append(partial(_check_files, replica, directory, loop.transport))
         if isinstance(storage, DiskStorage):
             storage.timed = replica.counters.fsync.add
         if self._keys is not None:
@@ -368,7 +368,7 @@ class MemberBackend:
             return replica.lease.session if replica.session_open else 0
 
         owners = replica.service.dead_owners
-        deaths = Deaths(loop.transport.watch, loop.transport.forget, owners.bury)
+        deaths = ExitWatcher(loop.transport.watch, loop.transport.forget, owners.bury)
         loop.at_end.append(deaths.close)
         path = os.path.abspath(directory.path) if directory is not None else None
         owners.watch(deaths, loop.background, path, session)

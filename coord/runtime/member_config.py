@@ -20,7 +20,7 @@ from coord.raft.membership_changes import fits
 from coord.runtime.dns_seeds import DnsSeeds, parse_dns
 from coord.security.keys import Keys, check_keys
 from coord.system.logs import Log
-from coord.system.texts import split_list
+from coord.system.strings import split_list
 from coord.transports.address import has_same_port_or_path, is_ephemeral_port, is_local, parse_bind, parse_peer
 
 _log = Log("coord.host")

@@ -77,7 +77,7 @@ class WorkerReader:
         engine = self._loop.engine
         engine.counters.proposals_given_up = engine.numbering.given_up
         figures = {"pending": engine.unanswered, "locks_held": engine.requests.held, "watches": len(engine.watches)}
-        engine.counters.figures = figures
+        engine.counters.metric_values = figures
         return engine.counters
 
 
@@ -174,5 +174,5 @@ class MemberReader(WorkerReader):
     def current_counters(self) -> Counters:
         counters = self.counters
         counters.proposals_given_up = self._loop.engine.numbering.given_up
-        counters.figures, counters.round_trips = figures_of(self._loop), round_trips_of(self._loop)
+        counters.metric_values, counters.round_trips = figures_of(self._loop), round_trips_of(self._loop)
         return counters

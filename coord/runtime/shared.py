@@ -29,7 +29,7 @@ from coord.runtime.metric_readers import WorkerReader
 from coord.storage.liveness import LivenessLock
 from coord.system import shutdown
 from coord.system.clock import clock
-from coord.system.green_threads import instead_of_threads
+from coord.system.green_threads import is_gevent_patched
 from coord.system.logs import Log
 from coord.system.paths import expand_path
 from coord.wire.client_messages import CLIENT_NAME_BYTES_MAX, owner_of
@@ -98,7 +98,7 @@ class SharedBackend(ClientBackend):
             return Helper(made.name, attach, config)
 
         def make_member() -> HostMember | Helper:
-            return make_apart() if mode == "process" or instead_of_threads() else HostMember(attach, config)
+            return make_apart() if mode == "process" or is_gevent_patched() else HostMember(attach, config)
 
         self._make_member, self._make_apart = make_member, make_apart if mode == "auto" else None
 
@@ -112,7 +112,11 @@ class SharedBackend(ClientBackend):
         self._caller.running_loop().check()
         assert self._host is not None, "the host has not been started"
         selector = self._view.remote.connection.selector
-        if isinstance(selector, ElasticSelector) and selector.refusal is not None and selector.home is not None:
+        if (
+            isinstance(selector, ElasticSelector)
+            and selector.refusal is not None
+            and selector.attached_address is not None
+        ):
             return super().status()  # this host has no member yet, or is a spare
         member = self._host.running
         if member is not None:
@@ -149,14 +153,14 @@ class SharedBackend(ClientBackend):
             self.end_run(GIVE_UP_SECONDS)
             raise
 
-    def _await_home(self, loop: Loop, deadline: float) -> bool:
+    def _await_attached(self, loop: Loop, deadline: float) -> bool:
         connection = self._view.remote.connection
         selector = connection.selector
         if not isinstance(selector, ElasticSelector):
-            return super()._await_home(loop, deadline)
-        shutdown.mind(self, leaves=True)
+            return super()._await_attached(loop, deadline)
+        shutdown.register(self, leaves=True)
         # The group may form only after other hosts have started, so an answer from this host's process is enough.
-        if super()._await_home(loop, min(deadline, loop.clock() + self._caller.options.election_timeout[1])):
+        if super()._await_attached(loop, min(deadline, loop.clock() + self._caller.options.election_timeout[1])):
             return True
         return bool(loop.when(lambda: connection.address or selector.refusal, deadline))
 
@@ -185,7 +189,7 @@ class SharedBackend(ClientBackend):
         if not self._has_metrics:
             return
         reader = WorkerReader(self._caller, loop)
-        loop.chores.append(reader.notice_changes)
+        loop.periodic_tasks.append(reader.notice_changes)
         self._publisher = Publisher(self._data_dir, reader, member=False)
         if self._unexpose is None:  # otherwise this is a forked child, and its parent has registered them
             source = SharedSource(self._caller.group, self._member_name, self._data_dir)

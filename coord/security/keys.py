@@ -19,7 +19,7 @@ from coord.errors import ConfigurationError
 from coord.security.permissions import DEFAULT_PERMISSIONS, NO_PERMISSIONS, Permissions, parse_permissions
 from coord.system.logs import Log
 from coord.system.paths import expand_path
-from coord.system.texts import decode_settings
+from coord.system.strings import decode_settings
 from coord.transports.curve import KEY_BYTES, new_secret, public_of
 
 _log = Log("coord.net")

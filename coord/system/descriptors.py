@@ -25,7 +25,7 @@ class Descriptors:
 
     def open(self, path: str, flags: int, mode: int = 0o600) -> int:
         """Open a file like `os.open`, and have forked children close it."""
-        forks.mind(self)
+        forks.register(self)
         with forks.postponed():
             descriptor = os.open(path, flags | os.O_CLOEXEC, mode)
             self._open.add(descriptor)
@@ -41,7 +41,7 @@ class Descriptors:
                     _owners.discard(self)
                 os.close(descriptor)
 
-    def _let_go_in_child(self) -> None:
+    def _release_in_child(self) -> None:
         _owners.discard(self)
         while self._open:
             with suppress(OSError):
@@ -50,9 +50,9 @@ class Descriptors:
 
 class _Sockets:
     def __init__(self) -> None:
-        self.open: forks.Living[socket.socket] = forks.Living()
+        self.open: forks.WeakOrderedSet[socket.socket] = forks.WeakOrderedSet()
 
-    def _let_go_in_child(self) -> None:
+    def _release_in_child(self) -> None:
         for one in self.open.all():
             # Unlike `close`, this does not wait for the files from `makefile`, which other threads of the parent have.
             if (descriptor := one.detach()) >= 0:
@@ -66,7 +66,7 @@ _sockets = _Sockets()
 
 def owned_socket(make: Callable[[], socket.socket]) -> socket.socket:
     """Create a socket that is closed in every forked child. `make` creates the socket and must not block."""
-    forks.mind(_sockets)
+    forks.register(_sockets)
     with forks.postponed():
         made = make()
         _sockets.open.add(made)

@@ -9,14 +9,14 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, Generic, TypeVar
 
-from coord.system.threads import Event
+from coord.system.threads import ReentrantEvent
 
 T = TypeVar("T")
 
 _NEVER_SECONDS = 1e9
 
 
-class Landing(Generic[T]):
+class ThreadsafeFuture(Generic[T]):
     """An asyncio future that another thread completes. The result is ignored if the future was cancelled."""
 
     def __init__(self) -> None:
@@ -34,7 +34,7 @@ class Landing(Generic[T]):
         self._land(self.future.set_exception, exception)
 
     def _land(self, settle: Callable[[Any], object], value: Any) -> None:
-        tell(self._loop, lambda: None if self.future.done() else settle(value))
+        schedule_on_loop(self._loop, lambda: None if self.future.done() else settle(value))
 
 
 class TaskWaiter:
@@ -52,7 +52,7 @@ class TaskWaiter:
 
     def done(self, answer: Any) -> None:
         self.answer = answer
-        tell(self._loop, self._wake)
+        schedule_on_loop(self._loop, self._wake)
 
     async def wait(self, seconds: float) -> bool:
         """Wait for the response. Return False if it does not arrive within `seconds`."""
@@ -78,7 +78,7 @@ class TaskWaiter:
 
 def outcome_of(work: Future[T]) -> asyncio.Future[T]:
     """Wrap the concurrent future `work` in an asyncio future. Cancelling the wrapper does not cancel `work`."""
-    landing = Landing[T]()
+    landing = ThreadsafeFuture[T]()
 
     def land(work: Future[T]) -> None:
         if not work.cancelled():
@@ -96,14 +96,14 @@ def running_event_loop() -> asyncio.AbstractEventLoop | None:
 
 def when_set(event: threading.Event, listener: Callable[[], None]) -> Callable[[], None]:
     """Call `listener` at least once when `event` is set. Return a function that unsubscribes the listener."""
-    assert isinstance(event, Event), "Expected a coord.system.threads.Event."
+    assert isinstance(event, ReentrantEvent), "Expected a coord.system.threads.ReentrantEvent."
     event.listeners.append(listener)
     if event.is_set():
         listener()
     return lambda: event.listeners.remove(listener)
 
 
-def tell(loop: asyncio.AbstractEventLoop, act: Callable[[], object]) -> None:
+def schedule_on_loop(loop: asyncio.AbstractEventLoop, act: Callable[[], object]) -> None:
     """Schedule `act` on the event loop, unless the loop is closed."""
     try:
         loop.call_soon_threadsafe(act)
@@ -147,7 +147,7 @@ class Interruption:
         return running_event_loop() is self.loop and asyncio.current_task() is self._task() is not None
 
     def interrupt(self) -> None:
-        tell(self.loop, self._cancel)
+        schedule_on_loop(self.loop, self._cancel)
 
     def _cancel(self) -> None:
         if not self._over and (task := self._task()) is not None:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Generic, Protocol, TypeVar
 
-from coord.system import green_threads, interpreter
+from coord.system import gil, green_threads
 
 T = TypeVar("T")
 
@@ -31,10 +31,10 @@ _POSTPONING_SECONDS = 0.25
 class Lets(Protocol):
     """An object with resources that a forked child must release."""
 
-    def _let_go_in_child(self) -> None: ...
+    def _release_in_child(self) -> None: ...
 
 
-class Living(Generic[T]):
+class WeakOrderedSet(Generic[T]):
     """An insertion-ordered set of weak references. Unlike a `WeakSet`, it can be modified while a thread iterates."""
 
     def __init__(self) -> None:
@@ -56,9 +56,9 @@ class Living(Generic[T]):
 
 
 #: Objects that were started in this process and not stopped.
-_started: Living[Lets] = Living()
+_started: WeakOrderedSet[Lets] = WeakOrderedSet()
 #: The locks that no other thread may hold during a fork, and the locks that each forking thread has acquired.
-_guarded: Living[Guard] = Living()
+_guarded: WeakOrderedSet[ForkGuard] = WeakOrderedSet()
 _taken: dict[int, list[Any]] = {}
 _minding = False
 #: The process that registered the objects in `_started`.
@@ -67,7 +67,7 @@ _pid = 0
 _execs = False
 
 
-class Guard:
+class ForkGuard:
     """Holds a lock that is replaced with a fresh one in every forked child. Do not cache the `lock` attribute."""
 
     def __init__(self) -> None:
@@ -77,7 +77,7 @@ class Guard:
 
 
 #: The guard of `postponed`. Threads take it while they hold other guards, so a fork takes it last.
-_innermost = Guard()
+_innermost = ForkGuard()
 
 
 @contextmanager
@@ -92,16 +92,16 @@ def postponed() -> Iterator[None]:
             lock.release()
 
 
-def mind(one: Lets) -> None:
+def register(one: Lets) -> None:
     """Register an object whose resources must be released in every forked child."""
-    set_hooks()
+    install_hooks()
     _started.add(one)
 
 
-def set_hooks() -> None:
+def install_hooks() -> None:
     """Install the fork hooks that wait for guarded locks. This is deferred so that importing has no side effects."""
     global _minding, _pid
-    catch_up()
+    run_missed_hooks()
     _pid = os.getpid()
     if not _minding and hasattr(os, "register_at_fork"):
         # Pre-fork hooks run in reverse order of registration. The hook of `logging` takes a lock that the threads we
@@ -112,7 +112,7 @@ def set_hooks() -> None:
         os.register_at_fork(before=_hold_still, after_in_parent=_go_on, after_in_child=_let_go)
 
 
-def catch_up() -> None:
+def run_missed_hooks() -> None:
     """Run Python's after-fork handling if this process was forked without it, which uWSGI does by default.
 
     Such a child cannot start threads until the handling has run. In any other process, this function does nothing.
@@ -123,7 +123,7 @@ def catch_up() -> None:
         ctypes.pythonapi.PyOS_AfterFork_Child()
 
 
-def forget(one: Lets) -> None:
+def unregister(one: Lets) -> None:
     _started.discard(one)
 
 
@@ -172,7 +172,7 @@ def _let_go() -> None:
     with suppress(ValueError):
         _execs = sys._getframe(1).f_globals.get("__name__") == "subprocess"
     _taken.clear()
-    interpreter.forget_all()
+    gil.forget_all()
     for guard in _guarded.all():
         guard.lock = threading.RLock()
     started = _started.all()
@@ -180,7 +180,7 @@ def _let_go() -> None:
     errors = []
     for one in started:
         try:
-            one._let_go_in_child()
+            one._release_in_child()
         except Exception as error:
             errors.append(error)  # the other objects must still release their locks
     if errors:

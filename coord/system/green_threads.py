@@ -14,7 +14,7 @@ from collections.abc import Callable
 from coord.errors import ConfigurationError
 
 
-def instead_of_threads() -> bool:
+def is_gevent_patched() -> bool:
     """Return whether gevent has monkey-patched `threading`."""
     gevent = sys.modules.get("gevent.monkey")
     return gevent is not None and bool(gevent.is_module_patched("threading"))
@@ -28,12 +28,12 @@ def on_this_hub(function: Callable[[], None]) -> Callable[[], None]:
 
     gunicorn's gevent worker imports gevent before the fork, and applies the patches after it."""
     gevent = sys.modules.get("gevent")
-    if gevent is None or instead_of_threads():
+    if gevent is None or is_gevent_patched():
         return function
     hub = gevent.get_hub()
 
     def call() -> None:
-        if instead_of_threads():
+        if is_gevent_patched():
             hub.loop.run_callback_threadsafe(gevent.spawn, function)
         else:
             function()

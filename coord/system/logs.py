@@ -17,8 +17,8 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 
-from coord.system.forks import Guard
-from coord.system.texts import printable, printable_lines
+from coord.system.forks import ForkGuard
+from coord.system.strings import printable, printable_lines
 
 #: Maximum number of queued messages. Further messages are dropped and counted.
 WAITING_MAX = 1000
@@ -106,7 +106,7 @@ class _Writer:
         #: Taken by the thread that starts the writing thread, and released by the writing thread when it ends.
         self._writing = threading.Lock()
         #: A handler holds its stream's lock while it writes. A child forked then would deadlock on that stream.
-        self._handling = Guard()
+        self._handling = ForkGuard()
         self._ident = 0
         self._waiting: deque[tuple[logging.Logger, logging.LogRecord]] = deque()
         self._dropped = 0

@@ -19,14 +19,14 @@ _log = Log("coord.session")
 
 #: Maximum number of processes that one member watches. Each uses a file descriptor in the member's process.
 WATCHED_MAX = 256
-#: The number of stale rows that triggers a rewrite of a `Book` file, and the maximum number of bytes read from it.
+#: The number of stale rows that triggers a rewrite of a `ProcessRegistry` file, and the maximum number of bytes read from it.
 _ROWS_MORE = 256
 _BOOK_BYTES_MAX = 1 << 20
 #: The index of the start time (clock ticks since boot) in /proc/PID/stat, counted after the parenthesized name.
 _STARTED = 19
 
 
-class Process(NamedTuple):
+class ProcessIdentity(NamedTuple):
     """Uniquely identifies a process, even across reboots and pid reuse."""
 
     #: The boot id and the pid namespace. Each container has its own namespace.
@@ -36,15 +36,15 @@ class Process(NamedTuple):
     started: int
 
 
-def this_process() -> Process | None:
+def this_process() -> ProcessIdentity | None:
     """Return the identity of the current process, or None if the system does not provide it."""
     try:
-        return Process(_host(), os.getpid(), _started(os.getpid()))
+        return ProcessIdentity(_host(), os.getpid(), _started(os.getpid()))
     except (OSError, ValueError, IndexError):
         return None
 
 
-def open_process(process: Process) -> int:
+def open_process(process: ProcessIdentity) -> int:
     """Return a file descriptor that becomes readable once all threads of the process have exited.
 
     Raises ProcessLookupError if the process has already exited, or another OSError if it cannot be watched from here.
@@ -64,7 +64,7 @@ def open_process(process: Process) -> int:
     return fd
 
 
-def may_be_alive(process: Process) -> bool:
+def may_be_alive(process: ProcessIdentity) -> bool:
     """Return False if the process has definitely exited. Raises OSError if this system cannot determine that."""
     if process.host.partition("/")[0] != _host().partition("/")[0]:
         return False  # it ran before the last reboot
@@ -85,7 +85,7 @@ def _started(pid: int) -> int:
         return int(file.read().rpartition(b")")[2].split()[_STARTED])
 
 
-class Book:
+class ProcessRegistry:
     """Records the attached session owners and their processes in a file next to the log.
 
     If the member's process dies along with its clients, or had a session itself, the member's next process uses the
@@ -96,20 +96,20 @@ class Book:
     def __init__(self, path: str | None) -> None:
         """Use the file at `path`. If `path` is None, keep the records in memory only."""
         self._path = path
-        self._rows: dict[str, Process] = {}
+        self._rows: dict[str, ProcessIdentity] = {}
         self._written = 0
 
-    def begin(self) -> set[Process]:
+    def begin(self) -> set[ProcessIdentity]:
         """Load the records of the member's previous process, and return the processes that were attached to it."""
         self._rows = attached(self._path) if self._path is not None else {}
         self._write("w", self._rows)
         return set(self._rows.values())
 
-    def of(self, process: Process) -> list[str]:
+    def of(self, process: ProcessIdentity) -> list[str]:
         """Return the names of the session owners that run in `process`."""
         return [owner for owner, other in self._rows.items() if other == process]
 
-    def add(self, owner: str, process: Process) -> None:
+    def add(self, owner: str, process: ProcessIdentity) -> None:
         self._rows[owner] = process
         if self._written > 2 * len(self._rows) + _ROWS_MORE:
             self._written = 0
@@ -138,7 +138,7 @@ class Book:
             _log.info("Cannot record the attached clients in %s: %s", self._path, error)
 
 
-def attached(path: str) -> dict[str, Process]:
+def attached(path: str) -> dict[str, ProcessIdentity]:
     """Read the file of attached clients, and return the process of each session owner.
 
     Malformed lines are ignored, because the last line may be truncated.
@@ -149,29 +149,29 @@ def attached(path: str) -> dict[str, Process]:
     except OSError:
         return {}
     return {
-        row[3]: Process(row[0], int(row[1]), int(row[2]))
+        row[3]: ProcessIdentity(row[0], int(row[1]), int(row[2]))
         for row in rows
         if len(row) == 4 and row[1].isdecimal() and row[2].isdecimal()
     }
 
 
-class Deaths:
+class ExitWatcher:
     """Watches processes on behalf of one member. Use it only on the loop thread."""
 
     def __init__(
         self,
         watch: Callable[[int, Callable[[], None]], None],
         forget: Callable[[int], None],
-        died: Callable[[Process], None],
+        died: Callable[[ProcessIdentity], None],
     ) -> None:
         """Set the callbacks. `watch` registers a function to call when a file descriptor becomes readable, and `forget`
         unregisters it. `died` is called once for each process that exits."""
         self._watch, self._forget, self._died = watch, forget, died
-        self._watched: dict[Process, int] = {}
+        self._watched: dict[ProcessIdentity, int] = {}
         own = this_process()
         self._host = own.host if own is not None else None
 
-    def sees(self, process: Process) -> bool:
+    def is_running(self, process: ProcessIdentity) -> bool:
         """Return whether the process is definitely running on this system now.
 
         Only a process that was seen alive may later be declared dead. Virtual machines cloned from a running image
@@ -182,7 +182,7 @@ class Deaths:
         except (OSError, ValueError, IndexError):
             return False
 
-    def mind(self, process: Process) -> None:
+    def watch(self, process: ProcessIdentity) -> None:
         """Watch a process that a member on this machine has seen alive, and report when it exits. Idempotent."""
         if process in self._watched or process.pid == os.getpid() or len(self._watched) >= WATCHED_MAX:
             return
@@ -199,11 +199,11 @@ class Deaths:
         self._watched[process] = fd
         self._watch(fd, lambda: self._end(process))
 
-    def _end(self, process: Process) -> None:
-        self.let_go(process)
+    def _end(self, process: ProcessIdentity) -> None:
+        self.unwatch(process)
         self._died(process)
 
-    def let_go(self, process: Process) -> None:
+    def unwatch(self, process: ProcessIdentity) -> None:
         """Stop watching the process. Idempotent."""
         fd = self._watched.pop(process, -1)
         if fd >= 0:
@@ -212,4 +212,4 @@ class Deaths:
 
     def close(self) -> None:
         for process in list(self._watched):
-            self.let_go(process)
+            self.unwatch(process)

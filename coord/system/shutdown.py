@@ -16,7 +16,7 @@ from typing import Protocol
 
 from coord.errors import ConfigurationError
 from coord.system.clock import clock
-from coord.system.forks import Living
+from coord.system.forks import WeakOrderedSet
 
 #: Maximum time in seconds by which process exit is delayed, for all objects combined.
 _SECONDS = 2.0
@@ -28,14 +28,14 @@ class Stops(Protocol):
     def stop(self, timeout: float) -> None: ...
 
 
-_started: Living[Stops] = Living()
+_started: WeakOrderedSet[Stops] = WeakOrderedSet()
 #: The objects that get `LEAVE_SECONDS`.
-_leaving: Living[Stops] = Living()
+_leaving: WeakOrderedSet[Stops] = WeakOrderedSet()
 #: The process that registered the hook. A forked child inherits the hook, and must not stop its parent's objects.
 _pid = 0
 
 
-def mind(one: Stops, *, leaves: bool = False) -> None:
+def register(one: Stops, *, leaves: bool = False) -> None:
     """Register an object to be stopped at exit. The first call installs the hook, so importing has no side effects.
 
     leaves: whether the object may have to leave an elastic group, in which case it gets more time."""
@@ -46,11 +46,11 @@ def mind(one: Stops, *, leaves: bool = False) -> None:
         _pid = os.getpid()
         _started.clear()
         _leaving.clear()
-    forget(one)
+    unregister(one)
     (_leaving if leaves else _started).add(one)
 
 
-def forget(one: Stops) -> None:
+def unregister(one: Stops) -> None:
     _started.discard(one)
     _leaving.discard(one)
 

@@ -46,7 +46,7 @@ _DETACH = ("/bin/sh", "-c", '"$@" >/dev/null & echo $!', "sh")
 #: Seconds to wait for a process that is about to exit.
 _EXIT_SECONDS = 2.0
 #: Delays forks during a start: their children would keep both sockets open, and `os.wait` could reap the shell.
-_spawning = forks.Guard()
+_spawning = forks.ForkGuard()
 
 
 class SpawnError(Exception):
@@ -66,7 +66,7 @@ class PythonProcess:
         command = [_interpreter(), "-S", "-X", f"utf8={sys.flags.utf8_mode}", "-c", _PROGRAM.format(module=module)]
         self._owner = os.getpid()
         self._child: subprocess.Popen[bytes] | None = None
-        forks.set_hooks()
+        forks.install_hooks()
         with _spawning.lock:
             if detached and (reason := why_noticeable()):
                 raise Noticeable(reason)
@@ -81,7 +81,7 @@ class PythonProcess:
                 except (OSError, ValueError, RuntimeError, subprocess.SubprocessError) as error:
                     self.channel.close()
                     raise SpawnError(f"{command[0]} could not be started: {error}") from error
-            forks.mind(self)
+            forks.register(self)
 
     def _run(self, command: list[str], channel: int, detached: bool) -> int:
         environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
@@ -131,9 +131,9 @@ class PythonProcess:
         with suppress(OSError):
             self.channel.shutdown(socket.SHUT_RDWR)  # wakes a thread that is reading
         self.channel.close()
-        forks.forget(self)
+        forks.unregister(self)
 
-    def _let_go_in_child(self) -> None:
+    def _release_in_child(self) -> None:
         self.channel.close()
 
 

@@ -19,7 +19,7 @@ from typing import Any, Protocol
 
 from coord.errors import CoordError, ForkedError, Unavailable
 from coord.system.clock import clock
-from coord.system.interpreter import hurry, relax
+from coord.system.gil import lower_switch_interval, restore_switch_interval
 from coord.system.logs import Log
 
 _log = Log("coord.host")
@@ -28,19 +28,19 @@ _log = Log("coord.host")
 #: Seconds between attempts to start a thread.
 _NO_THREAD_SECONDS = 0.05
 #: Maximum time in seconds that a thread is expected to hold a condition's lock just to check some state.
-BRIEFLY = 0.02
+BRIEF_WAIT_SECONDS = 0.02
 #: Seconds that a waiter keeps the switch interval lowered. A response that takes longer is unlikely to arrive soon.
 _SOON = 0.1
 
 
-class Waits(Protocol):
+class Waitable(Protocol):
     """An object that a thread can wait on: a condition variable whose lock the caller holds, or a `Bell`."""
 
     def wait_for(self, predicate: Callable[[], bool], timeout: float | None = None, /) -> object: ...
 
 
 #: A function that blocks a reader's thread. Its arguments are the object to wait on, a predicate and a timeout.
-WaitFor = Callable[[Waits, Callable[[], bool], "float | None"], object]
+WaitFor = Callable[[Waitable, Callable[[], bool], "float | None"], object]
 
 
 class Waiter:
@@ -59,14 +59,14 @@ class Waiter:
 
     def wait(self, seconds: float) -> bool:
         """Wait for the response. Return False if it does not arrive within `seconds`."""
-        # Register by thread id, so that if an interrupt skips `relax`, the thread's next wait cleans up.
+        # Register by thread id, so that if an interrupt skips `restore_switch_interval`, the thread's next wait cleans up.
         thread = threading.get_ident()
         try:
-            hurry(thread)
+            lower_switch_interval(thread)
             if self._lock.acquire(timeout=_SOON if seconds > _SOON else max(0.0, seconds)):
                 return True
         finally:
-            relax(thread)
+            restore_switch_interval(thread)
         return seconds > _SOON and self._lock.acquire(timeout=min(seconds - _SOON, threading.TIMEOUT_MAX))
 
 
@@ -114,7 +114,7 @@ def needs_caller(thread: int | None) -> bool:
     return is_on_its_loop is not None and is_on_its_loop()
 
 
-def wait_for(waits: Waits, predicate: Callable[[], bool], seconds: float | None) -> object:
+def wait_for(waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> object:
     """Block until `predicate` is true or `seconds` have passed. Another thread can end the wait with a `Cancellation`.
 
     A thread that callers wait for must not block, so on such a thread the predicate is checked only once.
@@ -132,13 +132,13 @@ class Cancelled(BaseException):
 class Cancellation:
     """Lets another thread cancel a blocking call.
 
-    The cancellation takes effect in the call's current or next `wait_for` or `Event.wait`. A wait for the response to a
+    The cancellation takes effect in the call's current or next `wait_for` or `ReentrantEvent.wait`. A wait for the response to a
     single request (`Waiter`) is not interrupted.
     """
 
     def __init__(self) -> None:
         self._cancelled = False
-        self._waits: Waits | None = None
+        self._waits: Waitable | None = None
 
     def run(self, function: Callable[[], Any]) -> Any:
         """Call `function` in this thread, and return its result."""
@@ -157,7 +157,7 @@ class Cancellation:
             with waits:
                 waits.notify_all()
 
-    def wait(self, waits: Waits, predicate: Callable[[], bool], seconds: float | None) -> object:
+    def wait(self, waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> object:
         self._waits = waits
         result = waits.wait_for(lambda: self._cancelled or predicate(), seconds)
         if self._cancelled:
@@ -195,7 +195,7 @@ class Bell:
         return True
 
 
-class Highest:
+class AtomicMax:
     """Tracks the highest number recorded by any thread. It takes no lock, so signal handlers can use it safely."""
 
     __slots__ = ("_negated",)
@@ -233,8 +233,8 @@ def start_thread(thread: threading.Thread, deadline: float) -> None:
         time.sleep(_NO_THREAD_SECONDS)  # there is no notification when a thread becomes available
 
 
-class Event(threading.Event):
-    """A reentrant `threading.Event`. A signal handler can use it even if the interrupted code holds the event's
+class ReentrantEvent(threading.Event):
+    """A reentrant `threading.ReentrantEvent`. A signal handler can use it even if the interrupted code holds the event's
     lock."""
 
     def __init__(self) -> None:
@@ -256,7 +256,7 @@ class Event(threading.Event):
             return bool(cancellation.wait(self._cond, self.is_set, timeout))
 
 
-def fresh(error: CoordError) -> CoordError:
+def copy_error(error: CoordError) -> CoordError:
     """Return a copy of `error` to raise. Raising the same object repeatedly would accumulate traceback frames."""
     return copy.copy(error).with_traceback(None)
 
@@ -408,7 +408,7 @@ class LoopFuture(Future[Any]):
     def _finish(self) -> None:
         # The order matters. A waiting thread creates the condition first, and then checks the state.
         self._state = FINISHED
-        if self._in_use and not self._tell(BRIEFLY):
+        if self._in_use and not self._tell(BRIEF_WAIT_SECONDS):
             # A signal handler may have interrupted the condition's holder, and may be waiting for this thread.
             self._dispatcher.run(self._tell)
 

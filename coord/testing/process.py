@@ -296,7 +296,7 @@ class SimProcess:
             done,
             most=options.max_pending,
             max_bytes=options.max_batch_bytes,
-            patience=0.0,
+            timeout=0.0,
             expires_at=expires_at,
         )
         if proposal is not None:
@@ -345,7 +345,7 @@ class SimProcess:
         events, self.events = self.events, []
         proposals, self.proposals = self.proposals, []
         reads, self.reads = self.reads, []
-        self.due_local = self.replica.turn(self.local(), frames, events, proposals, reads)
+        self.due_local = self.replica.iterate(self.local(), frames, events, proposals, reads)
         self.watcher.after_iteration(self)
         if self.leaving_until is not None and self.failure is None and self._has_left(self.leaving_until):
             self.replica.end(ClosedError(f"member {self.name!r} has been stopped"))

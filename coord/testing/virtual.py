@@ -21,7 +21,13 @@ from coord.node import Node
 from coord.options import Options
 from coord.runtime.member import MemberBackend
 from coord.runtime.member_config import MemberConfig
-from coord.system.threads import Dispatcher, LoopFuture, Task, Waiter, Waits, attempt, fresh
+from coord.system.threads import Dispatcher
+from coord.system.threads import LoopFuture
+from coord.system.threads import Task
+from coord.system.threads import Waitable
+from coord.system.threads import Waiter
+from coord.system.threads import attempt
+from coord.system.threads import copy_error
 from coord.testing.hardware import Hardware
 from coord.testing.network import NetworkConditions, between
 from coord.testing.process import SimProcess, Watcher
@@ -169,7 +175,7 @@ class VirtualLoop(Loop):
     def future(self) -> VirtualFuture:
         return VirtualFuture(self.dispatcher, self.runtime)
 
-    def wait_for(self, waits: Waits, predicate: Callable[[], bool], seconds: float | None) -> None:
+    def wait_for(self, waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> None:
         self.runtime.wait(predicate, seconds, "this watch")
 
     def back_off(self, longest: float) -> None:
@@ -199,7 +205,7 @@ class VirtualLoop(Loop):
         maker: Maker,
         arguments: tuple[Any, ...],
         done: Callable[[Any], None],
-        patience: float,
+        timeout: float,
         expires_at: float = float("inf"),
     ) -> Proposal | None:
         made: list[Proposal] = []
@@ -211,7 +217,7 @@ class VirtualLoop(Loop):
                 made.append(proposal)
             return proposal is not None
 
-        return made[0] if self.runtime.wait(propose, patience) else None
+        return made[0] if self.runtime.wait(propose, timeout) else None
 
     def read(self, read: Read) -> None:
         self.check()
@@ -262,13 +268,13 @@ class VirtualLoop(Loop):
 
         self.runtime.wait(poll, deadline - self.clock())
         if not found and self.engine.failure is not None:
-            raise fresh(self.engine.failure)
+            raise copy_error(self.engine.failure)
         return found[0] if found else None
 
     def must_not_wait(self) -> bool:
         return False  # there is only one thread, and waiting just advances virtual time
 
-    def outlast(self, timeout: float | None = None) -> bool:
+    def wait_stopped(self, timeout: float | None = None) -> bool:
         return self.runtime.wait(lambda: self._closed, timeout, "this member to stop")
 
     def stop(self, timeout: float, *, end_session: bool = True) -> None:
@@ -302,11 +308,11 @@ class VirtualLoop(Loop):
         for executor in [self.dispatcher, *self._executors]:
             executor.close()
 
-    def _turn(self) -> None:
+    def _iterate(self) -> None:
         """Run the next loop iteration of the process."""
-        process, turns = self.process, self.engine.counters.turns
+        process, turns = self.process, self.engine.counters.iterations
         self._schedule_iteration()
-        self.runtime.wait(lambda: process.dead or self.engine.counters.turns != turns, 2 * _ITERATION_SECONDS)
+        self.runtime.wait(lambda: process.dead or self.engine.counters.iterations != turns, 2 * _ITERATION_SECONDS)
 
     def _schedule_iteration(self) -> None:
         """Schedule a loop iteration after a short delay, so that time advances even if a caller polls in a loop."""

@@ -21,7 +21,7 @@ from coord.machine import commands
 from coord.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, IN_DOUBT, INTENT
 from coord.security.permissions import TRANSACTIONS
 from coord.system.logs import Log, clean_up
-from coord.system.texts import plain
+from coord.system.strings import plain
 from coord.transactions.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
 from coord.transactions.records import TransactionRecords, TransactionStatus
 from coord.transactions.resource import Resource

@@ -24,7 +24,7 @@ from coord.paxos.operations import VALUE_BYTES_MAX
 from coord.paxos.sites import RECORDS_MAX
 from coord.paxos.three_phase import ABORT, COMMIT, YES
 from coord.system.logs import Log, clean_up
-from coord.system.texts import plain
+from coord.system.strings import plain
 from coord.transactions.commit_hooks import run_commit_hooks
 from coord.transactions.ledger import ledger_of
 from coord.transactions.participants.adapt import adapt

@@ -15,7 +15,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from cronsim import CronSim, CronSimError
 
 from coord.errors import ConfigurationError
-from coord.system.texts import plain
+from coord.system.strings import plain
 
 #: The prefix of the config keys that describe schedules. The job's name, a slash and a hash of the timetable follow.
 SCHEDULES = "coord/schedule/"

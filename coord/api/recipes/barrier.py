@@ -14,11 +14,11 @@ from coord.calls.caller import Caller, HandleMaker, caller_of
 from coord.errors import AlreadyHeld, ConfigurationError, Conflict, NotHeld, OutcomeUnknown, Unavailable
 from coord.machine import commands
 from coord.machine.values import decode_value, encode_value
-from coord.system.threads import fresh
+from coord.system.threads import copy_error
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
-    from coord.engine.view import Reader
+    from coord.engine.view import ConfigReader
 
 
 #: The maximum size of a double barrier. One transaction must compare the revisions of all participants and the gate.
@@ -164,7 +164,7 @@ class DoubleBarrier(Keeper):
             if self._mode == _INSIDE:
                 return True
             if self._refusal is not None:
-                raise fresh(self._refusal)
+                raise copy_error(self._refusal)
             if not known:
                 text = (
                     f"The group did not confirm whether this handle entered double barrier {self.name!r}. If the "
@@ -235,7 +235,7 @@ class DoubleBarrier(Keeper):
 
     # On the loop's thread, holding the condition.
 
-    def _plan(self, store: Reader, session: int) -> Command | None:
+    def _plan(self, store: ConfigReader, session: int) -> Command | None:
         self._idle = False
         seats, gate, passed, receipts = self._look(store)
         key = self._prefix + self._seat
@@ -318,7 +318,7 @@ class DoubleBarrier(Keeper):
     def _receipt(self, seat_revision: int) -> str:
         return f"{self._prefix}{_RECEIPT}{seat_revision}"
 
-    def _look(self, store: Reader) -> tuple[_Seats, int, set[tuple[str, int]], dict[str, int]]:
+    def _look(self, store: ConfigReader) -> tuple[_Seats, int, set[tuple[str, int]], dict[str, int]]:
         """Read the barrier's state from `store`.
 
         Returns the seats, the gate's revision, the seats of the latest round, and each receipt's revision by key.

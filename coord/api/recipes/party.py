@@ -16,11 +16,11 @@ from coord.machine import commands
 from coord.machine.records import KeyChange, KeyRecord
 from coord.machine.values import Value, decode_value, encode_value
 from coord.system.callbacks import check_ignored, check_sync
-from coord.system.threads import fresh
+from coord.system.threads import copy_error
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
-    from coord.engine.view import Reader
+    from coord.engine.view import ConfigReader
 
 
 class _Membership(Keeper):
@@ -75,7 +75,7 @@ class _Membership(Keeper):
             self._wake(loop)
             self._wait(loop, is_decided, deadline)
             if refusal is not None and not joined:
-                raise fresh(refusal)
+                raise copy_error(refusal)
             return joined
         finally:
             if is_new and not joined:
@@ -96,7 +96,7 @@ class _Membership(Keeper):
     def _is_registered(self) -> bool:
         return self._caller.memberships.get(self._key) is self
 
-    def _plan(self, store: Reader, session: int) -> Command | None:
+    def _plan(self, store: ConfigReader, session: int) -> Command | None:
         if not self._is_registered():
             return None  # a late wake-up must not delete the key of the membership that has replaced this one
         record = store.get(self._key)

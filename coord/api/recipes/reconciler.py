@@ -19,11 +19,11 @@ from coord.engine.proposals import Maker
 from coord.errors import CoordError, OutcomeUnknown
 from coord.machine import replies
 from coord.system.logs import Log
-from coord.system.threads import BRIEFLY, fresh
+from coord.system.threads import BRIEF_WAIT_SECONDS, copy_error
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
-    from coord.engine.view import Following, Reader
+    from coord.engine.view import ConfigReader, PrefixCopy
 
 _log = Log("coord.config")
 
@@ -53,7 +53,7 @@ class Keeper:
         self._refusal: CoordError | None = None
         self._ended: CoordError | None = None
         # Only the loop's thread accesses these.
-        self._following: Following | None = None
+        self._following: PrefixCopy | None = None
         self._busy = self._resting = False
         #: The revision of this keeper's latest change. The local copy must include it before the next command is
         #: planned.
@@ -66,7 +66,7 @@ class Keeper:
         #: condition.
         self._idle = True
 
-    def _plan(self, store: Reader, session: int) -> Command | None:
+    def _plan(self, store: ConfigReader, session: int) -> Command | None:
         """Return the next command, or None if there is nothing to do. Also sets `_idle`.
 
         Called with the condition held. `session` is this coordinator's current session.
@@ -84,7 +84,7 @@ class Keeper:
             left = seconds_left(loop, deadline)
             loop.wait_for(self._condition, lambda: condition() or self._ended is not None, left)
             if not condition() and self._ended is not None:
-                raise fresh(self._ended)
+                raise copy_error(self._ended)
             return condition()
 
     # On the loop's thread.
@@ -109,9 +109,9 @@ class Keeper:
             self._written.clear()
         if following is None or following.store is None or not following.includes(self._must_see):
             return
-        if not self._condition.acquire(timeout=BRIEFLY):
+        if not self._condition.acquire(timeout=BRIEF_WAIT_SECONDS):
             # A signal handler may have interrupted the thread that holds the condition, and be waiting for this thread.
-            loop.later(5 * BRIEFLY, partial(self._advance, loop))
+            loop.later(5 * BRIEF_WAIT_SECONDS, partial(self._advance, loop))
             return
         try:
             command = self._plan(following.store, replica.numbering.session)

@@ -7,7 +7,7 @@ from collections import deque
 from coord.machine import replies
 from coord.member.clients.side_calls import SideCall
 from coord.security.permissions import Permissions
-from coord.system.processes import Process
+from coord.system.processes import ProcessIdentity
 from coord.wire.client_messages import Attach
 from coord.wire.frame import Identity
 
@@ -58,7 +58,7 @@ class Client:
         #: The client's permissions, or None if it is unrestricted.
         self.rights: Permissions | None = None
         #: The client's process, if it runs on this member's machine.
-        self.process: Process | None = None
+        self.process: ProcessIdentity | None = None
         self.heard_at = now
         #: The group fingerprint in the last `Welcome` sent to the client.
         self.welcomed_as = 0

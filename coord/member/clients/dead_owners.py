@@ -24,7 +24,7 @@ from coord.raft.batch import encode_entry
 from coord.storage.directory import belongs_to
 from coord.storage.liveness import is_dead, sweep
 from coord.system.logs import Log
-from coord.system.processes import Book, Deaths, Process, attached, this_process
+from coord.system.processes import ExitWatcher, ProcessIdentity, ProcessRegistry, attached, this_process
 from coord.wire.client_messages import Alive
 from coord.wire.frame import Identity
 from coord.wire.peer_messages import MemberAlive
@@ -49,7 +49,7 @@ class _Neighbour(NamedTuple):
     """Another member on this machine, with the process details that it announced."""
 
     incarnation: int
-    process: Process
+    process: ProcessIdentity
     #: Its own session.
     session: int
     #: Its data directory, which must be readable by this process.
@@ -62,7 +62,7 @@ class _Remains(NamedTuple):
     #: Programs may rely on its locks until this time on `coord.system.clock`.
     promised: float
     #: The processes that were attached to it, by owner.
-    attached: Mapping[str, Process]
+    attached: Mapping[str, ProcessIdentity]
 
 
 class DeadOwners:
@@ -72,14 +72,14 @@ class DeadOwners:
     def __init__(self, replica: MemberContext, serving: ClientService) -> None:
         self._replica, self._serving = replica, serving
         #: None until `watch` is called. No death is detected before that.
-        self._deaths: Deaths | None = None
+        self._deaths: ExitWatcher | None = None
         self._background: Background | None = None
-        self._book = Book(None)
+        self._book = ProcessRegistry(None)
         #: The member's data directory, and the system's boot ID.
         self._directory: str | None = None
         self._boot = ""
         #: The processes of clients that disconnected while their session was open, by owner.
-        self._left: dict[str, Process] = {}
+        self._left: dict[str, ProcessIdentity] = {}
         #: By name.
         self._neighbours: dict[str, _Neighbour] = {}
         #: The process details that this member announces to the others, or None if it announces nothing.
@@ -93,7 +93,7 @@ class DeadOwners:
         return len(self._owners)
 
     def watch(
-        self, deaths: Deaths, background: Background, directory: str | None, own_session: Callable[[], int]
+        self, deaths: ExitWatcher, background: Background, directory: str | None, own_session: Callable[[], int]
     ) -> None:
         """Start monitoring processes for exit. This includes the clients that were attached to this member before it
         restarted, because they may have died in the meantime.
@@ -101,14 +101,14 @@ class DeadOwners:
         `directory` is the absolute path of the member's data directory. If it is None, nothing is announced to other
         members. `own_session` returns the member's open session, or 0 if there is none."""
         self._deaths, self._background, self._own_session = deaths, background, own_session
-        self._book = Book(os.path.join(directory, CLIENTS) if directory is not None else None)
+        self._book = ProcessRegistry(os.path.join(directory, CLIENTS) if directory is not None else None)
         process = this_process()
         self._directory, self._boot = directory, _boot_of(process)
         if directory is not None and process is not None:
             self._place = process.pid, process.started, f"{process.host} {directory}"
         for process in self._book.begin():
             self._end_former_lives(process)
-            deaths.mind(process)
+            deaths.watch(process)
         if directory is not None:
             sweep(directory)
 
@@ -117,15 +117,15 @@ class DeadOwners:
     def alive(self, client: Client, message: Alive) -> None:
         """Start monitoring the process that the client reports, if it runs on this machine. Runs once per
         connection."""
-        process = Process(message.host, message.pid, message.started)
-        if self._deaths is not None and client.process is None and self._deaths.sees(process):
+        process = ProcessIdentity(message.host, message.pid, message.started)
+        if self._deaths is not None and client.process is None and self._deaths.is_running(process):
             client.process = process
             self._end_former_lives(process)
             self._left.pop(client.name, None)
             self._book.add(client.name, process)
-            self._deaths.mind(process)
+            self._deaths.watch(process)
 
-    def _end_former_lives(self, process: Process) -> None:
+    def _end_former_lives(self, process: ProcessIdentity) -> None:
         """End the sessions that the process had before it called exec, or before its container was restarted."""
         if self._directory is None or _boot_of(process) != self._boot:
             return
@@ -150,11 +150,11 @@ class DeadOwners:
                 self._book.remove(owner)
                 self._let_go_of(process)
 
-    def _let_go_of(self, process: Process) -> None:
+    def _let_go_of(self, process: ProcessIdentity) -> None:
         """Stop monitoring the process unless a session owner or another member still runs in it."""
         assert self._deaths is not None, "watch() has not been called"
         if not self._book.of(process) and all(process != other.process for other in self._neighbours.values()):
-            self._deaths.let_go(process)
+            self._deaths.unwatch(process)
 
     # -- members
 
@@ -173,16 +173,16 @@ class DeadOwners:
     def member_alive(self, sender: Identity, message: MemberAlive) -> None:
         """Handle another member's process announcement, and monitor that process if it runs on this machine."""
         host, _, directory = message.place.partition(" ")
-        process = Process(host, message.pid, message.started)
+        process = ProcessIdentity(host, message.pid, message.started)
         known = self._replica.core.membership.has(sender.name, sender.incarnation)
         before = self._neighbours.get(sender.name)
         seen = before is not None and before.process == process
-        if self._deaths is None or not known or not (seen or self._deaths.sees(process)):
+        if self._deaths is None or not known or not (seen or self._deaths.is_running(process)):
             return
         self._neighbours[sender.name] = _Neighbour(sender.incarnation, process, message.session, directory)
         if before is not None and before.process != process:
             self._let_go_of(before.process)
-        self._deaths.mind(process)
+        self._deaths.watch(process)
 
     def _succeed(self, name: str, member: _Neighbour) -> None:
         """Read a dead member's data directory, then do the cleanup that the member would do if it restarted."""
@@ -207,11 +207,11 @@ class DeadOwners:
             if "~" in owner and process.host == member.process.host:
                 self._left[owner] = process
                 self._book.add(owner, process)
-                self._deaths.mind(process)
+                self._deaths.watch(process)
 
     # -- dead processes
 
-    def bury(self, process: Process) -> None:
+    def bury(self, process: ProcessIdentity) -> None:
         """End the sessions of a process that is known to be dead, and remove its clients."""
         for owner in self._book.of(process):
             self._book.remove(owner)
@@ -254,7 +254,7 @@ class DeadOwners:
                 del self._owners[owner, only]
 
 
-def _boot_of(process: Process | None) -> str:
+def _boot_of(process: ProcessIdentity | None) -> str:
     return process.host.partition("/")[0] if process is not None else ""
 
 

@@ -1,7 +1,7 @@
 """Member-side state for inline calls, which a client sends directly from the calling thread.
 
 The response is sent over the connection that the request arrived on. In all other respects, an inline call is handled
-like any other command or query. The client's side is in `coord.remote.side_calls`.
+like any other command or query. The client's side is in `coord.remote.inline_calls`.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.engine.counters import BOUNDS, NOTES_MAX, Counters, Durations, Note
+from coord.engine.counters import BOUNDS, RECENT_MAX, Counters, Durations, NotableEvent
 from coord.wire import frame as frames
 
 
@@ -20,8 +20,8 @@ def test_every_reason_to_drop_a_frame_is_counted_from_the_start() -> None:
 def test_two_nodes_share_no_counter() -> None:
     one, other = Counters(), Counters()
     one.dropped("magic")
-    one.late(1.0)
-    one.note(0.0, "role", "x")
+    one.record_lag(1.0)
+    one.record_event(0.0, "role", "x")
     assert other.frames_dropped["magic"] == 0
     assert sum(other.loop_lag.buckets) == 0
     assert other.recent == ()
@@ -30,11 +30,11 @@ def test_two_nodes_share_no_counter() -> None:
 def test_notes_are_bounded_and_the_newest_kept() -> None:
     counters = Counters()
     held = counters.recent
-    for number in range(NOTES_MAX + 10):
-        counters.note(float(number), "role", str(number))
+    for number in range(RECENT_MAX + 10):
+        counters.record_event(float(number), "role", str(number))
     assert held == ()
-    assert [note.text for note in counters.recent] == [str(number) for number in range(10, NOTES_MAX + 10)]
-    assert counters.recent[-1] == Note(NOTES_MAX + 9.0, "role", str(NOTES_MAX + 9))
+    assert [note.text for note in counters.recent] == [str(number) for number in range(10, RECENT_MAX + 10)]
+    assert counters.recent[-1] == NotableEvent(RECENT_MAX + 9.0, "role", str(RECENT_MAX + 9))
 
 
 def test_role_changes_count_elections_leaders_and_step_downs() -> None:
@@ -70,6 +70,6 @@ def test_a_duration_is_counted_in_the_bucket_that_holds_it(seconds: float) -> No
 def test_the_longest_lag_is_kept() -> None:
     counters = Counters()
     for seconds in (0.1, 0.3, 0.2):
-        counters.late(seconds)
+        counters.record_lag(seconds)
     assert counters.loop_lag_max == 0.3
     assert sum(counters.loop_lag.buckets) == 3

@@ -30,7 +30,7 @@ def test_the_defaults_are_those_of_the_specification() -> None:
 def test_nothing_is_held_before_the_group_has_the_session() -> None:
     lease = Lease(7, OPTIONS)
     assert lease.state(0.0) == SUSPENDED
-    assert not lease.stands(0.0)
+    assert not lease.is_valid(0.0)
     assert lease.remaining(1e9) == 0.0
     assert not lease.lapsed(1e9), "there is nothing to give up yet"
     assert lease.changes_at(0.0) == math.inf
@@ -49,7 +49,7 @@ def test_nothing_is_held_before_the_group_has_the_session() -> None:
 )
 def test_states_follow_the_clock_alone(age: float, state: str, stands: bool) -> None:
     lease = begun(0.0)
-    assert (lease.state(age), lease.stands(age)) == (state, stands)
+    assert (lease.state(age), lease.is_valid(age)) == (state, stands)
     assert lease.remaining(age) == pytest.approx(max(0.0, LENGTH - age))
 
 
@@ -70,16 +70,16 @@ def test_an_answer_after_the_end_brings_it_back_and_after_the_end_for_good_does_
     lease = begun(0.0)
     assert lease.state(20.0) == SUSPENDED
     lease.confirm(19.0)
-    assert (lease.state(20.0), lease.stands(20.0)) == (VALID, True)
+    assert (lease.state(20.0), lease.is_valid(20.0)) == (VALID, True)
     lease.ended = "expired"
     lease.confirm(20.0)
-    assert (lease.state(20.0), lease.stands(20.0), lease.remaining(20.0)) == (EXPIRED, False, 0.0)
+    assert (lease.state(20.0), lease.is_valid(20.0), lease.remaining(20.0)) == (EXPIRED, False, 0.0)
 
 
 def test_an_owner_that_ran_late_is_in_jeopardy_until_it_is_answered() -> None:
     lease = begun(0.0)
     lease.late = True
-    assert (lease.state(1.0), lease.stands(1.0)) == (JEOPARDY, True)
+    assert (lease.state(1.0), lease.is_valid(1.0)) == (JEOPARDY, True)
     lease.confirm(1.0)
     assert lease.state(1.0) == VALID
 
@@ -101,10 +101,10 @@ def test_it_lapses_a_grace_after_its_end() -> None:
 def test_a_session_found_open_late_is_not_given_up_at_once() -> None:
     lease = Lease(7, OPTIONS)
     lease.begin(asked_at=0.0, now=500.0)
-    assert not lease.stands(500.0), "the lease counts from when it was asked for"
+    assert not lease.is_valid(500.0), "the lease counts from when it was asked for"
     assert not lease.lapsed(500.0), "giving it up counts from when it was found"
     lease.confirm(500.0)
-    assert lease.stands(501.0)
+    assert lease.is_valid(501.0)
 
 
 def test_every_change_is_announced() -> None:
@@ -128,4 +128,4 @@ def test_the_owner_stops_before_the_leader_may_end_it_whatever_is_late() -> None
         lease.begin(-1e6, -1e6)
         lease.confirm(sent * owner_rate)
         ended = received + TTL / leader_rate
-        assert not lease.stands(ended * owner_rate), f"held at {ended}, when it is ended; answered at {answered}"
+        assert not lease.is_valid(ended * owner_rate), f"held at {ended}, when it is ended; answered at {answered}"

@@ -15,7 +15,7 @@ import pytest
 import coord
 from coord.engine.counters import Counters
 from coord.engine.lease import EXPIRED, SUSPENDED, VALID, Lease
-from coord.engine.lock_requests import Request, Requests
+from coord.engine.lock_requests import LockRequest, LockRequests
 from coord.engine.proposals import Maker, Numbering, Proposal
 from coord.machine import commands, replies
 from coord.machine.state_machine import Machine
@@ -38,7 +38,7 @@ class Replica:
         self.lease = Lease(1, OPTIONS)
         self.numbering = Numbering(1)
         self.counters = Counters()
-        self.requests = Requests(self)
+        self.requests = LockRequests(self)
         self.room = True
         self.failure: coord.CoordError | None = None
         #: Not yet given to a leader; given, and not yet done; done, so that a copy may come late.
@@ -58,7 +58,7 @@ class Replica:
         if not self.room or self.failure is not None:
             return False
         proposal = self.numbering.begin(
-            maker, arguments, done, most=1 << 30, max_bytes=1 << 20, patience=0.0, expires_at=float("inf")
+            maker, arguments, done, most=1 << 30, max_bytes=1 << 20, timeout=0.0, expires_at=float("inf")
         )
         if proposal is not None:
             proposal.queued = True
@@ -174,7 +174,7 @@ class Replica:
         return holding + [waiting.request for waiting in locks.queue(name) if waiting.session != OTHER]
 
 
-class Asked(Request):
+class Asked(LockRequest):
     """A request that remembers what it was told."""
 
     __slots__ = ("told_of", "losses")
@@ -197,7 +197,7 @@ def replica() -> Replica:
 
 def ask(replica: Replica, **arguments: Any) -> Asked:
     request = Asked(**arguments)
-    replica.requests.ask(request)
+    replica.requests.acquire(request)
     return request
 
 

@@ -25,7 +25,7 @@ SESSION = 7
 FOREVER = float("inf")
 
 
-def begin(numbering: Numbering, *arguments: Any, patience: float = 0.0, most: int = 10_000) -> Proposal | None:
+def begin(numbering: Numbering, *arguments: Any, timeout: float = 0.0, most: int = 10_000) -> Proposal | None:
     """A put of "k" that nobody waits for, unless told otherwise."""
     return numbering.begin(
         commands.put,
@@ -33,7 +33,7 @@ def begin(numbering: Numbering, *arguments: Any, patience: float = 0.0, most: in
         lambda reply: None,
         most=most,
         max_bytes=1 << 20,
-        patience=patience,
+        timeout=timeout,
         expires_at=FOREVER,
     )
 
@@ -106,7 +106,7 @@ def test_a_bound_on_open_proposals(numbering: Numbering) -> None:
 def test_room_is_waited_for(numbering: Numbering) -> None:
     begun(numbering, WINDOW)
     got: list[Proposal | None] = []
-    waiter = threading.Thread(target=lambda: got.append(begin(numbering, patience=1000.0)))
+    waiter = threading.Thread(target=lambda: got.append(begin(numbering, timeout=1000.0)))
     waiter.start()
     numbering.end(1)
     waiter.join()
@@ -129,7 +129,7 @@ def test_numbers_of_many_threads_have_no_gap_and_no_double(numbering: Numbering)
 
     def work() -> None:
         for _ in range(count // 4):
-            proposal = begin(numbering, patience=1000.0)
+            proposal = begin(numbering, timeout=1000.0)
             assert proposal is not None
             command_checks.decode(payload(proposal))
             found.append(proposal.sequence)
@@ -383,7 +383,7 @@ class Story:
             lambda reply: self.answers.setdefault(call, reply),
             most=50,
             max_bytes=1 << 20,
-            patience=0.0,
+            timeout=0.0,
             expires_at=FOREVER,
         )
         if proposal is not None:

@@ -163,7 +163,7 @@ class World:
         return True
 
     def turn(self, *arrivals: tuple[bytes, bytes]) -> None:
-        self.replica.turn(self.now, arrivals)
+        self.replica.iterate(self.now, arrivals)
 
     def say(self, route: bytes, *messages: Any) -> None:
         self.turn(*((route, client_codec.encode(self.client, "a", message)) for message in messages))

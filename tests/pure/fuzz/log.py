@@ -123,7 +123,7 @@ def _start(storage: DiskStorage) -> Replica | None:
     if storage.failure is not None:
         return None
     for now in (1.0, 9.0):
-        replica.turn(now)
+        replica.iterate(now)
     _follow(replica)
     failure: CoordError | None = replica.failure
     assert failure is None or isinstance(failure, IdentityError), failure
@@ -143,7 +143,7 @@ def _follow(replica: Replica) -> None:
             decode(frame, replica.identity)
         except (struct.error, BadFrame):
             return  # no leader gets so far
-        replica.turn(10.0, [(b"", frame)])
+        replica.iterate(10.0, [(b"", frame)])
 
 
 def mended(segments: list[bytes]) -> list[bytes]:

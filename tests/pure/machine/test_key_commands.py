@@ -12,7 +12,7 @@ from coord.machine.history import Difference, InitialEvents
 from coord.machine.records import KeyChange, KeyRecord
 from coord.machine.sessions import ENDING
 from coord.machine.state_snapshot import nothing, read_state
-from coord.remote.subscriptions import Mirror
+from coord.remote.subscriptions import KeyMirror
 from coord.security.permissions import DEFAULT_PERMISSIONS, parse_permissions
 from machine.test_transactions import ID, apply, machine_after, spoiled
 
@@ -84,7 +84,7 @@ def test_a_key_that_is_renewed_while_a_watch_begins_keeps_its_place():
 
 @pytest.mark.parametrize(("revision", "end"), [(5, 99), (6, 1)])
 def test_a_cache_that_is_behind_renews_the_right_revision_later(revision, end):
-    mirror = Mirror(nothing, pytest.fail)
+    mirror = KeyMirror(nothing, pytest.fail)
     mirror.renewed("k", 5, 99)
     mirror.begin([KeyChange("put", "k", KeyRecord(b"v", revision, 1, 1, 0, 1, 0), revision, False)], revision)
     assert mirror.copy.get("k").expires_at == end

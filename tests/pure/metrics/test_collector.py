@@ -79,8 +79,8 @@ def test_a_node_is_shown(registry: CollectorRegistry) -> None:
     node.counters.bytes_written = 4096
     node.counters.dropped("cluster")
     node.counters.proposals_given_up = 2
-    node.counters.late(0.003)
-    node.counters.late(100.0)
+    node.counters.record_lag(0.003)
+    node.counters.record_lag(100.0)
     node.counters.transport_dropped = {"forged": 3}
     node.counters.clients_shed = {"flood": 5}
     node.counters.insecure = True

@@ -72,7 +72,7 @@ class Member:
         return commands.put(SESSION, sequence, 0, f"key {sequence}", b"value", False, 0, commands.ANY)
 
     def turn(self, *frames: bytes) -> None:
-        self.replica.turn(self.now, [(b"route", frame) for frame in frames])
+        self.replica.iterate(self.now, [(b"route", frame) for frame in frames])
 
     def state(self) -> dict[str, Any]:
         """All that a frame may not change: what it holds, what is on its disk, what it says, what it counts."""

@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from coord.engine.lease import SUSPENDED, VALID
-from coord.engine.lock_requests import GRANTED, Request
+from coord.engine.lock_requests import GRANTED, LockRequest
 from coord.engine.lock_requests import HELD as REQUEST_HELD
 from coord.machine import command_checks, commands, replies
 from coord.raft.batch import ENTRY_OVERHEAD_BYTES
@@ -92,7 +92,7 @@ class Lab:
         self.now += seconds
         frames, self._frames = self._frames, []
         events, self._events = self._events, []
-        return self.remote.turn(self.now, frames, events, **arguments)
+        return self.remote.iterate(self.now, frames, events, **arguments)
 
     def hear(self, *messages: Any, address: str = A) -> None:
         """The home there says these, and the client takes a turn."""
@@ -142,15 +142,15 @@ class Lab:
             self.told.append,
             most=100,
             max_bytes=1 << 20,
-            patience=0.0,
+            timeout=0.0,
             expires_at=float("inf"),
         )
         self.turn(proposals=[proposal])
         return proposal
 
-    def acquire(self, name: str = "lock") -> Request:
-        request = Request(name, notify=self.told.append, lost=lambda request, reason: self.told.append(reason))
-        self.remote.requests.ask(request)
+    def acquire(self, name: str = "lock") -> LockRequest:
+        request = LockRequest(name, notify=self.told.append, lost=lambda request, reason: self.told.append(reason))
+        self.remote.requests.acquire(request)
         self.turn()
         return request
 
@@ -203,7 +203,7 @@ def test_who_sends_it_away_is_no_home_and_the_next_is_tried(word: Welcome, why: 
     lab.hear(word, address=first)
     assert why in lab.remote.connection.selector.report()
     lab.hear(welcome(), address=second)
-    assert (lab.remote.connection.selector.home, list(lab.peers)) == (second, [second])
+    assert (lab.remote.connection.selector.attached_address, list(lab.peers)) == (second, [second])
 
 
 def test_the_first_of_two_is_its_home_and_the_other_is_told_so() -> None:
@@ -219,17 +219,18 @@ def test_the_first_of_two_is_its_home_and_the_other_is_told_so() -> None:
 def test_a_silent_home_is_left_and_a_quiet_one_is_not() -> None:
     lab = Lab(A, B)
     lab.settle(next(iter(_dialled(lab))))
-    home = lab.remote.connection.selector.home
+    home = lab.remote.connection.selector.attached_address
     assert home is not None
     for _ in range(20):
         lab.turn(OPTIONS.keepalive)
         for ask in lab.heard(QueryRequest):
             lab.hear(QueryResponse(ask.number, 1, OK, (0, 0)), address=home)
-    assert lab.remote.connection.selector.home == home, "it left a home that answers"
+    assert lab.remote.connection.selector.attached_address == home, "it left a home that answers"
     for _ in range(5):
         lab.turn(OPTIONS.keepalive)
     assert (
-        lab.remote.connection.selector.home is None and "stopped responding" in lab.remote.connection.selector.report()
+        lab.remote.connection.selector.attached_address is None
+        and "stopped responding" in lab.remote.connection.selector.report()
     )
     assert next(iter(lab.peers)) != home, "it goes on with the silent one first"
 
@@ -241,10 +242,12 @@ def test_a_home_through_which_no_renewal_is_acknowledged_is_left_for_another() -
         lab.turn(OPTIONS.keepalive)
         for ask in lab.heard(QueryRequest):
             lab.hear(QueryResponse(ask.number, 1, OK, (0, 0)))
-    assert lab.remote.connection.selector.home == A and list(lab.peers) == [A, B], "it lets go before there is another"
+    assert lab.remote.connection.selector.attached_address == A and list(lab.peers) == [A, B], (
+        "it lets go before there is another"
+    )
     lab.heard(Attach)
     lab.hear(welcome(leader=""), address=B)
-    assert lab.remote.connection.selector.home == A, "that one is of no more use"
+    assert lab.remote.connection.selector.attached_address == A, "that one is of no more use"
     for _ in range(60):
         lab.turn(OPTIONS.keepalive)
         for ask in lab.heard(QueryRequest):
@@ -252,7 +255,10 @@ def test_a_home_through_which_no_renewal_is_acknowledged_is_left_for_another() -
         if B in lab.peers:
             break
     lab.hear(welcome(leader="b"), address=B)
-    assert lab.remote.connection.selector.home == B and "no session renewal" in lab.remote.connection.selector.report()
+    assert (
+        lab.remote.connection.selector.attached_address == B
+        and "no session renewal" in lab.remote.connection.selector.report()
+    )
     (attach,) = lab.heard(Attach)
     assert attach.session == session and list(lab.peers) == [B]
 
@@ -267,9 +273,14 @@ def test_a_home_that_renews_sessions_but_stays_behind_is_left_for_another() -> N
             lab.hear(Renewed(session, renew.number, True, 1, 0))
         for ask in lab.heard(QueryRequest):
             lab.hear(QueryResponse(ask.number, 1, OK, (0, age * 1_000_000_000)))
-    assert lab.remote.connection.selector.home == A and list(lab.peers) == [A, B], "it lets go before there is another"
+    assert lab.remote.connection.selector.attached_address == A and list(lab.peers) == [A, B], (
+        "it lets go before there is another"
+    )
     lab.hear(welcome(leader="b"), address=B)
-    assert lab.remote.connection.selector.home == B and "is lagging behind" in lab.remote.connection.selector.report()
+    assert (
+        lab.remote.connection.selector.attached_address == B
+        and "is lagging behind" in lab.remote.connection.selector.report()
+    )
 
 
 def test_a_home_that_is_of_use_again_is_kept() -> None:
@@ -285,7 +296,7 @@ def test_a_home_that_is_of_use_again_is_kept() -> None:
     lab.hear(Renewed(session, renewals[-1].number, True, 1, 0))
     assert list(lab.peers) == [A] and lab.remote.connection.selector.settled
     lab.hear(welcome(), address=B)
-    assert lab.remote.connection.selector.home == A
+    assert lab.remote.connection.selector.attached_address == A
 
 
 def _dialled(lab: Lab) -> list[str]:
@@ -298,7 +309,7 @@ def test_a_home_whose_connection_ends_is_left_at_once(kind: str) -> None:
     lab = Lab()
     lab.open()
     lab.event(kind)
-    assert lab.remote.connection.selector.home is None and list(lab.peers) == [B]
+    assert lab.remote.connection.selector.attached_address is None and list(lab.peers) == [B]
 
 
 def test_a_home_that_has_forgotten_the_client_is_told_everything_again() -> None:
@@ -391,9 +402,9 @@ def test_a_silent_home_is_left_as_soon_without_pings() -> None:
     _renew_with_age(lab, lab.open(), 0.0)
     for _ in range(3):
         lab.turn(OPTIONS.keepalive)
-    assert lab.remote.connection.selector.home == A
+    assert lab.remote.connection.selector.attached_address == A
     lab.turn(OPTIONS.keepalive)
-    assert lab.remote.connection.selector.home is None
+    assert lab.remote.connection.selector.attached_address is None
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -692,13 +703,13 @@ def test_a_hold_ends_with_the_lease_whatever_the_home_says() -> None:
         LockUpdate(session, 0, 8, [(request.id, HELD, 70, 0, False)]),
         Replies(session, 8, [(request.id, (replies.GRANTED, 70, 0))]),
     )
-    assert request.lease is not None and request.lease.stands(lab.now)
+    assert request.lease is not None and request.lease.is_valid(lab.now)
     end = lab.now + 2 * OPTIONS.session_ttl
     while lab.now < end:
         lab.turn(0.1)
         for ask in lab.heard(QueryRequest):
             lab.hear(QueryResponse(ask.number, 8, OK, (0, 0)))
-    assert not request.lease.stands(lab.now), "nobody has acknowledged a renewal, and it holds on"
+    assert not request.lease.is_valid(lab.now), "nobody has acknowledged a renewal, and it holds on"
 
 
 def test_a_leader_that_says_the_session_is_over_is_believed_at_once() -> None:
@@ -773,5 +784,5 @@ def test_the_end_answers_everybody() -> None:
     error = coord.ClosedError("stopped")
     lab.remote.end(error)
     kinds = sorted(type(told).__name__ for told in lab.told)
-    assert kinds == ["ClosedError", "ClosedError", "OutcomeUnknown", "Request"]
+    assert kinds == ["ClosedError", "ClosedError", "LockRequest", "OutcomeUnknown"]
     assert request.outcome == "refused" and len(lab.remote.numbering) == 0

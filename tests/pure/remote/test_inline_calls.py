@@ -6,7 +6,7 @@ import pytest
 
 import coord
 from coord.machine import commands, replies
-from coord.remote import side_calls
+from coord.remote import inline_calls
 from coord.remote.queries import Query
 from coord.remote.subscriptions import BEGINNING, WatchSink
 from coord.wire.client_codec import decode_from_client, encode
@@ -37,13 +37,13 @@ def from_home(message):
 
 
 def begin(lab, maker=commands.put, arguments=("k", b"v")):
-    limits = {"most": 100, "max_bytes": 1 << 20, "patience": 0.0, "expires_at": float("inf")}
+    limits = {"most": 100, "max_bytes": 1 << 20, "timeout": 0.0, "expires_at": float("inf")}
     return lab.remote.numbering.begin(maker, arguments, lab.told.append, **limits)
 
 
 def send(lab, call):
-    assert side_calls.home_for(lab.remote, call) == A
-    return decode_from_client(side_calls.frame_of(lab.remote, call, lab.now), member("a")).message
+    assert inline_calls.home_for(lab.remote, call) == A
+    return decode_from_client(inline_calls.frame_of(lab.remote, call, lab.now), member("a")).message
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def test_a_write_is_over_without_a_turn(lab):
     put = begin(lab)
     assert send(lab, put) == InlineSubmit(put.session, put.entry)
     answer = from_home(Replies(put.session, 12, [(put.sequence + 1, (replies.OK, 8, 1)), (put.sequence, DONE)]))
-    assert side_calls.answer_in(lab.remote, put, answer) == DONE
+    assert inline_calls.answer_in(lab.remote, put, answer) == DONE
     assert (lab.remote.unanswered, lab.remote.seen.value, replied) == (0, 12, [(put, DONE)])
     assert command(send(lab, begin(lab)).entry)[3] == put.sequence, "the next one acknowledges the reply"
 
@@ -69,22 +69,22 @@ def test_a_question_is_over_without_a_turn(lab):
     asked = send(lab, question)
     assert asked == InlineQueryRequest(asked.number, "get", ("k",), True, 5, 2000, lab.remote.numbering.session)
     for other in (QueryResponse(asked.number + 1, 20, OK, None), QueryResponse(asked.number, 20, LATE, None)):
-        assert side_calls.answer_in(lab.remote, question, from_home(other)) is None
+        assert inline_calls.answer_in(lab.remote, question, from_home(other)) is None
     answer = QueryResponse(asked.number, 12, OK, None)
-    assert side_calls.answer_in(lab.remote, question, from_home(answer)) == answer
+    assert inline_calls.answer_in(lab.remote, question, from_home(answer)) == answer
     assert lab.remote.seen.value == 12
 
 
 def test_a_write_overtakes_no_other(lab):
     lab.put()
-    assert side_calls.home_for(lab.remote, begin(lab)) is None
+    assert inline_calls.home_for(lab.remote, begin(lab)) is None
 
 
 @pytest.mark.parametrize(
     ("maker", "arguments"), [(commands.close_session, ()), (commands.put, ("k", b"v" * INLINE_ENTRY_BYTES_MAX))]
 )
 def test_other_commands_go_the_general_way(lab, maker, arguments):
-    assert side_calls.home_for(lab.remote, begin(lab, maker, arguments)) is None
+    assert inline_calls.home_for(lab.remote, begin(lab, maker, arguments)) is None
 
 
 @pytest.mark.parametrize(
@@ -105,9 +105,9 @@ def test_no_call_runs_ahead_of_a_watch(lab, call, is_watched):
     call = Query(*call, None) if isinstance(call[0], str) else begin(lab, *call)
     subscriptions = lab.remote.subscriptions
     watch = subscriptions.watch("db/", BEGINNING, WatchSink(SimpleNamespace(has_callback=True), True, True, id, id))
-    assert side_calls.home_for(lab.remote, call) == (None if is_watched else A)
+    assert inline_calls.home_for(lab.remote, call) == (None if is_watched else A)
     subscriptions.drop(watch.number)
-    assert side_calls.home_for(lab.remote, call) == A
+    assert inline_calls.home_for(lab.remote, call) == A
 
 
 def test_the_longest_write_of_a_side_call_is_read_by_the_home(lab):
@@ -120,10 +120,10 @@ def test_none_before_the_version_is_in_force():
     lab = Lab(version=1)
     lab.open()
     question = Query("get", ("k",), None)
-    assert side_calls.home_for(lab.remote, question) is None
+    assert inline_calls.home_for(lab.remote, question) is None
     lab.version = 2
     lab.hear(QueryResponse(1 << 40, 5, OK, None))
-    assert side_calls.home_for(lab.remote, question) == A
+    assert inline_calls.home_for(lab.remote, question) == A
 
 
 @pytest.mark.parametrize(
@@ -143,8 +143,8 @@ def test_none_before_the_version_is_in_force():
 def test_after_anything_unusual_the_same_command_is_sent_again(lab, frame):
     put = begin(lab)
     sent = send(lab, put)
-    assert side_calls.answer_in(lab.remote, put, frame(put)) is None
-    assert side_calls.needs_sending(lab.remote, put)
+    assert inline_calls.answer_in(lab.remote, put, frame(put)) is None
+    assert inline_calls.needs_sending(lab.remote, put)
     lab.turn(proposals=[put])
     assert [submit.entries for submit in lab.heard(Submit)] == [[sent.entry]]
     lab.hear(Replies(put.session, 9, [(put.sequence, DONE)]))
@@ -156,7 +156,7 @@ def test_the_loop_leaves_a_side_call_to_its_caller(lab):
     send(lab, put)
     both = Replies(put.session, 9, [(put.sequence, DONE)])
     lab.hear(both)
-    assert side_calls.answer_in(lab.remote, put, from_home(both)) == DONE
+    assert inline_calls.answer_in(lab.remote, put, from_home(both)) == DONE
     assert (lab.told, lab.remote.unanswered) == ([], 0)
 
 
@@ -168,8 +168,8 @@ def test_that_of_a_caller_who_stands_still_is_taken_over(lab):
     answer = Replies(put.session, 9, [(put.sequence, DONE)])
     lab.hear(answer)
     assert (lab.told, lab.remote.unanswered) == ([DONE], 0)
-    assert not side_calls.needs_sending(lab.remote, put)
-    assert side_calls.answer_in(lab.remote, put, from_home(answer)) == DONE
+    assert not inline_calls.needs_sending(lab.remote, put)
+    assert inline_calls.answer_in(lab.remote, put, from_home(answer)) == DONE
 
 
 def test_one_whose_session_has_ended_is_not_done_again_in_the_next(lab):
@@ -198,7 +198,7 @@ def test_writes_that_end_meanwhile_are_acknowledged_after_it(lab):
     later, numbering = lab.put(), lab.remote.numbering
     lab.hear(Replies(put.session, 10, [(later.sequence, DONE)]))
     assert not numbering.lags
-    side_calls.answer_in(lab.remote, put, from_home(Replies(put.session, 9, [(put.sequence, DONE)])))
+    inline_calls.answer_in(lab.remote, put, from_home(Replies(put.session, 9, [(put.sequence, DONE)])))
     assert numbering.lags
     numbering.advance()
     assert numbering.is_oldest(begin(lab))

@@ -35,7 +35,7 @@ def test_the_first_that_bids_welcome_is_it() -> None:
     homes.look(STAGGER)
     one, other = homes.dialled
     assert homes.found(one, STAGGER) == [other], "who is not needed is not told"
-    assert (homes.home, homes.dialled, homes.deadline()) == (one, {}, float("inf"))
+    assert (homes.attached_address, homes.dialled, homes.deadline()) == (one, {}, float("inf"))
     assert homes.look(STAGGER), "it is not said that nothing is dialled any more"
     assert not homes.look(100.0), "it looks for another home though it has its own"
 
@@ -139,7 +139,9 @@ def test_elsewhere_it_tries_to_go_back_less_and_less_often_and_not_in_step_with_
 def test_at_its_own_home_again_it_looks_for_nothing() -> None:
     homes = driven_out(1)
     homes.look(BACK_MIN)
-    assert list(homes.dialled) == [TCP[0]] and homes.home == TCP[1], "it gives up one home before it has another"
+    assert list(homes.dialled) == [TCP[0]] and homes.attached_address == TCP[1], (
+        "it gives up one home before it has another"
+    )
     homes.lost("its own is back", BACK_MIN)
     homes.found(TCP[0], BACK_MIN)
     assert homes.settled and homes.deadline() == float("inf")

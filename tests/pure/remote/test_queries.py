@@ -48,7 +48,7 @@ def test_another_home_is_asked_everything_in_order() -> None:
     for each in made:
         asks.add(each)
     asks.to_send(0.0)
-    asks.home_lost()
+    asks.member_lost()
     assert asks.to_send(0.0) == made
 
 
@@ -58,11 +58,11 @@ def test_what_may_be_asked_once_only_is_not_repeated_and_its_fate_is_told() -> N
     asks.add(one)
     asks.to_send(0.0)
     assert asks.to_send(5.0) == [], "it was asked twice"
-    asks.home_lost()
+    asks.member_lost()
     assert [type(each) for each in told] == [coord.OutcomeUnknown]
     unsent = question(told.append, once=True)
     asks.add(unsent)
-    asks.home_lost()
+    asks.member_lost()
     assert asks.to_send(6.0) == [unsent], "it was never sent, so it may be"
 
 

@@ -9,18 +9,19 @@ import pytest
 import coord
 from coord.engine.watches import Event, Watch
 from coord.machine.values import decode_value, encode_value
-from coord.remote.subscriptions import BEGINNING, Mirror, Subscriptions, WatchSink
-from coord.wire.client_messages import (
-    Busy,
-    HolderUpdate,
-    KeyRow,
-    Observe,
-    Unwatch,
-    WatchAck,
-    WatchPosition,
-    WatchRequest,
-    WatchUpdate,
-)
+from coord.remote.subscriptions import BEGINNING
+from coord.remote.subscriptions import KeyMirror
+from coord.remote.subscriptions import Subscriptions
+from coord.remote.subscriptions import WatchSink
+from coord.wire.client_messages import Busy
+from coord.wire.client_messages import HolderUpdate
+from coord.wire.client_messages import KeyRow
+from coord.wire.client_messages import Observe
+from coord.wire.client_messages import Unwatch
+from coord.wire.client_messages import WatchAck
+from coord.wire.client_messages import WatchPosition
+from coord.wire.client_messages import WatchRequest
+from coord.wire.client_messages import WatchUpdate
 
 RETRY = 1.0
 
@@ -110,7 +111,7 @@ def test_a_resume_that_history_does_not_cover_is_told_as_the_difference() -> Non
     watch = lab.watch()
     lab.tell(BEGINNING, (5, "", False), row("kept", 1), row("changed", 2), row("gone", 3))
     told(watch)
-    lab.subscriptions.home_lost()
+    lab.subscriptions.member_lost()
     lab.subscriptions.to_send(lab.now)
     assert lab.last() == WatchRequest(1, "", (5, "", False)), "it does not go on from where it was"
     lab.tell((30, "", True), (30, "kept", True), row("changed", 20), row("kept", 1))
@@ -155,7 +156,7 @@ def test_without_the_initial_state_the_keys_are_known_all_the_same() -> None:
 def test_a_copy_shows_whole_revisions_only() -> None:
     lab = Lab()
     changes: list[int] = []
-    mirror = Mirror(lambda: changes.append(mirror.copy.revision), lambda error: None)
+    mirror = KeyMirror(lambda: changes.append(mirror.copy.revision), lambda error: None)
     lab.subscriptions.watch("p/", BEGINNING, mirror)
     assert mirror.store is None and not mirror.includes(0), "it is there before it was told anything"
     lab.tell(BEGINNING, (3, "", False), row("p/a", 2), row("p/b", 3))

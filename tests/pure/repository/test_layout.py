@@ -41,7 +41,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "coord.errors": (),
     "coord.system.logs": (
         "coord.system.forks",
-        "coord.system.texts",
+        "coord.system.strings",
     ),
     "coord.options": ("coord.errors",),
     "coord.raft": ("coord.raft",),

@@ -6,66 +6,66 @@ import threading
 
 import pytest
 
-from coord.system import interpreter
-from coord.system.interpreter import FEW, hurry, relax
+from coord.system import gil
+from coord.system.gil import FEW_WAITERS, lower_switch_interval, restore_switch_interval
 from coord.system.threads import Waiter
 
-USUAL, SHORT = 0.005, interpreter._SHORT
+USUAL, SHORT = 0.005, gil._SHORT
 
 
 @pytest.fixture(autouse=True)
 def usual():
     assert sys.getswitchinterval() == USUAL
     yield
-    interpreter.forget_all()
+    gil.forget_all()
     sys.setswitchinterval(USUAL)
 
 
 def test_it_is_short_as_long_as_somebody_hurries():
-    hurry("one")
-    hurry("other")
-    hurry("one")
-    relax("one")
+    lower_switch_interval("one")
+    lower_switch_interval("other")
+    lower_switch_interval("one")
+    restore_switch_interval("one")
     assert sys.getswitchinterval() == SHORT
-    relax("other")
-    relax("other")
+    restore_switch_interval("other")
+    restore_switch_interval("other")
     assert sys.getswitchinterval() == USUAL
 
 
 def test_many_would_only_be_in_each_others_way():
-    for number in range(FEW + 1):
-        hurry(number)
+    for number in range(FEW_WAITERS + 1):
+        lower_switch_interval(number)
     assert sys.getswitchinterval() == USUAL
-    relax(0)
+    restore_switch_interval(0)
     assert sys.getswitchinterval() == SHORT
 
 
 @pytest.mark.parametrize("chosen", [0.01, 0.001, 0.0005, 0.0001])
 def test_what_the_host_has_chosen_stays(chosen):
     sys.setswitchinterval(chosen)
-    hurry("one")
+    lower_switch_interval("one")
     assert sys.getswitchinterval() == pytest.approx(chosen)
-    relax("one")
+    restore_switch_interval("one")
     assert sys.getswitchinterval() == pytest.approx(chosen)
 
 
 @pytest.mark.parametrize("chosen", [0.02, 0.0005])
 def test_what_the_host_chooses_meanwhile_stays(chosen):
-    hurry("one")
+    lower_switch_interval("one")
     sys.setswitchinterval(chosen)
-    relax("one")
+    restore_switch_interval("one")
     assert sys.getswitchinterval() == pytest.approx(chosen)
 
 
 def test_the_short_interval_is_restored_after_the_application_saved_it_and_set_it_again():
-    hurry("one")
+    lower_switch_interval("one")
     saved = sys.getswitchinterval()
     sys.setswitchinterval(1.0)
-    relax("one")
+    restore_switch_interval("one")
     sys.setswitchinterval(saved)
     assert saved < USUAL / 5
-    hurry("one")
-    relax("one")
+    lower_switch_interval("one")
+    restore_switch_interval("one")
     assert sys.getswitchinterval() == USUAL
 
 
@@ -94,8 +94,8 @@ def test_a_caller_hurries_while_an_answer_is_near():
 def test_threads_that_come_and_go_leave_it_as_it_was():
     def come_and_go(who):
         for _ in range(3000):
-            hurry(who)
-            relax(who)
+            lower_switch_interval(who)
+            restore_switch_interval(who)
 
     threads = [threading.Thread(target=come_and_go, args=(number,)) for number in range(3)]
     for thread in threads:
@@ -128,7 +128,7 @@ class Machine:
 )
 def test_a_computing_thread_is_found(monkeypatch, share, delay, found):
     machine = Machine(share, delay)
-    monkeypatch.setattr(interpreter, "time", machine)
-    rivals = interpreter.Rivals()
+    monkeypatch.setattr(gil, "time", machine)
+    rivals = gil.ContentionDetector()
     machine.now += 2.0
-    assert rivals.compute() == found
+    assert rivals.is_contended() == found

@@ -193,7 +193,7 @@ def test_ephemeral_key_keeps_an_unreferenced_client_running(tmp_path):
 
     with coord.Node("a", bind=address, options=STEADY, registry=None):
         loop = asyncio.run(main())
-        assert loop.keeps is not None
+        assert loop.keep_alive is not None
         gc.collect()
         assert loop.running
         loop.stop(MAX_WAIT)

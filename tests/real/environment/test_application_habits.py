@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord.system import forgotten
+from coord.system import unreferenced
 from support.checkout import search_path
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
@@ -56,7 +56,7 @@ import gc, sys, coord
 client = coord.connect(sys.argv[1])
 loop = client._caller.loop
 del client
-while not loop.outlast(0.05):
+while not loop.wait_stopped(0.05):
     gc.collect()
 """
 
@@ -110,28 +110,28 @@ def test_a_cell_of_a_notebook_is_run_again(tmp_path: Path) -> None:
         assert node.config["runs"] == 2, "one that is in use goes on"
 
 
-@pytest.mark.parametrize("act", [forgotten.let_go, lambda one, place: forgotten.make_room(place)])
+@pytest.mark.parametrize("act", [unreferenced.release, lambda one, place: unreferenced.stop_if_unreferenced(place)])
 def test_a_signal_handler_stops_it_meanwhile(act: Callable[[object, str], object]) -> None:
     """At whichever line of ours it comes."""
     one, count, wanted = threading.Event(), 0, 0
 
     def trace(frame: FrameType, event: str, argument: object) -> Any:
         nonlocal count
-        count += event == "line" and frame.f_code.co_filename == forgotten.__file__
+        count += event == "line" and frame.f_code.co_filename == unreferenced.__file__
         if count == wanted:
             sys.settrace(None)
-            forgotten.let_go(one, "/place")
+            unreferenced.release(one, "/place")
         return trace
 
     while count == wanted:
         wanted, count = wanted + 1, 0
-        forgotten.keep(one, "/place", one.set)
+        unreferenced.keep(one, "/place", one.set)
         sys.settrace(trace)
         try:
             act(one, "/place")
         finally:
             sys.settrace(None)
-    forgotten.let_go(one, "/place")
+    unreferenced.release(one, "/place")
     assert wanted > 3
 
 

@@ -6,7 +6,9 @@ import threading
 
 from conformance.holds import in_thread
 from coord.calls.caller import caller_of
-from coord.engine.lock_requests import ASKED, NEW, Requests
+from coord.engine.lock_requests import ASKED
+from coord.engine.lock_requests import LockRequests
+from coord.engine.lock_requests import NEW
 from support.shard_workers import Worker, short_delays  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
@@ -44,13 +46,13 @@ def test_waiting_items_share_one_watch_and_none_waits_for_another(etcd):
 
 
 def test_a_worker_requests_a_few_locks_at_a_time(alone, monkeypatch):
-    ask, requests, unanswered = Requests.ask, [], []
+    ask, requests, unanswered = LockRequests.ask, [], []
 
     def recording(self, request):
         requests.append(request)
         unanswered.append(sum(one.state in (NEW, ASKED) for one in requests))
         ask(self, request)
 
-    monkeypatch.setattr(Requests, "ask", recording)
+    monkeypatch.setattr(LockRequests, "ask", recording)
     Worker(alone.shards("mail", count=ITEMS)).wait_for(ITEMS)
     assert max(unanswered) == 16

@@ -193,7 +193,7 @@ def test_the_lease_of_a_supervised_program_outlasts_a_stop(directory: str, delay
 
 def test_saving_a_large_state_yields_the_gil(directory: str, monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[bool] = []
-    monkeypatch.setattr(operations, "breathe", lambda: pauses.append(True))
+    monkeypatch.setattr(operations, "yield_gil", lambda: pauses.append(True))
     with coord.Node(data_dir=f"{directory}/data", registry=None) as node:
         for part in range(3):
             with node.config.transaction() as changes:

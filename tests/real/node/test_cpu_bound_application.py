@@ -16,8 +16,8 @@ from coord.engine.counters import Counters
 from coord.engine.loop import Loop
 from coord.member.replica import Replica
 from coord.remote.engine import Remote
-from coord.system import interpreter
-from coord.system.interpreter import FEW
+from coord.system import gil
+from coord.system.gil import FEW_WAITERS
 
 USUAL = 0.005
 
@@ -26,15 +26,19 @@ USUAL = 0.005
 def hurrying(monkeypatch):
     """Who hurries as told by loops; others in this process may hurry, too, so the interval itself proves nothing."""
     now = set()
-    monkeypatch.setattr(loops, "hurry", now.add)
-    monkeypatch.setattr(loops, "relax", now.discard)
+    monkeypatch.setattr(loops, "lower_switch_interval", now.add)
+    monkeypatch.setattr(loops, "restore_switch_interval", now.discard)
     return now
 
 
 def test_a_caller_lowers_the_switch_interval_before_it_wakes_the_loop(tmp_path, monkeypatch):
     done = []
     with coord.Node("a", data_dir=tmp_path, registry=None) as node:
-        loop, hurry, caller = node._caller.running_loop(), loops.hurry, threading.current_thread()
+        loop, lower_switch_interval, caller = (
+            node._caller.running_loop(),
+            loops.lower_switch_interval,
+            threading.current_thread(),
+        )
         wake = loop.transport.wake
 
         def note(what, act, *arguments):
@@ -42,7 +46,7 @@ def test_a_caller_lowers_the_switch_interval_before_it_wakes_the_loop(tmp_path, 
                 done.append(what)
             act(*arguments)
 
-        monkeypatch.setattr(loops, "hurry", lambda who: note("hurry", hurry, who))
+        monkeypatch.setattr(loops, "lower_switch_interval", lambda who: note("hurry", lower_switch_interval, who))
         monkeypatch.setattr(loop.transport, "wake", lambda: note("wake", wake))
         node.config["x"] = 1
         assert done == ["hurry", "wake"]
@@ -51,10 +55,10 @@ def test_a_caller_lowers_the_switch_interval_before_it_wakes_the_loop(tmp_path, 
 class LoopStub:
     """As much of a loop as one turn needs."""
 
-    def __init__(self, hurrying, under_way):
+    def __init__(self, hurrying, in_flight):
         self._many, self._flooded, self._due, self._next_beat, self._beat = False, False, math.inf, math.inf, 1.0
-        self._still = SimpleNamespace(lock=nullcontext())
-        self._engine = SimpleNamespace(under_way=under_way, counters=SimpleNamespace(busy=0.0))
+        self._fork_guard = SimpleNamespace(lock=nullcontext())
+        self._engine = SimpleNamespace(in_flight=in_flight, counters=SimpleNamespace(busy=0.0))
         self.at_work, self.asleep, self._hurrying = [], [], hurrying
 
     def _work(self):
@@ -66,12 +70,13 @@ class LoopStub:
 
 
 @pytest.mark.parametrize(
-    ("under_way", "at_work", "asleep"), [(0, True, False), (1, True, True), (FEW, True, True), (FEW + 1, False, False)]
+    ("in_flight", "at_work", "asleep"),
+    [(0, True, False), (1, True, True), (FEW_WAITERS, True, True), (FEW_WAITERS + 1, False, False)],
 )
-def test_the_interval_is_low_during_work_and_with_few_requests_in_flight(hurrying, under_way, at_work, asleep):
-    loop = LoopStub(hurrying, under_way)
+def test_the_interval_is_low_during_work_and_with_few_requests_in_flight(hurrying, in_flight, at_work, asleep):
+    loop = LoopStub(hurrying, in_flight)
     for _ in range(2):
-        Loop._turn(loop)
+        Loop._iterate(loop)
         loop.asleep.append(loop in hurrying)
     assert (loop.at_work[-1], loop.asleep) == (at_work, [asleep] * 2)
 
@@ -92,9 +97,9 @@ def test_the_lag_warning_names_the_likely_cause(hurrying, monkeypatch, works, sl
     loop.name, loop.engine, loop._work = "stand", SimpleNamespace(counters=Counters()), work
     loop._note_lag = partial(Loop._note_lag, loop)
     monkeypatch.setattr(loops, "_log", SimpleNamespace(warning=lambda text, *values: said.append(text % values)))
-    Loop._turn(loop)
+    Loop._iterate(loop)
     now[0] += sleeps
-    Loop._turn(loop)
+    Loop._iterate(loop)
     (line,) = [line for line in said if line.startswith("stand: ")]
     assert line.startswith(f"stand: the background thread woke 1.00 s late. Likely cause: {cause}")
 
@@ -103,11 +108,11 @@ def test_what_is_under_way():
     core = SimpleNamespace(leader="b", commit=3, log=SimpleNamespace(last_index=5))
     member = SimpleNamespace(core=core, unanswered=1, registers=SimpleNamespace(paxos=None))
     client = SimpleNamespace(connection=SimpleNamespace(address="ipc://b"), unanswered=1, queries=[2, 3])
-    assert (Replica.under_way.fget(member), Remote.under_way.fget(client)) == (2, 3)
+    assert (Replica.in_flight.fget(member), Remote.in_flight.fget(client)) == (2, 3)
     core.leader = client.connection.address = None
-    assert (Replica.under_way.fget(member), Remote.under_way.fget(client)) == (0, 0)
+    assert (Replica.in_flight.fget(member), Remote.in_flight.fget(client)) == (0, 0)
     member.registers.paxos = SimpleNamespace(proposer=SimpleNamespace(active={"a register": None}))
-    assert Replica.under_way.fget(member) == 2, "registers need no leader"
+    assert Replica.in_flight.fget(member) == 2, "registers need no leader"
 
 
 def test_a_call_after_the_stop_does_not_lower_the_interval(tmp_path):
@@ -117,18 +122,18 @@ def test_a_call_after_the_stop_does_not_lower_the_interval(tmp_path):
     done = threading.Event()
     loop.post(done.set)
     assert done.is_set()
-    assert loop not in interpreter._hurrying
+    assert loop not in gil._waiters
 
 
 def test_a_forked_child_restores_the_switch_interval(tmp_path):
     with coord.Node("a", data_dir=tmp_path, registry=None):
-        interpreter.hurry(tmp_path)
+        gil.lower_switch_interval(tmp_path)
         try:
             child = os.fork()
             if child == 0:
                 os._exit(0 if sys.getswitchinterval() == USUAL else 1)
         finally:
-            interpreter.relax(tmp_path)
+            gil.restore_switch_interval(tmp_path)
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
 
 

@@ -13,7 +13,7 @@ import pytest
 
 import coord
 from coord.engine.watches import Watch, Watches
-from coord.system.threads import Waits
+from coord.system.threads import Waitable
 from support.node_group import Group
 from support.waiting import MAX_WAIT, until
 
@@ -26,7 +26,7 @@ def test_one_reader_cannot_take_the_event_that_woke_another() -> None:
     """Otherwise the slower of two threads that iterate over one watch would find no event and stop."""
     taken: list[Any] = []
 
-    def meanwhile(bell: Waits, has_news: Callable[[], bool], timeout: float | None) -> None:
+    def meanwhile(bell: Waitable, has_news: Callable[[], bool], timeout: float | None) -> None:
         bell.wait_for(has_news, timeout)
         taken.append(watch.take())
 

@@ -18,7 +18,7 @@ import coord
 from coord.member.clients.connections import Client
 from coord.system import processes
 from coord.system.clock import clock
-from coord.system.processes import Book, Deaths, Process, this_process
+from coord.system.processes import ExitWatcher, ProcessIdentity, ProcessRegistry, this_process
 from coord.transports.poller import wait_readable
 from coord.wire.client_messages import Alive
 from opening.harness import ManyProcesses
@@ -144,35 +144,35 @@ class Watched:
 
     def __init__(self) -> None:
         self.ready: dict[int, Callable[[], None]] = {}
-        self.dead: list[Process] = []
-        self.deaths = Deaths(self.ready.__setitem__, self.ready.__delitem__, self.dead.append)
+        self.dead: list[ProcessIdentity] = []
+        self.deaths = ExitWatcher(self.ready.__setitem__, self.ready.__delitem__, self.dead.append)
 
 
-def sleeper() -> tuple[subprocess.Popen[bytes], Process]:
+def sleeper() -> tuple[subprocess.Popen[bytes], ProcessIdentity]:
     child = subprocess.Popen([sys.executable, "-c", "import time; print(flush=True); time.sleep(600)"], stdout=-1)
     assert child.stdout is not None
     child.stdout.readline()
     own = this_process()
     assert own is not None
     started = int(Path(f"/proc/{child.pid}/stat").read_text().rpartition(")")[2].split()[19])
-    return child, Process(own.host, child.pid, started)
+    return child, ProcessIdentity(own.host, child.pid, started)
 
 
 def test_whose_death_is_told() -> None:
     child, process = sleeper()
     watched = Watched()
     descriptors = len(os.listdir("/proc/self/fd"))
-    watched.deaths.mind(process)
-    watched.deaths.mind(process)
+    watched.deaths.watch(process)
+    watched.deaths.watch(process)
     assert len(watched.ready) == 1 and not watched.dead
     # A number that is used again; another system's; this very process.
-    watched.deaths.mind(process._replace(started=process.started - 1))
+    watched.deaths.watch(process._replace(started=process.started - 1))
     assert watched.dead == [process._replace(started=process.started - 1)]
-    watched.deaths.mind(process._replace(host="elsewhere"))
-    watched.deaths.mind(process._replace(pid=1 << 40))
+    watched.deaths.watch(process._replace(host="elsewhere"))
+    watched.deaths.watch(process._replace(pid=1 << 40))
     own = this_process()
     assert own is not None
-    watched.deaths.mind(own)
+    watched.deaths.watch(own)
     assert len(watched.ready) == 1 and len(watched.dead) == 1
     child.kill()
     # Dead, though its parent has not asked yet how it ended.
@@ -181,7 +181,7 @@ def test_whose_death_is_told() -> None:
     end()
     assert watched.dead[1:] == [process]
     child.wait()
-    watched.deaths.mind(process)
+    watched.deaths.watch(process)
     assert watched.dead[2:] == [process]
     assert child.stdout is not None
     child.stdout.close()
@@ -197,7 +197,7 @@ def test_a_process_that_proc_hides_is_not_dead(monkeypatch: pytest.MonkeyPatch) 
 
     watched = Watched()
     monkeypatch.setattr(processes, "_started", hidden)
-    watched.deaths.mind(process)
+    watched.deaths.watch(process)
     assert not watched.dead and len(watched.ready) == 1
     child.kill()
     child.communicate()
@@ -235,7 +235,7 @@ def test_a_process_that_was_never_seen_here_is_not_dead(tmp_path: Path) -> None:
         replica = node._caller.loop.engine
         owners = replica.service.dead_owners
 
-        def says(pid: int, started: int) -> Process | None:
+        def says(pid: int, started: int) -> ProcessIdentity | None:
             client = Client(b"route", replica.identity._replace(name="far~1"), 0.0)
             node._caller.loop.call(lambda: owners.alive(client, Alive(process.host, pid, started)), 5)
             return client.process
@@ -251,8 +251,8 @@ def test_a_process_that_was_never_seen_here_is_not_dead(tmp_path: Path) -> None:
 
 def test_the_book_of_who_is_attached(tmp_path: Path) -> None:
     path = tmp_path / "clients"
-    one, other = Process("host", 1, 10), Process("host", 2, 20)
-    book = Book(str(path))
+    one, other = ProcessIdentity("host", 1, 10), ProcessIdentity("host", 2, 20)
+    book = ProcessRegistry(str(path))
     assert book.begin() == set()
     book.add("a~1", one)
     book.add("a~2", one)
@@ -260,12 +260,12 @@ def test_the_book_of_who_is_attached(tmp_path: Path) -> None:
     assert book.of(one) == ["a~1", "a~2"]
     with path.open("a") as file:
         file.write("host 3 thirty c~1\nhost 4 4")  # not as it would be written; and cut off
-    following = Book(str(path))
+    following = ProcessRegistry(str(path))
     assert following.begin() == {one, other}
     assert following.of(one) == ["a~1", "a~2"]
     for number in range(10_000):
         following.add(f"x~{number}", one)
         following.remove(f"x~{number}")
     assert path.stat().st_size < 20_000
-    assert Book(str(path)).begin() == {one, other}
+    assert ProcessRegistry(str(path)).begin() == {one, other}
     assert path.stat().st_mode & 0o077 == 0

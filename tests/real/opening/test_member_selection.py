@@ -70,10 +70,10 @@ def test_elsewhere_it_looks_for_home_and_for_nothing_else(homes: HostSelector, h
     homes.lost("it died", 10.0)
     homes.look(10.0)
     homes.found(OTHER, 10.0)
-    assert (homes.home, homes.settled) == (OTHER, False)
+    assert (homes.attached_address, homes.settled) == (OTHER, False)
     assert host.told[-1] is False
     assert dialled_within(homes, 10.0, 3 * (MAX_WAIT + REST_MAX)) == {HERE}
-    assert homes.home == OTHER and not homes.round_failed
+    assert homes.attached_address == OTHER and not homes.round_failed
     homes.lost("home is back", 30.0)
     homes.found(HERE, 30.0)
     assert homes.settled and host.told[-1] is True
@@ -106,7 +106,7 @@ def test_home_without_a_group_has_all_others_tried_and_it_stays_there_when_that_
     homes.look_further(11.0)
     assert {OTHER, THIRD} <= dialled_within(homes, 11.0, 3.0)
     homes.stay(12.0)
-    assert homes.settled and homes.home == HERE
+    assert homes.settled and homes.attached_address == HERE
 
 
 def test_there_is_hope_until_it_is_known_that_there_is_none(homes: HostSelector, host: Told) -> None:

@@ -25,7 +25,7 @@ from coord.member.replica import member_of
 from coord.raft.batch import ENTRY_OVERHEAD_BYTES
 from coord.storage.directory import open_directory
 from coord.system.clock import clock
-from coord.system.processes import Book, this_process
+from coord.system.processes import ProcessRegistry, this_process
 from coord.wire.frame import Identity
 from coord.wire.peer_messages import MemberAlive
 from support.ports import free_addresses
@@ -132,7 +132,7 @@ class Witness:
             machine=SimpleNamespace(session_of=lambda owner: self.sessions.get(owner, 0), protocol=2),
             outbox=SimpleNamespace(add=self.proposed.append),
         )
-        deaths: Any = SimpleNamespace(sees=lambda process: True, mind=lambda process: None, let_go=print)
+        deaths: Any = SimpleNamespace(is_running=lambda process: True, watch=lambda process: None, unwatch=print)
         self.owners = DeadOwners(self.replica, SimpleNamespace(clients={}))
         self.owners.watch(deaths, lambda task: task()(), None, int)
 
@@ -194,7 +194,7 @@ def test_it_looks_after_those_that_were_attached(left: Path) -> None:
     """But a member's name in that list, which is no owner of one process, ends nothing."""
     assert OWN is not None
     dead = OWN._replace(pid=(1 << 22) - 1)
-    book = Book(str(left / CLIENTS))
+    book = ProcessRegistry(str(left / CLIENTS))
     for owner in ("web~1", "c"):
         book.add(owner, dead)
     witness = Witness()

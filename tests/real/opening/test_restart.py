@@ -171,7 +171,7 @@ def test_a_lazy_handle_retries_after_its_client_has_failed_to_attach(
     here, led = opened(lazy=True), threading.Event()
     here.on_leader(lambda leadership: led.set())
     with monkeypatch.context() as patch:
-        patch.setattr(ClientBackend, "_await_home", lambda *arguments: False)
+        patch.setattr(ClientBackend, "_await_attached", lambda *arguments: False)
         with pytest.raises(coord.Unavailable):
             here.config["k"] = 1
     here.config["k"] = 1

@@ -37,7 +37,7 @@ class Worker(Served):
 
     def home(self) -> str | None:
         """The address it is attached to."""
-        return self._opened._caller.view.remote.connection.selector.home
+        return self._opened._caller.view.remote.connection.selector.attached_address
 
     def who(self) -> list[str]:
         status = self._opened.status()

@@ -14,7 +14,7 @@ import coord
 from coord.calls import inline_caller
 from coord.machine.commands import WINDOW
 from coord.remote import engine as remote
-from coord.system import interpreter
+from coord.system import gil
 from coord.transports import inline_connection
 from coord.wire.version import NEWEST
 from support import interruptions
@@ -129,7 +129,7 @@ def test_ctrl_c_at_any_line(client):
             until(lambda: not len(numbering), "it is given up")
         client.config.put("k", number, **LONG)
         assert client.config.get("k", **LONG) == number
-        assert not numbering._ended and threading.get_ident() not in interpreter._hurrying
+        assert not numbering._ended and threading.get_ident() not in gil._waiters
     assert number > 100, "it went the general way"
     assert {entry.version for entry in client.config.entries("at/")} == {1}
     with held_up(client):

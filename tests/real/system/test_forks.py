@@ -12,7 +12,7 @@ from coord.system import forks
 def test_a_fork_gives_back_only_what_it_took(monkeypatch: pytest.MonkeyPatch) -> None:
     """What another thread's fork has taken stays locked until that is done."""
     monkeypatch.setattr(forks, "_PATIENCE", 0.01)
-    guard = forks.Guard()
+    guard = forks.ForkGuard()
 
     def fork_meanwhile() -> None:
         forks._hold_still()
@@ -30,8 +30,8 @@ def test_a_fork_gives_back_only_what_it_took(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_nobody_is_kept_alive_by_being_remembered() -> None:
-    living: forks.Living[forks.Guard] = forks.Living()
-    one, other = forks.Guard(), forks.Guard()
+    living: forks.WeakOrderedSet[forks.ForkGuard] = forks.WeakOrderedSet()
+    one, other = forks.ForkGuard(), forks.ForkGuard()
     living.add(one)
     living.add(one)
     living.add(other)

@@ -120,9 +120,9 @@ def test_a_disk_with_a_sync_thread_and_snapshots() -> None:
 def test_a_paused_thread_stands_still(group: Group) -> None:
     follower = group.followers()[0]
     group.pause(follower)
-    turns = follower._caller.running_loop().engine.counters.turns
+    turns = follower._caller.running_loop().engine.counters.iterations
     group.leader().config["k"] = 1
-    assert follower._caller.running_loop().engine.counters.turns == turns
+    assert follower._caller.running_loop().engine.counters.iterations == turns
     with pytest.raises(coord.Unavailable):
         follower.config.get("k", linearizable=True, timeout=0.05)
     group.resume(follower)

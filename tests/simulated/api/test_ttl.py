@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from coord.engine.lease import HoldLease
-from coord.engine.lock_requests import Requests
+from coord.engine.lock_requests import LockRequests
 from coord.machine import key_commands
 from coord.machine.config_store import ConfigStore
 from coord.machine.hold_ttls import HoldTtls
@@ -135,14 +135,14 @@ MISTAKES = {
     "a longer ttl counts when sent": (overlaps, HoldLease, "send", "min(self.until, renewal.until)", "renewal.until"),
     "counted from the answer": (
         overlaps,
-        Requests,
+        LockRequests,
         "_renewed",
         "lease.answered(renewal,",
         "lease.answered(lease.send(renewal.ttl, self._context.now),",
     ),
     "counted from the news of the grant": (
         overlaps,
-        Requests,
+        LockRequests,
         "_tell",
         "if own is None or",
         "if own.answered(own.send(own.ttl, now), True) or",

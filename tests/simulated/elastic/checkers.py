@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from coord.engine.lock_requests import HELD, Request
+from coord.engine.lock_requests import HELD, LockRequest
 from coord.raft.batch import MEMBERSHIP, Batch
 from coord.raft.membership import Membership
 from coord.raft.membership import placeholder_name
@@ -58,7 +58,7 @@ class Checkers(Watcher):
         self.tokens: list[int] = []
         #: Granted requests that were not released. Those of killed pods stay, because `held()` is true in a worker
         #: that outlives its member until the lease ends.
-        self._holds: dict[SimProcess | Client, Request] = {}
+        self._holds: dict[SimProcess | Client, LockRequest] = {}
 
     def require(self, condition: object, message: str) -> None:
         if not condition:
@@ -147,7 +147,7 @@ class Checkers(Watcher):
         if not self._world.pods[process.name].rejoining:
             self._holds = {holder: hold for holder, hold in self._holds.items() if holder.name != process.name}
 
-    def granted(self, process: SimProcess | Client, request: Request) -> None:
+    def granted(self, process: SimProcess | Client, request: LockRequest) -> None:
         self._world.trace_event(process.name, f"is granted the lock with token {request.token}")
         self._holds[process] = request
         self._check_holders()
@@ -158,7 +158,7 @@ class Checkers(Watcher):
     def holders(self) -> list[SimProcess | Client]:
         """Return the processes in which `held()` is true now."""
         self._holds = {process: request for process, request in self._holds.items() if request.state == HELD}
-        return [process for process, request in self._holds.items() if request.lease.stands(process.local())]
+        return [process for process, request in self._holds.items() if request.lease.is_valid(process.local())]
 
     def _check_holders(self) -> None:
         if len(self._holds) > 1 and len(holders := self.holders()) > 1:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from coord.engine.lock_requests import GRANTED, Request
+from coord.engine.lock_requests import GRANTED, LockRequest
 from coord.options import Options
 from coord.remote.engine import Remote
 from coord.remote.member_selector import MemberSelector
@@ -39,8 +39,8 @@ class Client:
             rng=rng,
             now=world.now,
         )
-        self.request = Request(LOCK, notify=self._notified, lost=lambda request, reason: None)
-        self._remote.requests.ask(self.request)
+        self.request = LockRequest(LOCK, notify=self._notified, lost=lambda request, reason: None)
+        self._remote.requests.acquire(self.request)
         self._turn()
 
     @property
@@ -57,7 +57,7 @@ class Client:
     def _turn(self, *frames: tuple[bytes, bytes]) -> None:
         now, events, self._events = self._world.now, self._events, []
         self._turns += 1
-        due = self._remote.turn(now, frames, events, ())
+        due = self._remote.iterate(now, frames, events, ())
         self._world.timeline.at(max(now if self._events else due, now + 1e-4), self._wake, self._turns)
 
     def _wake(self, turns: int) -> None:
@@ -75,6 +75,6 @@ class Client:
         self._events += [PeerEvent(UP, address) for address in running if address in peers.keys() - self._peers]
         self._peers = set(peers)
 
-    def _notified(self, request: Request) -> None:
+    def _notified(self, request: LockRequest) -> None:
         if request.outcome == GRANTED:
             self._world.checkers.granted(self, request)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord.engine.lock_requests import GRANTED, HELD, OVER, Request
+from coord.engine.lock_requests import GRANTED, HELD, OVER, LockRequest
 from coord.machine import commands, replies
 from coord.machine.values import encode_value
 from coord.testing.process import SimProcess
@@ -33,7 +33,7 @@ class Workload:
         self.longest_write = 0.0
         #: Holds that ended without a release, in processes that were not stopping.
         self.lost_holds: list[str] = []
-        self._requests: dict[SimProcess, Request] = {}
+        self._requests: dict[SimProcess, LockRequest] = {}
         self._writes = 0
         self._running = False
 
@@ -51,12 +51,12 @@ class Workload:
         process.propose(commands.put, (key, _VALUE), partial(self._written, process, key, self._world.now))
         return key
 
-    def acquire(self, process: SimProcess) -> Request:
+    def acquire(self, process: SimProcess) -> LockRequest:
         """Start to wait for the lock on `process`."""
-        request = self._requests[process] = Request(
+        request = self._requests[process] = LockRequest(
             LOCK, notify=partial(self._notified, process), lost=partial(self._lost, process)
         )
-        self._world.call(process, partial(process.replica.requests.ask, request))
+        self._world.call(process, partial(process.replica.requests.acquire, request))
         return request
 
     def _step(self) -> None:
@@ -70,7 +70,7 @@ class Workload:
             if not process.dead and request.state != OVER
         }
         for process, request in self._requests.items():
-            if request.state == HELD and request.told and rng.random() < self.release_chance:
+            if request.state == HELD and request.notified and rng.random() < self.release_chance:
                 world.call(process, partial(process.replica.requests.release, request, lambda reply: None))
         if ready := [pod.process for pod in world.running() if pod.ready]:
             self.write(process := rng.choice(ready))
@@ -83,10 +83,10 @@ class Workload:
             self.acknowledged.append(self._world.now)
             self.longest_write = max(self.longest_write, self._world.now - started_at)
 
-    def _notified(self, process: SimProcess, request: Request) -> None:
+    def _notified(self, process: SimProcess, request: LockRequest) -> None:
         if request.outcome == GRANTED:
             self._world.checkers.granted(process, request)
 
-    def _lost(self, process: SimProcess, request: Request, reason: str) -> None:
+    def _lost(self, process: SimProcess, request: LockRequest, reason: str) -> None:
         if not self._world.pods[process.name].terminating:
             self.lost_holds.append(f"{process.name}: {reason}")

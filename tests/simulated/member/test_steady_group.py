@@ -19,9 +19,11 @@ def test_an_idle_member_wakes_for_little_but_heartbeats(seed):
     with Group(members=3, virtual=True, seed=seed) as group:
         nodes = [group.leader(), *group.followers()]
         group.run(5)
-        before = [engine(node).counters.turns for node in nodes]
+        before = [engine(node).counters.iterations for node in nodes]
         group.run(100 * HEARTBEAT)
-        leader, *followers = (engine(node).counters.turns - turns for node, turns in zip(nodes, before, strict=True))
+        leader, *followers = (
+            engine(node).counters.iterations - turns for node, turns in zip(nodes, before, strict=True)
+        )
         # A leader sends each heartbeat and hears two answers; each sixth brings a renewal of every session.
         assert leader <= 350
         assert max(followers) <= 125

@@ -14,16 +14,16 @@ from functools import partial
 from typing import Any
 
 import coord
-from coord.engine.lock_requests import GRANTED, HELD, OVER, Request
+from coord.engine.lock_requests import GRANTED, HELD, OVER, LockRequest
 from coord.engine.proposals import Proposal
 from coord.machine import commands, replies
 from coord.machine.records import KeyChange
 from coord.machine.values import decode_value, encode_value
-from coord.remote import side_calls
+from coord.remote import inline_calls
 from coord.remote.engine import Remote
 from coord.remote.member_selector import MemberSelector
 from coord.remote.queries import Query
-from coord.remote.subscriptions import BEGINNING, Mirror
+from coord.remote.subscriptions import BEGINNING, KeyMirror
 from coord.testing.hardware import Hardware, address_of
 from coord.testing.network import NetworkConditions, between
 from coord.testing.simulation import Simulation
@@ -114,7 +114,7 @@ class World(Simulation):
             client.schedule_iteration()
         elif what == "reset":
             self.reset(client, name)
-        elif what == "leave" and client.remote.connection.selector.home is not None:
+        elif what == "leave" and client.remote.connection.selector.attached_address is not None:
             client.remote.connection._lose_home("for the sake of it")
             client.schedule_iteration()
         self.timeline.after(rng.uniform(0.02, 0.6), self.disturb, until)
@@ -122,7 +122,7 @@ class World(Simulation):
     def reset(self, client: SimClient, name: str) -> None:
         """Reset the connections of the member `name` and of the client's home, which drops the frames in flight."""
         self.network.reset(between([name], NAMES))
-        if (home := client.remote.connection.selector.home) is not None:
+        if (home := client.remote.connection.selector.attached_address) is not None:
             self.network.reset(between([client.name], NAMES))
             # The client learns of the new connection only a little later.
             client.later(lambda: client.events.append(PeerEvent(UP, home)), 0.3)
@@ -162,7 +162,7 @@ class SimClient:
         # What came of it.
         self.added = self.unknown = self.conflicts = 0
         self.grants = self.losses = 0
-        self.request: Request | None = None
+        self.request: LockRequest | None = None
         self.busy = False
         self.wants = True
         self.read_last = self.wrote_last = 0
@@ -170,7 +170,7 @@ class SimClient:
         self.side_answers = self.sent_again = 0
         self.watched: list[int] = []
         self.restarts = 0
-        self.mirror = Mirror(lambda: None, lambda error: None)
+        self.mirror = KeyMirror(lambda: None, lambda error: None)
         world.timeline.after(0.0, self._begin)
 
     # The world's side.
@@ -215,7 +215,7 @@ class SimClient:
         frames, self.inbox = self.inbox, []
         events, self.events = self.events, []
         proposals, self.proposals = self.proposals, []
-        due = self.remote.turn(now, frames, events, proposals)
+        due = self.remote.iterate(now, frames, events, proposals)
         # An answer may lead to a request, which the next turn sends.
         was_overdue, self._is_overdue = self._is_overdue, due <= now - 1e-9
         assert frames or not (was_overdue and self._is_overdue), f"{self.name} wants turns without end"
@@ -248,7 +248,7 @@ class SimClient:
     # A caller's side call. The turns go on meanwhile, however long the caller stands still.
 
     def _call(self, call: Proposal | Query) -> None:
-        home = side_calls.home_for(self.remote, call) if self.rng.random() < 0.7 else None
+        home = inline_calls.home_for(self.remote, call) if self.rng.random() < 0.7 else None
         if home is None:
             self._go_general_way(call)
             return
@@ -259,11 +259,11 @@ class SimClient:
             world.timeline.after(pause, self._came, call, frame)
 
         world.side_calls[place] = came
-        world.network.send(place, world.place_at(home), side_calls.frame_of(self.remote, call, world.timeline.now))
+        world.network.send(place, world.place_at(home), inline_calls.frame_of(self.remote, call, world.timeline.now))
         world.timeline.after(MAX_WAIT, lambda: world.side_calls.pop(place, lambda frame: None)(None))
 
     def _came(self, call: Proposal | Query, frame: bytes | None) -> None:
-        answer = None if frame is None else side_calls.answer_in(self.remote, call, frame)
+        answer = None if frame is None else inline_calls.answer_in(self.remote, call, frame)
         if answer is None:
             self.sent_again += 1
             self._go_general_way(call)
@@ -276,7 +276,7 @@ class SimClient:
     def _go_general_way(self, call: Proposal | Query) -> None:
         if isinstance(call, Query):
             self.remote.queries.add(call)
-        elif side_calls.needs_sending(self.remote, call):
+        elif inline_calls.needs_sending(self.remote, call):
             self.proposals.append(call)
         self.schedule_iteration()
 
@@ -294,7 +294,7 @@ class SimClient:
         value, revision = (0, 0) if row is None else (decode_value(row[1]), row[2])
         assert isinstance(value, int)
         arguments = (COUNTER, encode_value(value + 1), False, 0, revision)
-        limits = {"most": 100, "max_bytes": 1 << 20, "patience": 0.0, "expires_at": float("inf")}
+        limits = {"most": 100, "max_bytes": 1 << 20, "timeout": 0.0, "expires_at": float("inf")}
         proposal = self.remote.numbering.begin(commands.put, arguments, partial(self._put, value + 1), **limits)
         if proposal is None:
             self.later(self._add)
@@ -317,31 +317,31 @@ class SimClient:
 
     def _acquire(self) -> None:
         if self.wants:
-            self.request = Request(LOCK, delay=0, notify=self._granted, lost=self._lost)
-            self.remote.requests.ask(self.request)
+            self.request = LockRequest(LOCK, delay=0, notify=self._granted, lost=self._lost)
+            self.remote.requests.acquire(self.request)
 
     def relies(self) -> bool:
         request = self.request
         return (
             request is not None
             and request.state == HELD
-            and request.told
+            and request.notified
             and request.lease is not None
-            and request.lease.stands(self.world.timeline.now)
+            and request.lease.is_valid(self.world.timeline.now)
         )
 
-    def _granted(self, request: Request) -> None:
+    def _granted(self, request: LockRequest) -> None:
         assert request.outcome == GRANTED, request.error
         assert not self.world.tokens or request.token > max(self.world.tokens), "a token that is not greater"
         self.world.tokens.append(request.token)
         self.grants += 1
         self.later(partial(self._release, request), 0.3)
 
-    def _release(self, request: Request) -> None:
+    def _release(self, request: LockRequest) -> None:
         if request.state == HELD:
             self.remote.requests.release(request, lambda reply: self.later(self._acquire))
 
-    def _lost(self, request: Request, reason: str) -> None:
+    def _lost(self, request: LockRequest, reason: str) -> None:
         self.losses += 1
         self.later(self._acquire)
 

@@ -16,7 +16,7 @@ SHORTEST, LONGEST = 2.0, 8.0
 def homes(world: World) -> Counter[str]:
     """How many clients each member has."""
     return Counter(
-        client.remote.connection.home_name for client in world.clients.values() if client.remote.connection.address
+        client.remote.connection.member_name for client in world.clients.values() if client.remote.connection.address
     )
 
 

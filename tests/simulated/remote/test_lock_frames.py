@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from coord.engine.lock_requests import GRANTED, Request
+from coord.engine.lock_requests import GRANTED, LockRequest
 from coord.machine import commands
 from coord.wire.client_messages import CommandResults, LockUpdate, Replies, Taken
 from coord.wire.version import NEWEST
@@ -42,8 +42,8 @@ def wait(world, condition):
 
 
 def request_lock(client):
-    request = Request("lock", notify=lambda request: None, lost=lambda request, reason: None)
-    client.remote.requests.ask(request)
+    request = LockRequest("lock", notify=lambda request: None, lost=lambda request, reason: None)
+    client.remote.requests.acquire(request)
     client.schedule_iteration()
     return request
 
@@ -69,10 +69,10 @@ def test_a_lock_call_is_answered_by_one_frame_if_the_client_supports_it(speaks, 
 def test_pipelined_commands_are_acknowledged_with_their_replies():
     world, sent = start()
     (client,) = world.clients.values()
-    limits = {"most": 10, "max_bytes": 1000, "patience": 0.0, "expires_at": math.inf}
+    limits = {"most": 10, "max_bytes": 1000, "timeout": 0.0, "expires_at": math.inf}
     for _ in range(3):
         put = client.remote.numbering.begin(commands.put, ("k", b"\x01"), lambda reply: None, **limits)
-        client.remote.turn(world.timeline.now, proposals=[put])
+        client.remote.iterate(world.timeline.now, proposals=[put])
     wait(world, lambda: not client.remote.unanswered)
     assert {kind for _, kind in sent} == {CommandResults}
     assert not client.remote.outbox, "a command was not acknowledged"

@@ -10,7 +10,7 @@ import pytest
 from coord.calls.config_writes import put_arguments
 from coord.engine.watches import Watch
 from coord.machine import commands
-from coord.remote import side_calls
+from coord.remote import inline_calls
 from remote import simulation as world_module
 from remote.reads import ReadWorld
 from remote.simulation import NAMES, OPTIONS
@@ -29,7 +29,7 @@ def quiet_watch(monkeypatch, **options):
 
 def test_a_watch_continues_when_its_home_restarts_from_a_snapshot(monkeypatch):
     world, watch = quiet_watch(monkeypatch, snapshot_entries=30, history_revisions=10_000)
-    home = world.processes[world.readers[0].client.remote.connection.home_name]
+    home = world.processes[world.readers[0].client.remote.connection.member_name]
     while not home.replica.counters.snapshots_taken:
         world.put("busy", member=home.name)
     world.run(0.02)
@@ -49,7 +49,7 @@ def test_a_watch_continues_at_a_member_whose_history_has_moved_on(monkeypatch, l
         world.put("busy", "x" * 500)
     assert all(process.replica.machine.compacted > 20 for process in world.alive())
     remote = world.readers[0].client.remote
-    remote.connection.go_to(next(name for name in NAMES if name != remote.connection.home_name))
+    remote.connection.go_to(next(name for name in NAMES if name != remote.connection.member_name))
     world.readers[0].client.schedule_iteration()
     world.put("quiet/key", 2)
     assert next(watch).value == 2
@@ -96,9 +96,9 @@ def lines_for_writes(unrelated: int) -> int:
 
 def write(world, client, key):
     replies = []
-    limits = {"most": 100, "max_bytes": 1 << 20, "patience": 0.0, "expires_at": float("inf")}
+    limits = {"most": 100, "max_bytes": 1 << 20, "timeout": 0.0, "expires_at": float("inf")}
     proposal = client.remote.numbering.begin(commands.put, put_arguments(key, 0, False, None), replies.append, **limits)
-    side_calls.home_for(client.remote, proposal)
+    inline_calls.home_for(client.remote, proposal)
     client.proposals.append(proposal)
     client.schedule_iteration()
     assert world.run_until(lambda: replies, world.timeline.now + 1)

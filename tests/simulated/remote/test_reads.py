@@ -9,7 +9,7 @@ from coord.machine import commands
 from coord.member.clients.renewals import Renewals
 from coord.member.freshness import Freshness
 from coord.remote.caches import Caches
-from coord.remote.connection import HomeConnection
+from coord.remote.connection import MemberConnection
 from coord.testing.hardware import address_of
 from coord.testing.network import between
 from coord.wire.client_messages import WatchUpdate
@@ -132,7 +132,7 @@ def paused_client():
 def paused_home():
     """The answer to its renewal waits in its socket."""
     world, reader = steady()
-    home = reader.client.remote.connection.home_name
+    home = reader.client.remote.connection.member_name
     freshness = world.processes[home].replica.freshness
     assert world.run_until(lambda: freshness._sent, world.timeline.now + 1)
     world.pause(home, 0.4)
@@ -144,7 +144,7 @@ def paused_home():
 
 def leave_home_behind(world, reader, name=""):
     """Partition the client's home, or the member `name`, from the other members, which then write."""
-    name = name or reader.client.remote.connection.home_name
+    name = name or reader.client.remote.connection.member_name
     world.cut(between([name], NAMES))
     world.put("r", member=reader.client.remote.connection.leader)
 
@@ -152,7 +152,7 @@ def leave_home_behind(world, reader, name=""):
 def move_to_a_member_that_is_behind():
     world, reader = steady()
     remote = reader.client.remote
-    (behind,) = set(NAMES) - {remote.connection.home_name, remote.connection.leader}
+    (behind,) = set(NAMES) - {remote.connection.member_name, remote.connection.leader}
     leave_home_behind(world, reader, behind)
     world.run(1)
     remote.connection._lose_home("for the test", first=address_of(behind))
@@ -210,7 +210,7 @@ MUTANTS = {
     "a client counts from the arrival of the answer": (
         (paused_client,),
         TOO_OLD,
-        Edit(HomeConnection, "_note_age", "asked_at - age", "self._owner.now - age"),
+        Edit(MemberConnection, "_note_age", "asked_at - age", "self._owner.now - age"),
     ),
     "a follower counts from the arrival of the answer": (
         (paused_home,),
@@ -220,7 +220,7 @@ MUTANTS = {
     "the next home may be older than the age": (
         (move_to_a_member_that_is_behind,),
         TOO_OLD,
-        Edit(HomeConnection, "confirm", "self._owner.seen.raise_to(revision)", "pass"),
+        Edit(MemberConnection, "confirm", "self._owner.seen.raise_to(revision)", "pass"),
     ),
     "a renewal has an age although the map has changed": (
         (cache_without_changes,),

@@ -13,7 +13,7 @@ from coord.calls.caller import caller_of
 from coord.control.lock_listing import describe
 from coord.control.lock_listing import list_locks
 from coord.control.lock_listing import list_sessions
-from coord.engine.lock_requests import Request
+from coord.engine.lock_requests import LockRequest
 from coord.member.clients import queries as client_queries
 from coord.member.replica import Replica, member_of
 from coord.member.report import report_of
@@ -69,7 +69,7 @@ def test_a_member_reports_the_address_that_it_was_started_with() -> None:
     world.starts["a"] = replace(world.starts["a"], peers={**world.addresses, "a": moved})
     world.start("a")
     world.cut([(reader.client.name, name) for name in NAMES if name != "a"])
-    assert world.run_until(lambda: reader.client.remote.connection.home_name == "a", world.timeline.now + 10)
+    assert world.run_until(lambda: reader.client.remote.connection.member_name == "a", world.timeline.now + 10)
     assert reader.config._caller.view.ask("members").value[0][:2] == ("a", moved)
     assert report_of(world.processes["a"].replica)["members"][0]["address"] == moved
 
@@ -97,8 +97,8 @@ def test_a_client_counts_waiters_that_do_not_fit_into_the_answer(monkeypatch: py
     world.put("key")
     (reader,) = world.readers
     for _ in range(4):
-        request = Request("job", notify=lambda request: None, lost=lambda request, reason: None)
-        reader.client.calls.append(partial(reader.client.remote.requests.ask, request))
+        request = LockRequest("job", notify=lambda request: None, lost=lambda request, reason: None)
+        reader.client.calls.append(partial(reader.client.remote.requests.acquire, request))
     reader.client.schedule_iteration()
     world.run(3)
     monkeypatch.setattr(client_queries, "ROWS_MAX", 2)

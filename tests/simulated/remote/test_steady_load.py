@@ -26,7 +26,7 @@ MUTANTS = {
 
 
 def keep_writing(client: SimClient) -> None:
-    limits = {"most": 1000, "max_bytes": 1000, "patience": 0.0, "expires_at": math.inf}
+    limits = {"most": 1000, "max_bytes": 1000, "timeout": 0.0, "expires_at": math.inf}
     client.proposals.append(client.remote.numbering.begin(commands.put, ("load", b"1"), lambda reply: None, **limits))
     client.later(lambda: keep_writing(client), 0.1)
 

@@ -93,7 +93,7 @@ class ClientProcess:
             self.calls.popleft()()
         inputs = self._frames, self._events, self.proposals, self.reads
         self._frames, self._events, self.proposals, self.reads = [], [], [], []
-        self._due = max(self.replica.turn(now, *inputs), now + 1e-4)
+        self._due = max(self.replica.iterate(now, *inputs), now + 1e-4)
         self._run_threads()
         self._after_iteration()
 

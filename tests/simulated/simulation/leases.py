@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord.engine.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
-from coord.engine.lock_requests import GRANTED, Request
+from coord.engine.lock_requests import GRANTED, LockRequest
 from coord.machine import replies
 from coord.testing.process import SimProcess
 from simulation.truth import Truth
@@ -45,9 +45,9 @@ class Asked:
         lost: Callable[[Asked, str], None] = lambda asked, reason: None,
         **arguments: Any,
     ) -> None:
-        """`told` once the outcome is known; `lost` when what was granted is lost. The rest is as for `Request`."""
+        """`told` once the outcome is known; `lost` when what was granted is lost. The rest is as for `LockRequest`."""
         self.process = process
-        self.request = Request(name, notify=self._was_told, lost=self._was_lost, **arguments)
+        self.request = LockRequest(name, notify=self._was_told, lost=self._was_lost, **arguments)
         #: As told; "" before.
         self.outcome = ""
         #: How it ended for its caller: "" while it may rely on it.
@@ -67,12 +67,12 @@ class Asked:
     def believes(self) -> bool:
         """As `Hold.held`."""
         lease = self.request.lease
-        return self.outcome == GRANTED and not self.ended and lease is not None and lease.stands(self.process.local())
+        return self.outcome == GRANTED and not self.ended and lease is not None and lease.is_valid(self.process.local())
 
     # -- what a user does, in any thread
 
     def ask(self) -> None:
-        self._post(partial(self.process.replica.requests.ask, self.request))
+        self._post(partial(self.process.replica.requests.acquire, self.request))
 
     def give_up(self) -> bool:
         """The caller's time is up. False: it was told meanwhile."""
@@ -118,7 +118,7 @@ class Asked:
 
     # -- what it is told, on the loop's thread
 
-    def _was_told(self, request: Request) -> None:
+    def _was_told(self, request: LockRequest) -> None:
         leases = self._leases
         leases.require(not self.outcome, f"L6: is told of {self} a second time", self)
         leases.require(self.ended != GIVEN_UP, f"L6: is told of {self}, which was given up", self)
@@ -127,7 +127,7 @@ class Asked:
             leases.granted(self)
         self._told(self)
 
-    def _was_lost(self, request: Request, reason: str) -> None:
+    def _was_lost(self, request: LockRequest, reason: str) -> None:
         leases = self._leases
         leases.require(self.outcome == GRANTED, f"L6: loses {self}, which it was never told it has", self)
         leases.require(self.ended != LOST, f"L6: loses {self} a second time", self)
@@ -191,7 +191,7 @@ class Leases:
             return
         for process in self._world.alive():
             lease = process.replica.own.lease
-            if lease.session == session and lease.stands(process.local()) and not self._has_successor(process):
+            if lease.session == session and lease.is_valid(process.local()) and not self._has_successor(process):
                 self._truth.require(
                     False,
                     f"S4: its session is {how}, and its lease stands for {lease.remaining(process.local()):.3f} more",
@@ -301,7 +301,7 @@ class Leases:
             return
         self._confirmed[process.name] = confirmed
         self._world.rules.lease_confirmed(process, lease.session, lease.confirmed_at)
-        if not lease.stands(process.local()):
+        if not lease.is_valid(process.local()):
             return
         even = self._even and not self._world.jumped_at and not self._has_successor(process)
         if even and not self._truth.machine.has_session(lease.session):

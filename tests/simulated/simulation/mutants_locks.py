@@ -7,7 +7,7 @@ public.
 from __future__ import annotations
 
 from coord.engine.lease import Lease
-from coord.engine.lock_requests import Requests
+from coord.engine.lock_requests import LockRequests
 from coord.engine.session import OwnSession
 from coord.machine import lock_commands
 from coord.machine.lock_table import LockRecord, LockTable
@@ -319,14 +319,14 @@ CALLERS = [
     mutant(
         "what is given up while its answer is on its way is not cancelled",
         "etcd #21128",
-        (Requests, "abandon", "and self._withdrawn(request):", "and (self._withdrawn(request) or True):"),
+        (LockRequests, "abandon", "and self._withdrawn(request):", "and (self._withdrawn(request) or True):"),
         world=contended_locks,
     ),
     mutant(
         "what is given up while it waits is not cancelled",
         "Curator's guaranteed delete",
         (
-            Requests,
+            LockRequests,
             "_cancel",
             "self._submit(request, commands.cancel, (request.name, request.id), partial(self._cancelled, request))",
             "self._over(request)",
@@ -336,32 +336,32 @@ CALLERS = [
     mutant(
         "a grant is told though the lease does not stand",
         "etcd's phantom leaders",
-        (Requests, "_tell", "if request.lease.stands(self._context.now):", "if True:"),
+        (LockRequests, "_tell", "if request.lease.stands(self._context.now):", "if True:"),
         world=held_locks,
     ),
     mutant(
         "what waits is not asked for again in the next session",
         "python-etcd #181",
-        (Requests, "session_over", "self._context.defer(self._ask_again, request)", "pass"),
+        (LockRequests, "session_over", "self._context.defer(self._ask_again, request)", "pass"),
         world=held_locks,
     ),
     mutant(
         "a grant in the same turn as its answer is overlooked",
         "found here",
         (
-            Requests,
+            LockRequests,
             "_answered",
             "self._look(request, self._tell)",
             "reply[0] == replies.WAITING or self._look(request, self._tell)",
         ),
-        (Requests, "publish", "request = named.get((event.session, event.request))", "request = None"),
+        (LockRequests, "publish", "request = named.get((event.session, event.request))", "request = None"),
         world=contended_locks,
     ),
     mutant(
         "a release is forgotten if nobody answers",
         "etcd #22123",
         (
-            Requests,
+            LockRequests,
             "release",
             "self._submit(request, commands.release, arguments, partial(self._released, request))",
             "self._context.core.leader and self._submit(\n"
@@ -373,20 +373,20 @@ CALLERS = [
         "who holds is not told that its session is over",
         "etcd #6127",
         (OwnSession, "renew", "context.requests.session_over(lease)", "pass"),
-        (Requests, "lease_state", "elif lease.ended:", "elif False:"),
-        (Requests, "_look", "elif request.state == HELD and request.told:", "elif False:"),
+        (LockRequests, "lease_state", "elif lease.ended:", "elif False:"),
+        (LockRequests, "_look", "elif request.state == HELD and request.told:", "elif False:"),
         world=held_locks,
     ),
     mutant(
         "what was released is told to be lost",
         "client-go",
         (
-            Requests,
+            LockRequests,
             "session_over",
             "elif request.state == LEAVING:",
             "elif False:",
         ),
-        (Requests, "session_over", "if request.state == HELD and request.told:", "if request.told:"),
+        (LockRequests, "session_over", "if request.state == HELD and request.told:", "if request.told:"),
         world=held_locks,
     ),
 ]
@@ -395,13 +395,13 @@ FOUND_HERE = [
     mutant(
         "a hold that was given up with its lease stays the group's",
         "found here",
-        (Requests, "_lose", "if reason == LAPSED:", "if False:"),
+        (LockRequests, "_lose", "if reason == LAPSED:", "if False:"),
         story=a_session_that_was_given_up_comes_back,
     ),
     mutant(
         "a grant is told by the lease that its session had then",
         "found here",
-        (Requests, "_tell", "if self._in_present_session(request):", "if False:"),
+        (LockRequests, "_tell", "if self._in_present_session(request):", "if False:"),
         story=granted_while_the_lease_was_over,
     ),
     mutant(

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from coord.calls import local_view
-from coord.engine.lock_requests import Requests
+from coord.engine.lock_requests import LockRequests
 from coord.engine.proposals import Numbering, Outbox, Proposal
 from coord.engine.session import OwnSession
 from coord.engine.watches import Watch
@@ -271,22 +271,27 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a request is cancelled before it came", lock_commands, "_cancel", "session.remember("),
     ("an exclusive hold becomes a shared one", lock_commands, "_downgrade", "shared = hold._replace("),
     ("a write is too late: its lock is gone", Machine, "plan", "return replies.HOLD_GONE"),
-    ("a request is withdrawn before it was sent", Requests, "abandon", "self._over(request)\n    else"),
-    ("a request is given up after it was sent", Requests, "abandon", "self._cancel(request)"),
-    ("a cancelling in doubt is repeated", Requests, "_cancelled", "self._cancel(request)"),
-    ("a release meets a token of its own that it does not know", Requests, "_released", "self._cancel(request)"),
+    ("a request is withdrawn before it was sent", LockRequests, "abandon", "self._over(request)\n    else"),
+    ("a request is given up after it was sent", LockRequests, "abandon", "self._cancel(request)"),
+    ("a cancelling in doubt is repeated", LockRequests, "_cancelled", "self._cancel(request)"),
+    ("a release meets a token of its own that it does not know", LockRequests, "_released", "self._cancel(request)"),
     (
         "what came of a request went with its session",
-        Requests,
+        LockRequests,
         "_answered",
         "self._forget(request)\n        self._ask_again(request)\n    elif isinstance",
     ),
-    ("a hold is lost with its session", Requests, "session_over", "self._lose("),
-    ("a request is asked again in the next session", Requests, "session_over", "self._context.defer(self._ask_again"),
-    ("a session ends while its hold is being released", Requests, "session_over", "done = self._over("),
-    ("a hold is lost before the log says so", Requests, "lease_state", "self._lose("),
-    ("a grant waits for its lease to stand", Requests, "lease_state", "self._tell_later("),
-    ("a command for a lock waits for room", Requests, "_submit", "self._backlog.append("),
+    ("a hold is lost with its session", LockRequests, "session_over", "self._lose("),
+    (
+        "a request is asked again in the next session",
+        LockRequests,
+        "session_over",
+        "self._context.defer(self._ask_again",
+    ),
+    ("a session ends while its hold is being released", LockRequests, "session_over", "done = self._over("),
+    ("a hold is lost before the log says so", LockRequests, "lease_state", "self._lose("),
+    ("a grant waits for its lease to stand", LockRequests, "lease_state", "self._tell_later("),
+    ("a command for a lock waits for room", LockRequests, "_submit", "self._backlog.append("),
     ("a difference is told below what a watch has seen", ConfigStore, "differences", "found.setdefault(last"),
     ("a watch resumes from what is still kept", local_view, "begin_watch", "watch.put([change"),
     ("a watch is told again of a key it has not read", Watch, "put", "self._latest.pop("),

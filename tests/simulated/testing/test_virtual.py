@@ -98,9 +98,9 @@ def test_a_paused_member_takes_no_turn(group: Group) -> None:
     follower = group.followers()[0]
     group.pause(follower)
     term = group.leader().status().term
-    turns = follower._caller.running_loop().engine.counters.turns
+    turns = follower._caller.running_loop().engine.counters.iterations
     group.run(60)
-    assert follower._caller.running_loop().engine.counters.turns == turns
+    assert follower._caller.running_loop().engine.counters.iterations == turns
     assert group.leader().status().term == term
     group.resume(follower)
     group.wait_converged()

@@ -22,7 +22,7 @@ from coord.wire.shard_layout import ITEMS_MAX, Item, Layout, StoredPlan, StoredW
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
-    from coord.engine.view import Following, Reader
+    from coord.engine.view import ConfigReader, PrefixCopy
 
 _log = Log("coord.shards")
 
@@ -48,7 +48,7 @@ class Planner(WorkerCandidate):
         self._workers: Sequence[StoredWorker] = ()
         self._first_change = self._calm_at = -math.inf
         #: The prefix whose keys are the items, and the copy of those keys.
-        self._source: tuple[str, Following] | None = None
+        self._source: tuple[str, PrefixCopy] | None = None
         #: The term in which a check found all locks free while there was no plan, and whether a check is pending.
         self._free_in: Term | None = None
         self._checking = False
@@ -72,7 +72,7 @@ class Planner(WorkerCandidate):
             self._calm_at = -math.inf
             self._wake()
 
-    def next_command(self, store: Reader, stored: StoredPlan | None) -> Command | None:
+    def next_command(self, store: ConfigReader, stored: StoredPlan | None) -> Command | None:
         """Return the transaction that brings the plan up to date, or None if there is nothing to write now."""
         if stored is not None:
             self._free_in = None
@@ -105,7 +105,7 @@ class Planner(WorkerCandidate):
             )
         return self._write(store, keys.encode_plan(self._shards, wanted))
 
-    def _write(self, store: Reader, values: dict[str, bytes], *compares: commands.Command) -> Command | None:
+    def _write(self, store: ConfigReader, values: dict[str, bytes], *compares: commands.Command) -> Command | None:
         """Return a transaction that replaces the plan's keys with `values`.
 
         Chunks that do not fit are left for the next transaction. This is safe because only the locks decide who owns an

@@ -21,7 +21,7 @@ from coord.wire.shard_layout import Item, StoredPlan
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
-    from coord.engine.view import Reader
+    from coord.engine.view import ConfigReader
 
 _log = Log("coord.shards")
 
@@ -115,7 +115,7 @@ class Worker(Keeper):
     def _advance_soon(self, loop: Loop) -> None:
         loop.post(partial(self._advance, loop))
 
-    def _plan(self, store: Reader, session: int) -> Command | None:
+    def _plan(self, store: ConfigReader, session: int) -> Command | None:
         name, rows = self.settings.name, store.range(self._prefix)[1]
         revisions = [record.revision for _, record in rows if not record.session]
         if revisions != self._revisions:

@@ -14,7 +14,7 @@ import yaml
 import coord
 from coord.runtime.member_config import VOTERS
 from coord.system.paths import expand_path
-from coord.system.texts import split_list
+from coord.system.strings import split_list
 
 _PREFIX = "PATRONI_COORD_"
 #: What Patroni copies into the section of every store.

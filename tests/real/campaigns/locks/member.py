@@ -178,7 +178,7 @@ class LockServed(Served):
         return {
             "frames_sent": counters.frames_sent,
             "frames_received": counters.frames_received,
-            "turns": counters.turns,
+            "turns": counters.iterations,
             "entries": counters.entries_applied,
         }
 

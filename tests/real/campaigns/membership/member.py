@@ -67,7 +67,7 @@ class CampaignServed(FaultyServed):
         replica = self._node._caller.running_loop().engine
         return {
             **super().figures(),
-            "turns": replica.counters.turns,
+            "turns": replica.counters.iterations,
             "frames_received": replica.counters.frames_received,
             "frames_sent": replica.counters.frames_sent,
             "lag_max": replica.counters.loop_lag_max,

@@ -221,7 +221,7 @@ class Crowd:
         clients = [guest.client for guest in self._guests]
         replicas = [client._caller.running_loop().engine for client in clients]
         return {
-            "turns": sum(replica.counters.turns for replica in replicas),
+            "turns": sum(replica.counters.iterations for replica in replicas),
             "threads": threading.active_count(),
             "lag_max": max((replica.counters.loop_lag_max for replica in replicas), default=0.0),
         }

@@ -49,7 +49,7 @@ class Member:
 
     def _time_turns(self) -> None:
         """From where a turn begins to where the loop may sleep: what is in between keeps everybody waiting."""
-        turn = Loop._turn
+        turn = Loop._iterate
         turns, work = self._turns, self._work
 
         def timed(loop: Loop) -> float | None:
@@ -59,7 +59,7 @@ class Member:
             work.append(time.thread_time() - worked)
             return seconds
 
-        Loop._turn = timed
+        Loop._iterate = timed
 
     def _time_collections(self) -> None:
         began = 0.0

@@ -5,7 +5,7 @@ While a caller is waiting for a request, coord therefore lowers the switch inter
 applies at other times, because every thread switch slows CPU-bound threads slightly. If the application has set its own
 interval, coord does not change it.
 
-Long-running Python code on any of coord's threads should yield the GIL often by calling `breathe`.
+Long-running Python code on any of coord's threads should yield the GIL often by calling `yield_gil`.
 """
 
 from __future__ import annotations
@@ -28,38 +28,38 @@ _LATE, _PAUSES = _SHORT * 0.8, 9
 #: The minimum share of a core that a CPU-bound thread is assumed to get, even when several threads compete for it.
 _SHARE = 0.25
 #: With more waiters than this, they compete with each other and a lower interval costs more than it gains.
-FEW = 4
+FEW_WAITERS = 4
 
 #: The current waiters. Each update is one atomic call, because taking a lock in a signal handler could deadlock.
-_hurrying: set[object] = set()
+_waiters: set[object] = set()
 
 
-def hurry(who: object) -> None:
+def lower_switch_interval(who: object) -> None:
     """Lower the GIL switch interval while `who` is waiting, unless many others are waiting too. Idempotent."""
-    if who not in _hurrying:
-        _hurrying.add(who)
+    if who not in _waiters:
+        _waiters.add(who)
         _settle()
 
 
-def relax(who: object) -> None:
+def restore_switch_interval(who: object) -> None:
     """Record that `who` has stopped waiting, and restore the GIL switch interval if no waiters remain. Idempotent."""
-    _hurrying.discard(who)
+    _waiters.discard(who)
     _settle()
 
 
-def breathe() -> None:
+def yield_gil() -> None:
     """Yield the GIL briefly during long-running work. This has to sleep, because a thread that is waiting for the GIL
     cannot signal an event."""
     time.sleep(_BREATH)
 
 
-class Rivals:
+class ContentionDetector:
     """Detects CPU-bound threads in this process that hold the GIL."""
 
     def __init__(self) -> None:
         self._looked_at, self._used = time.perf_counter(), time.process_time()
 
-    def compute(self) -> bool:
+    def is_contended(self) -> bool:
         """Return whether other threads have been CPU-bound since the last call and still are.
 
         This requires both that the process used a significant share of a core and that most short sleeps wake up late.
@@ -80,13 +80,13 @@ def _lateness() -> float:
 
 def forget_all() -> None:
     """Clear all waiters. Called in a forked child, where the waiting threads do not exist."""
-    _hurrying.clear()
+    _waiters.clear()
     _settle()
 
 
 def _settle() -> None:
     while True:
-        wanted = _SHORT if 0 < len(_hurrying) <= FEW else _USUAL
+        wanted = _SHORT if 0 < len(_waiters) <= FEW_WAITERS else _USUAL
         present = sys.getswitchinterval()
         if present == wanted or present not in (_USUAL, _SHORT):
             return

@@ -15,18 +15,18 @@ _running: dict[str, tuple[int, object, Callable[[], None]]] = {}
 
 
 def keep(one: object, place: str, stop: Callable[[], None]) -> None:
-    """Keep an object alive until `let_go` is called. `stop` must not hold a reference to the object."""
+    """Keep an object alive until `release` is called. `stop` must not hold a reference to the object."""
     _running[place] = os.getpid(), one, stop
 
 
-def let_go(one: object, place: str) -> None:
+def release(one: object, place: str) -> None:
     """Drop the reference to an object that has been stopped. Idempotent."""
     found = _running.get(place)
     if found is not None and found[1] is one:
         _running.pop(place, None)  # a signal handler may have stopped it meanwhile
 
 
-def make_room(place: str) -> bool:
+def stop_if_unreferenced(place: str) -> bool:
     """Stop the member in the data directory `place` if the application no longer references it.
 
     Returns False if there is no such member, if it is still referenced, or if it belongs to the parent process.

@@ -30,7 +30,7 @@ class SendQueue(Protocol):
         ...
 
 
-class Turn(ABC):
+class EngineBase(ABC):
     """The base class of the member, client and etcd engines. All methods run on the loop thread."""
 
     options: Options
@@ -76,7 +76,7 @@ class Turn(ABC):
             done,
             most=1 << 30,
             max_bytes=self.options.max_batch_bytes,
-            patience=0.0,
+            timeout=0.0,
             expires_at=float("inf"),
         )
         if proposal is not None:

@@ -44,38 +44,38 @@ def functions(text: str) -> Iterator[tuple[str, str]]:
             yield module, name
 
 
-def output(code: str, folder: Path) -> str:
-    """What a reader sees who saves the code in `folder`, and runs it. It has to end well and without a warning."""
-    (folder / "main.py").write_text(code)
-    return typed("python -W error main.py", folder)
+def output(code: str, directory: Path) -> str:
+    """What a reader sees who saves the code in `directory`, and runs it. It has to end well and without a warning."""
+    (directory / "main.py").write_text(code)
+    return run_shell("python -W error main.py", directory)
 
 
-def typed(block: str, folder: Path) -> str:
-    """What a reader sees who types the block into a shell, in `folder`. Every line has to end well."""
+def run_shell(block: str, directory: Path) -> str:
+    """What a reader sees who types the block into a shell, in `directory`. Every line has to end well."""
     done = subprocess.run(
         ["/bin/sh", "-e"],
         input=block,
         capture_output=True,
         text=True,
-        env=shell_variables(folder),
-        cwd=folder,
+        env=shell_variables(directory),
+        cwd=directory,
         timeout=LONG_WAIT,
         check=False,
     )
-    assert done.returncode == 0 and not complaints(done.stderr), (
+    assert done.returncode == 0 and not without_load_warnings(done.stderr), (
         f"{block}\nended with {done.returncode}:\n{done.stderr}"
     )
     return done.stdout
 
 
-def complaints(errors: str) -> str:
+def without_load_warnings(errors: str) -> str:
     """What was written on stderr, but for how busy this machine is."""
     return "".join(line for line in errors.splitlines(keepends=True) if not _BUSY.fullmatch(line))
 
 
-def shell_variables(folder: Path) -> dict[str, str]:
-    """The environment of a shell that finds the `coord` and the `python` under test, put into `folder`."""
-    programs = folder / ".programs"
+def shell_variables(directory: Path) -> dict[str, str]:
+    """The environment of a shell that finds the `coord` and the `python` under test, put into `directory`."""
+    programs = directory / ".programs"
     programs.mkdir(exist_ok=True)
     for name, arguments in (("python", ""), ("coord", "-m coord.cli")):
         (programs / name).write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} {arguments} "$@"\n')

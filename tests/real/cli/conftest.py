@@ -15,13 +15,13 @@ from cli.terminal import StartTerminal, Terminal
 
 
 @pytest.fixture(scope="module")
-def shared_folder() -> Iterator[Path]:
-    with tempfile.TemporaryDirectory(prefix="coord-", dir="/tmp") as folder:
-        yield Path(folder)
+def shared_workdir() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix="coord-", dir="/tmp") as workdir:
+        yield Path(workdir)
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
+def workdir() -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="coord-", dir="/tmp") as path:
         yield Path(path)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from cli.harness import alike
+from cli.harness import normalized
 from support.pages import blocks, read
 
 PAGE = read("cli")
@@ -22,7 +22,7 @@ def examples(text: str) -> list[tuple[str, str]]:
     return found
 
 
-def is_as_said(command: str, seen: str, text: str = PAGE) -> bool:
+def matches_page(command: str, seen: str, text: str = PAGE) -> bool:
     """But for what differs from run to run: numbers, widths, and how quick this machine is."""
     said = dict(examples(text))[command]
     pattern = re.escape(_on_any_machine(said)).replace(re.escape("..."), "(?s:.*)")
@@ -31,4 +31,4 @@ def is_as_said(command: str, seen: str, text: str = PAGE) -> bool:
 
 def _on_any_machine(text: str) -> str:
     """Without the bars of a histogram, which may be too short to be seen, and without a verdict."""
-    return re.sub(r"(?m)^ *# ms # *█*\n", "", alike(text)).replace("FAIL", "PASS")
+    return re.sub(r"(?m)^ *# ms # *█*\n", "", normalized(text)).replace("FAIL", "PASS")

@@ -20,7 +20,7 @@ from unittest import mock
 
 import coord
 from coord.cli.main import main
-from support.pages import complaints
+from support.pages import without_load_warnings
 from support.waiting import MAX_WAIT, until
 
 #: Quick elections, for who has to wait for a whole election timeout. Leadership may move at any moment then: a leader
@@ -91,7 +91,7 @@ def parsed(*arguments: str) -> Any:
     return json.loads(output(*arguments, "-o", "json"))
 
 
-def complaint(code: int, *arguments: str, stdin: str = "", **more: str) -> str:
+def error_line(code: int, *arguments: str, stdin: str = "", **more: str) -> str:
     """The one line on stderr of a command that must end with `code`."""
     done = run(*arguments, stdin=stdin, **more)
     assert done.returncode == code, (done.returncode, done.stdout, done.stderr)
@@ -100,12 +100,12 @@ def complaint(code: int, *arguments: str, stdin: str = "", **more: str) -> str:
     return done.stderr.rstrip("\n")
 
 
-def alike(text: str) -> str:
+def normalized(text: str) -> str:
     """`text` without what differs from one look to the next: numbers, hashes, widths."""
     return re.sub(" +", " ", re.sub(r"\b[0-9a-f]{16,}\b|\d+(\.\d+)?", "#", text))
 
 
-def at_once(*calls: Callable[[], object]) -> None:
+def in_parallel(*calls: Callable[[], object]) -> None:
     """Do all of them side by side: most of what is started here is waiting for python."""
     with ThreadPoolExecutor(len(calls)) as pool:
         for done in [pool.submit(call) for call in calls]:
@@ -127,7 +127,7 @@ class Process:
         )
         self.lines: list[str] = []
         self._errors: list[str] = []
-        self._news = threading.Condition()
+        self._changed = threading.Condition()
         self._ended = False
         self._threads = [threading.Thread(target=self._read), threading.Thread(target=self._read_errors)]
         for thread in self._threads:
@@ -138,10 +138,10 @@ class Process:
         self.wait_until(lambda lines: any(text in line for line in lines), f"no line with {text!r}")
         return next(line for line in self.lines if text in line)
 
-    def until(self, holds: Callable[[list[str]], bool], otherwise: str = "not what was waited for") -> None:
+    def wait_until(self, holds: Callable[[list[str]], bool], otherwise: str = "not what was waited for") -> None:
         """Until its lines are as `holds` wants them."""
-        with self._news:
-            self._news.wait_for(lambda: self._ended or holds(self.lines), MAX_WAIT)
+        with self._changed:
+            self._changed.wait_for(lambda: self._ended or holds(self.lines), MAX_WAIT)
             assert holds(self.lines), f"{otherwise} in {self.lines}; stderr: {self._errors}"
 
     def end(self, number: int = signal.SIGTERM) -> int:
@@ -163,17 +163,17 @@ class Process:
     @property
     def errors(self) -> str:
         """What it wrote on stderr, but for how busy this machine is; whole once it has ended."""
-        return complaints("".join(self._errors))
+        return without_load_warnings("".join(self._errors))
 
     def _read(self) -> None:
         assert self.process.stdout is not None
         for line in self.process.stdout:
-            with self._news:
+            with self._changed:
                 self.lines.append(line.rstrip("\n"))
-                self._news.notify_all()
-        with self._news:
+                self._changed.notify_all()
+        with self._changed:
             self._ended = True
-            self._news.notify_all()
+            self._changed.notify_all()
 
     def _read_errors(self) -> None:
         assert self.process.stderr is not None
@@ -188,10 +188,10 @@ NAMES = ("a", "b", "c")
 class Trio:
     """Three nodes of one group that can be ended and started again, by name; each in a directory of its own."""
 
-    def __init__(self, folder: Path, start_node: StartNode, options: str = STEADY, *, data: str = "data") -> None:
-        self.folder = folder
+    def __init__(self, workdir: Path, start_node: StartNode, options: str = STEADY, *, data: str = "data") -> None:
+        self.workdir = workdir
         self.nodes: dict[str, Process] = {}
-        self.peers = ",".join(f"{name}=ipc://{folder}/{name}.sock" for name in NAMES)
+        self.peers = ",".join(f"{name}=ipc://{workdir}/{name}.sock" for name in NAMES)
         self._start_node, self._options, self._data = start_node, options, data
 
     def start(self, *names: str, directory: str = "") -> None:
@@ -199,20 +199,20 @@ class Trio:
 
         def start(name: str) -> None:
             self.nodes[name] = self._start_node(
-                *("--name", name, "--bind", f"ipc://{self.folder}/{name}.sock", "--group", "trio"),
+                *("--name", name, "--bind", f"ipc://{self.workdir}/{name}.sock", "--group", "trio"),
                 COORD_PEERS=self.peers,
                 COORD_DATA_DIR=directory or self.path(name),
                 COORD_OPTIONS=self._options,
             )
 
         if names:
-            at_once(*(partial(start, name) for name in names))
+            in_parallel(*(partial(start, name) for name in names))
 
     def runs(self, name: str) -> bool:
         return name in self.nodes and self.nodes[name].process.poll() is None
 
     def path(self, name: str) -> str:
-        return str(self.folder / f"{name}-{self._data}")
+        return str(self.workdir / f"{name}-{self._data}")
 
     def at(self, *names: str) -> tuple[str, ...]:
         """The arguments that name these nodes."""

@@ -25,40 +25,40 @@ _COMMAND = """
 import os, signal, sys, time
 path, code = sys.argv[1], int(sys.argv[2])
 boottime = getattr(time, "CLOCK_BOOTTIME", None)
-diary = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+journal = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 token = os.environ.get("COORD_TOKEN") or os.environ.get("COORD_LOCK_TOKEN")
-def note(what):
+def record(what):
     now = time.monotonic() if boottime is None else time.clock_gettime(boottime)
-    os.write(diary, f"{what} {now!r} {os.getpid()} {token}\\n".encode())
-def told(number, frame):
-    note("term")
+    os.write(journal, f"{what} {now!r} {os.getpid()} {token}\\n".encode())
+def terminate(number, frame):
+    record("term")
     if code >= 0:
         os._exit(code)
-signal.signal(signal.SIGTERM, told)
-note("start")
+signal.signal(signal.SIGTERM, terminate)
+record("start")
 if code == -2:
     os.kill(os.getpid(), signal.SIGKILL)
 while True:
-    note("alive")
+    record("alive")
     time.sleep(0.005)
 """
 #: In place of an exit code: it is killed as soon as it has begun.
 CRASH = -2
 
 
-class Note(NamedTuple):
+class Record(NamedTuple):
     what: str
     at: float
     pid: int
     token: int
 
 
-class Diary:
+class Journal:
     """Of one or more commands that keep it."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._notes: list[Note] = []
+        self._records: list[Record] = []
         #: So many bytes have been read. It grows fast, and is looked at again and again.
         self._read = 0
 
@@ -66,29 +66,29 @@ class Diary:
         """A command that runs until told to end; then it exits with `code`, or goes on if that is -1."""
         return [sys.executable, "-c", _COMMAND, str(self.path), str(code)]
 
-    def notes(self) -> list[Note]:
+    def records(self) -> list[Record]:
         with suppress(FileNotFoundError), self.path.open("rb") as file:
             file.seek(self._read)
             # The last line may be half written.
             whole, end, _ = file.read().rpartition(b"\n")
             self._read += len(whole + end)
             rows = [line.split() for line in whole.decode().splitlines()]
-            self._notes += [Note(what, float(at), int(pid), int(token)) for what, at, pid, token in rows]
-        return list(self._notes)
+            self._records += [Record(what, float(at), int(pid), int(token)) for what, at, pid, token in rows]
+        return list(self._records)
 
-    def wait_for(self, what: str, count: int = 1) -> Note:
+    def wait_for(self, what: str, count: int = 1) -> Record:
         """The last of so many notes of that kind."""
         deadline = clock() + MAX_WAIT
         pause = threading.Event()
         while True:
-            found = [note for note in self.notes() if note.what == what]
+            found = [record for record in self.records() if record.what == what]
             if len(found) >= count:
                 return found[count - 1]
-            assert clock() < deadline, f"no {what!r} in {self.notes()[-3:]}"
+            assert clock() < deadline, f"no {what!r} in {self.records()[-3:]}"
             pause.wait(0.01)
 
-    def last(self, pid: int | None = None) -> Note:
-        return [note for note in self.notes() if pid in (None, note.pid)][-1]
+    def last(self, pid: int | None = None) -> Record:
+        return [record for record in self.records() if pid in (None, record.pid)][-1]
 
 
 def wait_until_gone(pid: int) -> None:
@@ -124,7 +124,7 @@ HOLD: dict[str, Any] = {
 }
 
 
-class Asker:
+class HoldClient:
     """The other side of a hold, by hand."""
 
     def __init__(self, address: Address, **more: Any) -> None:
@@ -135,13 +135,13 @@ class Asker:
         self.jeopardy_at = self.ends_at = 0.0
         send_frame(self.socket, [1, "hold", {**HOLD, **more}])
 
-    def __enter__(self) -> Asker:
+    def __enter__(self) -> HoldClient:
         return self
 
     def __exit__(self, *exception: object) -> None:
         self.socket.close()
 
-    def hear(self, what: str) -> list[Any]:
+    def expect(self, what: str) -> list[Any]:
         """The next answer of that kind; what leases are told before it is remembered."""
         while True:
             answer: list[Any] = receive_frame(self.socket)
@@ -161,14 +161,14 @@ class Asker:
                 self.jeopardy_at, self.ends_at = frame[1][1:]
 
 
-class ToldNode:
+class ScriptedNode:
     """Takes commands as a node does, and says what a test wants. One asker at a time."""
 
-    def __init__(self, folder: Path) -> None:
-        self.at = ("--control", f"ipc://{folder}/told.sock")
+    def __init__(self, workdir: Path) -> None:
+        self.at = ("--control", f"ipc://{workdir}/told.sock")
         self.jeopardy_at = self.ends_at = 0.0
         self._listener = socket.socket(socket.AF_UNIX)
-        self._listener.bind(f"{folder}/told.sock")
+        self._listener.bind(f"{workdir}/told.sock")
         self._listener.listen(8)
         self._listener.settimeout(MAX_WAIT)
         self._connection = socket.socket(socket.AF_UNIX)
@@ -184,20 +184,20 @@ class ToldNode:
                 assert (version, operation) == (1, "hold")
                 return dict(arguments)
 
-    def say(self, *item: object) -> None:
-        self.say_raw(list(item))
+    def send(self, *item: object) -> None:
+        self.send_raw(list(item))
 
-    def say_raw(self, item: object) -> None:
+    def send_raw(self, item: object) -> None:
         send_frame(self._connection, [ITEM, item])
 
     def grant(self, token: int = 7) -> None:
-        self.say(HELD, token, f"sequencer-{token}")
+        self.send(HELD, token, f"sequencer-{token}")
 
     def lease(self, jeopardy_in: float, ends_in: float) -> None:
         self.jeopardy_at, self.ends_at = clock() + jeopardy_in, clock() + ends_in
-        self.say(LEASE, self.jeopardy_at, self.ends_at)
+        self.send(LEASE, self.jeopardy_at, self.ends_at)
 
-    def hear(self) -> Any:
+    def receive(self) -> Any:
         """What the asker says next; None when it is gone."""
         try:
             return receive_frame(self._connection)
@@ -215,16 +215,16 @@ class ToldNode:
         self._listener.close()
 
 
-class Ear:
+class LeaseProxy:
     """Between commands and a node: passes on what they say, and remembers until when the node let them rely on it."""
 
-    def __init__(self, folder: Path, data_dir: str) -> None:
-        self.at = ("--control", f"ipc://{folder}/ear.sock")
+    def __init__(self, workdir: Path, data_dir: str) -> None:
+        self.at = ("--control", f"ipc://{workdir}/ear.sock")
         #: The last lease that was told.
         self.jeopardy_at = self.ends_at = 0.0
         self._data_dir = data_dir
         self._listener = socket.socket(socket.AF_UNIX)
-        self._listener.bind(f"{folder}/ear.sock")
+        self._listener.bind(f"{workdir}/ear.sock")
         self._listener.listen(8)
         threading.Thread(target=self._accept, daemon=True).start()
 
@@ -236,40 +236,40 @@ class Ear:
     def _accept(self) -> None:
         while True:
             try:
-                asker, _ = self._listener.accept()
+                client, _ = self._listener.accept()
             except OSError:
                 return
-            threading.Thread(target=self._pass_on, args=(asker,), daemon=True).start()
+            threading.Thread(target=self._forward, args=(client,), daemon=True).start()
 
-    def _pass_on(self, asker: socket.socket) -> None:
+    def _forward(self, client: socket.socket) -> None:
         node = socket.socket(socket.AF_UNIX)
-        with asker, node, suppress(OSError):
+        with client, node, suppress(OSError):
             node.connect(target_of(control_address(None, self._data_dir)).sockaddr)
             reader = FrameReader()
             while True:
-                for source in select.select([asker, node], [], [])[0]:
+                for source in select.select([client, node], [], [])[0]:
                     data = source.recv(65536)
                     if source is node:
-                        self._note(reader.feed(data))
-                    (asker if source is node else node).sendall(data)
+                        self._record_leases(reader.feed(data))
+                    (client if source is node else node).sendall(data)
                     if not data:
                         return
 
-    def _note(self, frames: list[Any]) -> None:
+    def _record_leases(self, frames: list[Any]) -> None:
         for frame in frames:
             if frame[0] == ITEM and frame[1] and frame[1][0] == LEASE:
                 self.jeopardy_at, self.ends_at = frame[1][1:]
 
 
 @contextmanager
-def ears(folder: Path, *data_dirs: str) -> Iterator[list[Ear]]:
+def lease_proxies(workdir: Path, *data_dirs: str) -> Iterator[list[LeaseProxy]]:
     made = []
     try:
         for number, data_dir in enumerate(data_dirs):
-            place = folder / f"ear{number}"
+            place = workdir / f"ear{number}"
             place.mkdir()
-            made.append(Ear(place, data_dir))
+            made.append(LeaseProxy(place, data_dir))
         yield made
     finally:
-        for ear in made:
-            ear.close()
+        for proxy in made:
+            proxy.close()

@@ -37,7 +37,7 @@ class Terminal:
         )
         os.close(slave)
         self.shown = ""
-        self._news = threading.Condition()
+        self._changed = threading.Condition()
         self._ended = False
         self._thread = threading.Thread(target=self._read)
         self._thread.start()
@@ -55,8 +55,8 @@ class Terminal:
 
     def wait_until(self, holds: Callable[[str], object]) -> None:
         """Until all that was sent to the terminal is as `holds` wants it."""
-        with self._news:
-            self._news.wait_for(lambda: self._ended or holds(self.shown), MAX_WAIT)
+        with self._changed:
+            self._changed.wait_for(lambda: self._ended or holds(self.shown), MAX_WAIT)
             assert holds(self.shown), self.shown
 
     def screen(self) -> list[str]:
@@ -104,10 +104,10 @@ class Terminal:
                 part = os.read(self._master, 65536)
             except OSError:
                 part = b""  # nobody has the other end any more
-            with self._news:
+            with self._changed:
                 self.shown += decode(part)
                 self._ended = not part
-                self._news.notify_all()
+                self._changed.notify_all()
             if not part:
                 return
 

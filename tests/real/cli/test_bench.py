@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import complaint, output, parsed, run
+from cli.harness import error_line, output, parsed, run
 from cli.terminal import CTRL_C, StartTerminal
 from coord.cli.output import INTERRUPTED
 from coord.control.errors import FAILED, USAGE
@@ -20,9 +20,9 @@ ANYTHING = ("--min-rate", "0.001", "--max-p99", "1000")
 
 
 @pytest.fixture(scope="module")
-def member(shared_folder: Path) -> Iterator[str]:
+def member(shared_workdir: Path) -> Iterator[str]:
     """The data directory of a running member that clients can reach."""
-    address, directory = f"tcp://127.0.0.1:{free_port()}", str(shared_folder / "data")
+    address, directory = f"tcp://127.0.0.1:{free_port()}", str(shared_workdir / "data")
     with coord.Node("a", bind=address, peers={"a": address}, data_dir=directory, registry=None):
         yield directory
 
@@ -65,6 +65,6 @@ def test_on_a_terminal_a_bar_fills_and_ctrl_c_leaves_nothing(member: str, termin
     assert parsed("ls", "-d", member) == []
 
 
-def test_a_member_that_no_client_can_reach(folder: Path) -> None:
-    with coord.Node(data_dir=folder / "data", registry=None):
-        assert "Start it with --bind" in complaint(USAGE, "bench", "-d", str(folder / "data"))
+def test_a_member_that_no_client_can_reach(workdir: Path) -> None:
+    with coord.Node(data_dir=workdir / "data", registry=None):
+        assert "Start it with --bind" in error_line(USAGE, "bench", "-d", str(workdir / "data"))

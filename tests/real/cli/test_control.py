@@ -36,8 +36,8 @@ def node() -> Iterator[coord.Node]:
 
 
 @pytest.fixture
-def server(node: coord.Node, folder: Path) -> Iterator[ControlServer]:
-    made = ControlServer(node, Listener(control_address(None, str(folder))))
+def server(node: coord.Node, workdir: Path) -> Iterator[ControlServer]:
+    made = ControlServer(node, Listener(control_address(None, str(workdir))))
     yield made
     made.close(MAX_WAIT)
 
@@ -223,8 +223,8 @@ def test_a_watch_ends_when_its_reader_goes(server: ControlServer, node: coord.No
     assert server.dropped == 0
 
 
-def test_closing_ends_what_is_under_way(node: coord.Node, folder: Path) -> None:
-    server = ControlServer(node, Listener(control_address(None, str(folder))))
+def test_closing_ends_what_is_under_way(node: coord.Node, workdir: Path) -> None:
+    server = ControlServer(node, Listener(control_address(None, str(workdir))))
     node.config["k"] = 1
     watching, waiting = connect(server.address), connect(server.address)
     with watching, waiting:
@@ -234,12 +234,12 @@ def test_closing_ends_what_is_under_way(node: coord.Node, folder: Path) -> None:
         server.close(MAX_WAIT)
         assert watching.recv(1) == waiting.recv(1) == b""
     assert not server._connections
-    assert os.listdir(folder) == []
+    assert os.listdir(workdir) == []
     server.close(0)
 
 
-def test_the_socket_is_the_owners_alone_and_one_left_behind_is_replaced(node: coord.Node, folder: Path) -> None:
-    address = control_address(None, str(folder))
+def test_the_socket_is_the_owners_alone_and_one_left_behind_is_replaced(node: coord.Node, workdir: Path) -> None:
+    address = control_address(None, str(workdir))
     with socket.socket(socket.AF_UNIX) as left_behind:
         left_behind.bind(address.path)
     server = ControlServer(node, Listener(address))
@@ -251,11 +251,11 @@ def test_the_socket_is_the_owners_alone_and_one_left_behind_is_replaced(node: co
     server.close(MAX_WAIT)
 
 
-def test_a_file_in_the_way_is_left_alone(node: coord.Node, folder: Path) -> None:
-    (folder / "control.sock").write_text("mine")
+def test_a_file_in_the_way_is_left_alone(node: coord.Node, workdir: Path) -> None:
+    (workdir / "control.sock").write_text("mine")
     with pytest.raises(ConfigurationError, match="is not a socket"):
-        ControlServer(node, Listener(control_address(None, str(folder))))
-    assert (folder / "control.sock").read_text() == "mine"
+        ControlServer(node, Listener(control_address(None, str(workdir))))
+    assert (workdir / "control.sock").read_text() == "mine"
 
 
 def test_over_loopback(node: coord.Node) -> None:
@@ -289,8 +289,8 @@ def test_addresses_that_are_refused(text: str | None, data_dir: str | None, prob
 class FakeNode:
     """Takes one connection, reads the request, and answers with these bytes."""
 
-    def __init__(self, folder: Path, answer: bytes, *, hold: bool = False) -> None:
-        self.address = control_address(None, str(folder))
+    def __init__(self, workdir: Path, answer: bytes, *, hold: bool = False) -> None:
+        self.address = control_address(None, str(workdir))
         self._answer = answer
         self._hold = hold
         self._release = threading.Event()
@@ -330,24 +330,24 @@ class FakeNode:
         (frame(["done"]), "unknown format"),
     ],
 )
-def test_answers_that_are_no_answers(folder: Path, answer: bytes, problem: str) -> None:
-    with FakeNode(folder, answer) as fake, ControlClient(fake.address) as client:
+def test_answers_that_are_no_answers(workdir: Path, answer: bytes, problem: str) -> None:
+    with FakeNode(workdir, answer) as fake, ControlClient(fake.address) as client:
         with pytest.raises(CommandError, match=problem) as caught:
             client.call("status")
         assert caught.value.code == FAILED
 
 
-def test_a_node_that_does_not_answer(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_does_not_answer(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(asking, "_MARGIN_SECONDS", 0.1)
-    with FakeNode(folder, b"", hold=True) as fake, ControlClient(fake.address) as client:
+    with FakeNode(workdir, b"", hold=True) as fake, ControlClient(fake.address) as client:
         with pytest.raises(CommandError, match="is not responding") as caught:
             client.call("status", 0.1)
         assert caught.value.code == TIMEOUT
 
 
-def test_nobody_listens(folder: Path) -> None:
+def test_nobody_listens(workdir: Path) -> None:
     with pytest.raises(CommandError, match=r"no node is listening .* Check that the node is running"):
-        ControlClient(control_address(None, str(folder)))
+        ControlClient(control_address(None, str(workdir)))
 
 
 def test_what_cannot_be_sent(server: ControlServer) -> None:
@@ -356,10 +356,10 @@ def test_what_cannot_be_sent(server: ControlServer) -> None:
     assert caught.value.code == USAGE
 
 
-def test_no_quorum_is_told_from_slowness(folder: Path) -> None:
-    peers = {name: f"ipc://{folder}/{name}" for name in "abc"}
+def test_no_quorum_is_told_from_slowness(workdir: Path) -> None:
+    peers = {name: f"ipc://{workdir}/{name}" for name in "abc"}
     with coord.Node("a", bind=peers["a"], peers=peers, registry=None) as alone:
-        server = ControlServer(alone, Listener(control_address(None, str(folder))))
+        server = ControlServer(alone, Listener(control_address(None, str(workdir))))
         with (
             ControlClient(server.address) as client,
             pytest.raises(CommandError, match="has no known leader") as caught,

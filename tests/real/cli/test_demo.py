@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from cli.examples import is_as_said
+from cli.examples import matches_page
 from cli.harness import Process
 from cli.terminal import CTRL_C, StartTerminal
 from coord.cli.demo.command import LIMIT_SECONDS, Demo, missing_writes
@@ -21,7 +21,7 @@ from coord.control.errors import CommandError
 from support.waiting import until
 
 #: So short are the pauses in which one can watch; what happens is the same.
-HURRIED = """
+SHORT_PAUSES = """
 import sys
 from coord.cli import main
 from coord.cli.demo import command as demo
@@ -30,15 +30,15 @@ sys.exit(main.main())
 """
 
 
-def test_the_whole_story_in_plain_lines(folder: Path) -> None:
-    demo = Process("demo", TMPDIR=str(folder))
-    for chapter in ("is the leader in term", "killed the leader", "with its existing data directory", "has caught up"):
-        demo.wait_for(chapter)
+def test_the_whole_story_in_plain_lines(workdir: Path) -> None:
+    demo = Process("demo", TMPDIR=str(workdir))
+    for step in ("is the leader in term", "killed the leader", "with its existing data directory", "has caught up"):
+        demo.wait_for(step)
     assert demo.wait() == 0, demo.errors
     text = "\n".join(demo.lines)
     assert demo.errors == ""
     assert "\x1b" not in text
-    assert is_as_said("coord demo", text + "\n")
+    assert matches_page("coord demo", text + "\n")
     killed = re.search(r"killed the leader, ([abc]), with SIGKILL", text)
     assert killed is not None
     leaders = re.findall(r"([abc]) is the leader in term (\d+)", text)
@@ -49,15 +49,15 @@ def test_the_whole_story_in_plain_lines(folder: Path) -> None:
     found = re.search(r"ok  (\d+) writes acknowledged, none lost.* paused writes for (\d+) ms", text)
     assert found is not None
     assert int(found[1]) >= 10
-    assert list(folder.iterdir()) == []
+    assert list(workdir.iterdir()) == []
 
 
-def test_on_a_terminal_it_draws_and_ends_by_ctrl_c(folder: Path, terminal: StartTerminal) -> None:
+def test_on_a_terminal_it_draws_and_ends_by_ctrl_c(workdir: Path, terminal: StartTerminal) -> None:
     """In `--keep`, to the end of the story and into the time after it, then Ctrl-C from the keyboard."""
-    program = (sys.executable, "-c", HURRIED)
-    demo = terminal("demo", "--keep", program=program, TMPDIR=str(folder), COLUMNS="100", LINES="30")
-    for chapter in ("is the leader in term", "killed the leader", "has caught up", "running until Ctrl-C"):
-        demo.wait_until(lambda shown, chapter=chapter: chapter in shown)
+    program = (sys.executable, "-c", SHORT_PAUSES)
+    demo = terminal("demo", "--keep", program=program, TMPDIR=str(workdir), COLUMNS="100", LINES="30")
+    for step in ("is the leader in term", "killed the leader", "has caught up", "running until Ctrl-C"):
+        demo.wait_until(lambda shown, step=step: step in shown)
     demo.press(CTRL_C)
     assert demo.wait() == 0, demo.shown[-2000:]
     assert "\x1b[?25l" in demo.shown
@@ -65,41 +65,41 @@ def test_on_a_terminal_it_draws_and_ends_by_ctrl_c(folder: Path, terminal: Start
     assert demo.shown.rindex("\x1b[?25h") > demo.shown.rindex("\x1b[?25l")
     assert "checking once more" in demo.shown
     assert "none lost" in demo.shown
-    assert list(folder.iterdir()) == []
+    assert list(workdir.iterdir()) == []
 
 
-def member_pids(folder: Path) -> list[int]:
-    """Processes whose command line names `folder`."""
+def member_pids(workdir: Path) -> list[int]:
+    """Processes whose command line names `workdir`."""
     found = []
     for entry in Path("/proc").iterdir():
         try:
-            if entry.name.isdigit() and os.fsencode(folder) in (entry / "cmdline").read_bytes():
+            if entry.name.isdigit() and os.fsencode(workdir) in (entry / "cmdline").read_bytes():
                 found.append(int(entry.name))
         except OSError:
             continue  # ended meanwhile
     return found
 
 
-def wait_until_gone(folder: Path) -> None:
-    until(lambda: not member_pids(folder) and not list(folder.iterdir()), "nothing is left")
+def wait_until_gone(workdir: Path) -> None:
+    until(lambda: not member_pids(workdir) and not list(workdir.iterdir()), "nothing is left")
 
 
-def test_ended_early_it_leaves_nothing(folder: Path) -> None:
-    demo = Process("demo", TMPDIR=str(folder))
+def test_ended_early_it_leaves_nothing(workdir: Path) -> None:
+    demo = Process("demo", TMPDIR=str(workdir))
     demo.wait_for("is the leader in term")
     assert demo.end(signal.SIGTERM) == 130
     assert "Traceback" not in demo.errors
-    assert list(folder.iterdir()) == []
-    wait_until_gone(folder)
+    assert list(workdir.iterdir()) == []
+    wait_until_gone(workdir)
 
 
-def test_killed_its_members_end_by_themselves_and_clean_up(folder: Path) -> None:
-    demo = Process("demo", TMPDIR=str(folder))
+def test_killed_its_members_end_by_themselves_and_clean_up(workdir: Path) -> None:
+    demo = Process("demo", TMPDIR=str(workdir))
     demo.wait_for("is the leader in term")
     if Path("/proc/self").exists():
-        assert len(member_pids(folder)) == 3
+        assert len(member_pids(workdir)) == 3
     demo.end(signal.SIGKILL)
-    wait_until_gone(folder)
+    wait_until_gone(workdir)
 
 
 def test_each_step_has_its_own_time_however_long_the_story_takes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -111,11 +111,11 @@ def test_each_step_has_its_own_time_however_long_the_story_takes(monkeypatch: py
 
     monkeypatch.setattr("coord.cli.demo.command.clock", lambda: now)
     group = SimpleNamespace(counts=dict.fromkeys("abc", 0), status=lambda name: None, process_reports=process_reports)
-    story = Demo(mock.Mock(), group, "")
+    demo = Demo(mock.Mock(), group, "")
     for step in range(1, 5):
-        story._until(lambda step=step: now >= step * LIMIT_SECONDS / 2, "too slow")
+        demo._until(lambda step=step: now >= step * LIMIT_SECONDS / 2, "too slow")
     with pytest.raises(CommandError, match="nothing happened within 60 s"):
-        story._until(lambda: False, "nothing happened")
+        demo._until(lambda: False, "nothing happened")
 
 
 def test_a_missing_write_would_be_noticed() -> None:

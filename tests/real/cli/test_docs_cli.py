@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.examples import PAGE, examples, is_as_said
-from cli.harness import StartNode, at_once, environment, parsed, run
+from cli.examples import PAGE, examples, matches_page
+from cli.harness import StartNode, environment, in_parallel, parsed, run
 from coord.cli.commands import build_parser
 from coord.cli.completion import places
 from coord.node import Node
@@ -31,29 +31,29 @@ ELSEWHERE = ("coord demo",)
 
 
 @pytest.fixture
-def page(folder: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch) -> str:
+def page(workdir: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch) -> str:
     """The page's text, for somebody who has started its members: but for the ports, which are free ones."""
     text = PAGE
     for port in ("7400", "7401", "7402", "7403"):
         text = text.replace(f":{port}", f":{free_port()}")
-    script = folder / "bin" / "coord"
+    script = workdir / "bin" / "coord"
     script.parent.mkdir()
     script.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} -m coord.cli "$@"\n')
     script.chmod(0o755)
     monkeypatch.setenv("PATH", f"{script.parent}:{os.environ['PATH']}")
     monkeypatch.setenv("COLUMNS", "120")
-    monkeypatch.chdir(folder)
+    monkeypatch.chdir(workdir)
     setting, *starts = blocks(text, "sh")[0].splitlines()
     peers = setting.removeprefix("export COORD_PEERS=")
 
     def start(line: str, options: str) -> None:
         coord, node, *arguments, background = shlex.split(line)
         assert (coord, node, background) == ("coord", "node", "&")
-        start_node(*arguments, cwd=str(folder), COORD_PEERS=peers, COORD_OPTIONS=options)
+        start_node(*arguments, cwd=str(workdir), COORD_PEERS=peers, COORD_OPTIONS=options)
 
     first, second, third = starts
     assert "--name a " in first
-    at_once(partial(start, first, LEADS), partial(start, second, FOLLOWS))
+    in_parallel(partial(start, first, LEADS), partial(start, second, FOLLOWS))
     # Two of three elect one without the third, which finds it elected.
     until(lambda: run("leader", "-d", "b").stdout == "a\n", "a leads")
     start(third, FOLLOWS)
@@ -94,7 +94,7 @@ def test_every_example_prints_what_the_page_says(page: str) -> None:
             # A client of `doctor` may stop before it hears that its session is open, which then has to expire.
             until(lambda: len(parsed("session", "ls", "-d", "a")) == 3, "only the members have sessions")
         seen = printed(command)
-        assert is_as_said(command, seen, page), f"{command}\n{seen}"
+        assert matches_page(command, seen, page), f"{command}\n{seen}"
         if command.startswith("coord transfer "):
             # A reader is not so quick: what the new leader wrote first has come everywhere when he goes on.
             run("get", "anything", "--linearizable", "-d", "a")
@@ -111,11 +111,14 @@ def names(text: str) -> list[str]:
     return re.findall("`([^`]+)`", re.sub(r"\([^)]*\)", "", text))
 
 
-def test_json_has_the_names_that_are_promised(folder: Path) -> None:
+def test_json_has_the_names_that_are_promised(workdir: Path) -> None:
     rows = re.findall(r"^\| `coord ([^`]+)` \| [^|]+ \| (.+) \|$", PAGE, re.MULTILINE)
     assert len(rows) == 17
-    at, address = ("-d", str(folder / "a")), f"tcp://127.0.0.1:{free_port()}"
-    with Node("a", bind=address, peers={"a": address}, data_dir=folder / "a", registry=None) as node, node.lock("held"):
+    at, address = ("-d", str(workdir / "a")), f"tcp://127.0.0.1:{free_port()}"
+    with (
+        Node("a", bind=address, peers={"a": address}, data_dir=workdir / "a", registry=None) as node,
+        node.lock("held"),
+    ):
         node.once("report", key="2026-12-20")(lambda: None)()
         node.config["coord/shards/mail/plan"] = {"layout": 4, "excess": 0}
         for command, keys in rows:

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import coord
-from cli.harness import STEADY, StartNode, at_once, output, run
+from cli.harness import STEADY, StartNode, in_parallel, output, run
 from coord.cli import checks, doctor, measure
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
 from coord.cli.measure import ProbeResult
@@ -24,7 +24,7 @@ from support.waiting import MAX_WAIT
 SHORT = ("--seconds", "0.2")
 
 
-def examined(*arguments: str, **environment: str) -> tuple[int, dict[str, dict[str, str]]]:
+def run_doctor(*arguments: str, **environment: str) -> tuple[int, dict[str, dict[str, str]]]:
     """Exit code, and findings by the name of their check."""
     done = run("doctor", "-o", "json", *SHORT, *arguments, **environment)
     assert done.stderr == ""
@@ -39,27 +39,27 @@ def marks(findings: dict[str, dict[str, str]], *names: str) -> list[str]:
     return [findings[name]["mark"] for name in names]
 
 
-def test_before_the_first_start(folder: Path) -> None:
-    directory = folder / "data"
-    _, findings = examined("-d", str(directory))
+def test_before_the_first_start(workdir: Path) -> None:
+    directory = workdir / "data"
+    _, findings = run_doctor("-d", str(directory))
     assert marks(findings, "settings", "directory", "port", "members", "voters", "keys") == [PASSED] * 6
     assert not directory.exists()
-    assert list(folder.iterdir()) == []
+    assert list(workdir.iterdir()) == []
 
 
-def test_a_member_that_stops_during_the_examination(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_that_stops_during_the_examination(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def stop_first(*arguments):
         node.stop()
         return measure.member_lag(*arguments)
 
     monkeypatch.setattr(doctor, "member_lag", stop_first)
-    with coord.Node(data_dir=folder / "data", registry=None) as node:
-        _, findings = examined("-d", str(folder / "data"))
+    with coord.Node(data_dir=workdir / "data", registry=None) as node:
+        _, findings = run_doctor("-d", str(workdir / "data"))
     assert marks(findings, "voters") == [PASSED]
 
 
 def test_a_group_that_runs_is_asked_by_its_directory_alone(
-    folder: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch
+    workdir: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(doctor, "_ANSWER_SECONDS", MAX_WAIT)
     ports = {name: free_port() for name in "abc"}
@@ -68,12 +68,12 @@ def test_a_group_that_runs_is_asked_by_its_directory_alone(
 
     def start(name: str) -> None:
         address = f"tcp://127.0.0.1:{ports[name]}"
-        arguments = ("--name", name, "--bind", address, "--peers", peers, "-d", str(folder / name))
+        arguments = ("--name", name, "--bind", address, "--peers", peers, "-d", str(workdir / name))
         nodes[name] = start_node(*arguments, COORD_OPTIONS=STEADY)
 
-    at_once(*(partial(start, name) for name in ports))
-    output("put", "k", "v", "-d", str(folder / "a"))
-    _, findings = examined("-d", str(folder / "a"))
+    in_parallel(*(partial(start, name) for name in ports))
+    output("put", "k", "v", "-d", str(workdir / "a"))
+    _, findings = run_doctor("-d", str(workdir / "a"))
     healthy = ("directory", "port", "addresses", "members", "protocol", "voters", "keys", "ulimit")
     assert marks(findings, *healthy) == [PASSED] * len(healthy), findings
     assert f"process {nodes['a'].process.pid}" in findings["directory"]["found"]
@@ -82,41 +82,41 @@ def test_a_group_that_runs_is_asked_by_its_directory_alone(
     nodes["c"].end()
     # Who is gone is waited for as long.
     monkeypatch.setattr(doctor, "_ANSWER_SECONDS", 1.0)
-    code, findings = examined("-d", str(folder / "a"))
+    code, findings = run_doctor("-d", str(workdir / "a"))
     assert code == 1
     assert findings["members"]["mark"] == ERROR
     assert "c is unavailable" in findings["members"]["found"]
 
 
-def test_a_member_within_an_app_says_what_it_was_told(folder: Path) -> None:
-    bind = f"ipc://{folder}/a.sock"
-    with coord.Node("a", bind=bind, peers={"a": bind}, data_dir=folder / "data", registry=None):
-        _, findings = examined("-d", str(folder / "data"))
+def test_a_member_within_an_app_says_what_it_was_told(workdir: Path) -> None:
+    bind = f"ipc://{workdir}/a.sock"
+    with coord.Node("a", bind=bind, peers={"a": bind}, data_dir=workdir / "data", registry=None):
+        _, findings = run_doctor("-d", str(workdir / "data"))
         assert marks(findings, "directory", "port", "members") == [PASSED] * 3
 
 
-def test_a_member_that_takes_its_commands_elsewhere(folder: Path, start_node: StartNode) -> None:
-    bind = f"ipc://{folder}/a.sock"
-    told = ("--name", "a", "--bind", bind, "--peers", f"a={bind}", "-d", str(folder / "data"))
-    node = start_node(*told, "--control", f"ipc://{folder}/elsewhere")
-    _, findings = examined("-d", str(folder / "data"))
+def test_a_member_that_takes_its_commands_elsewhere(workdir: Path, start_node: StartNode) -> None:
+    bind = f"ipc://{workdir}/a.sock"
+    arguments = ("--name", "a", "--bind", bind, "--peers", f"a={bind}", "-d", str(workdir / "data"))
+    node = start_node(*arguments, "--control", f"ipc://{workdir}/elsewhere")
+    _, findings = run_doctor("-d", str(workdir / "data"))
     assert findings["directory"]["mark"] == WARNING
     assert "--name a" in findings["directory"]["fix"]
-    _, findings = examined(*told)
+    _, findings = run_doctor(*arguments)
     assert marks(findings, "directory", "port") == [PASSED, PASSED]
     assert f"process {node.process.pid}" in findings["port"]["found"]
 
 
-def test_what_is_wrong_before_a_start_is_found(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_is_wrong_before_a_start_is_found(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor, "_ANSWER_SECONDS", 0.2)  # nobody is there to answer
-    key = str(folder / "key")
+    key = str(workdir / "key")
     generate(key)
     os.chmod(key, 0o644)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         bind = f"tcp://127.0.0.1:{taken.getsockname()[1]}"
-        code, findings = examined(
+        code, findings = run_doctor(
             *("--name", "b", "--bind", bind, "--peers", f"a=tcp://127.0.0.1:1,c={bind}", "--key", key),
-            *("-d", str(folder / "data")),
+            *("-d", str(workdir / "data")),
         )
     assert code == 1
     assert marks(findings, "settings", "port", "keys", "voters") == [ERROR, ERROR, ERROR, WARNING]
@@ -124,8 +124,8 @@ def test_what_is_wrong_before_a_start_is_found(folder: Path, monkeypatch: pytest
     assert "chmod 600" in findings["keys"]["found"]
 
 
-def test_for_people_each_finding_says_why_and_what_to_do(folder: Path) -> None:
-    done = run("doctor", *SHORT, "--bind", "tcp://0.0.0.0:0", "-d", str(folder / "data"), COLUMNS="120")
+def test_for_people_each_finding_says_why_and_what_to_do(workdir: Path) -> None:
+    done = run("doctor", *SHORT, "--bind", "tcp://0.0.0.0:0", "-d", str(workdir / "data"), COLUMNS="120")
     assert done.returncode == 1
     about_keys = done.stdout.partition("✗  keys ")[2]
     why = about_keys.index("\n                Without keys, anyone who can connect can read and write all data.\n")
@@ -133,7 +133,7 @@ def test_for_people_each_finding_says_why_and_what_to_do(folder: Path) -> None:
     assert done.stdout.endswith(", failed: 1\n")
 
 
-PLACE = MemberSetup(
+SETUP = MemberSetup(
     "/", name="a", bind="tcp://10.0.0.1:7400", peers={"a": "tcp://a:7400", "b": "tcp://b:7400"}, voters=3
 )
 MOUNTS = [
@@ -161,28 +161,28 @@ def test_some_file_systems_keep_nothing_or_nobody_out(tmp_path: Path, kind: str,
 @pytest.mark.parametrize(
     ("check", "expected"),
     [
-        (lambda: checks.check_lag(PLACE, 0.01), PASSED),
-        (lambda: checks.check_lag(PLACE, 0.5), WARNING),
-        (lambda: checks.check_lag(PLACE, 1.6), ERROR),
-        (lambda: checks.check_clock(PLACE, -0.0005, 5.0), PASSED),
-        (lambda: checks.check_clock(PLACE, -0.05, 5.0), ERROR),
-        (lambda: checks.check_timeouts(PLACE, 0.01, 0.01, 0.01), PASSED),
-        (lambda: checks.check_timeouts(PLACE, 0.2, 0.01, 0.1), WARNING),
-        (lambda: checks.check_timeouts(PLACE, 0.2, 0.9, 0.1), ERROR),
-        (lambda: checks.check_addresses(PLACE, {"a": ["10.0.0.1"], "b": ["10.0.0.2"]}), PASSED),
-        (lambda: checks.check_addresses(PLACE, {"a": ["127.0.1.1"], "b": ["10.0.0.2"]}), ERROR),
-        (lambda: checks.check_addresses(PLACE, {"a": ["10.0.0.1"], "b": []}), ERROR),
-        (lambda: checks.check_members(PLACE, {"b": ProbeResult(0.01)}), PASSED),
-        (lambda: checks.check_members(PLACE, {"b": ProbeResult(None, "gone"), "c": ProbeResult(0.01)}), ERROR),
-        (lambda: checks.check_members(PLACE, {"b": ProbeResult(None, "gone")}), WARNING),
-        (lambda: checks.check_encryption(PLACE), ERROR),
+        (lambda: checks.check_lag(SETUP, 0.01), PASSED),
+        (lambda: checks.check_lag(SETUP, 0.5), WARNING),
+        (lambda: checks.check_lag(SETUP, 1.6), ERROR),
+        (lambda: checks.check_clock(SETUP, -0.0005, 5.0), PASSED),
+        (lambda: checks.check_clock(SETUP, -0.05, 5.0), ERROR),
+        (lambda: checks.check_timeouts(SETUP, 0.01, 0.01, 0.01), PASSED),
+        (lambda: checks.check_timeouts(SETUP, 0.2, 0.01, 0.1), WARNING),
+        (lambda: checks.check_timeouts(SETUP, 0.2, 0.9, 0.1), ERROR),
+        (lambda: checks.check_addresses(SETUP, {"a": ["10.0.0.1"], "b": ["10.0.0.2"]}), PASSED),
+        (lambda: checks.check_addresses(SETUP, {"a": ["127.0.1.1"], "b": ["10.0.0.2"]}), ERROR),
+        (lambda: checks.check_addresses(SETUP, {"a": ["10.0.0.1"], "b": []}), ERROR),
+        (lambda: checks.check_members(SETUP, {"b": ProbeResult(0.01)}), PASSED),
+        (lambda: checks.check_members(SETUP, {"b": ProbeResult(None, "gone"), "c": ProbeResult(0.01)}), ERROR),
+        (lambda: checks.check_members(SETUP, {"b": ProbeResult(None, "gone")}), WARNING),
+        (lambda: checks.check_encryption(SETUP), ERROR),
     ],
 )
 def test_where_the_marks_change(check: Callable[[], Finding], expected: str) -> None:
     assert check().mark == expected
 
 
-def told(**more: Any) -> MemberSetup:
+def reporting(**more: Any) -> MemberSetup:
     reported = {"release": coord.__version__, "protocol": 1, "speaks": {"a": 1, "b": 1}, **more}
     return MemberSetup("/", name="a", bind="tcp://10.0.0.1:7400", reported=reported)
 
@@ -208,9 +208,11 @@ def test_a_port_that_the_system_gives_away() -> None:
 
 
 def test_software_that_is_not_what_runs() -> None:
-    assert checks.check_software(told()).mark == PASSED
-    assert checks.check_software(told(release="0.0.1")).mark == WARNING
-    protocols = [checks.check_versions(told(**more)) for more in ({}, {"speaks": {"a": 1, "b": 2}}, {"protocol": 9})]
+    assert checks.check_software(reporting()).mark == PASSED
+    assert checks.check_software(reporting(release="0.0.1")).mark == WARNING
+    protocols = [
+        checks.check_versions(reporting(**more)) for more in ({}, {"speaks": {"a": 1, "b": 2}}, {"protocol": 9})
+    ]
     assert [finding and finding.mark for finding in protocols] == [PASSED, WARNING, ERROR]
 
 

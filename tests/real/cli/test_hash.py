@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from cli.harness import NAMES, STEADY, StartNode, Trio, complaint, output, parsed, run
+from cli.harness import NAMES, STEADY, StartNode, Trio, error_line, output, parsed, run
 from coord.cli import hash as command
 from coord.cli.hash import DIVERGED, NOT_COMPARABLE, diverged_members, not_compared
 from coord.control.errors import FAILED, OK, USAGE
@@ -57,14 +57,14 @@ def test_who_was_not_compared(hashes: dict[int, dict[str, str]], members: tuple[
 # With real members.
 
 
-def test_a_group_of_one_is_equal(folder: Path) -> None:
-    with Node(data_dir=folder / "data", registry=None):
-        assert output("hash", "-d", str(folder / "data")).splitlines()[-1] == "group coord: equal"
-    assert "no node is listening" in complaint(FAILED, "hash", "-d", str(folder / "none"))
+def test_a_group_of_one_is_equal(workdir: Path) -> None:
+    with Node(data_dir=workdir / "data", registry=None):
+        assert output("hash", "-d", str(workdir / "data")).splitlines()[-1] == "group coord: equal"
+    assert "no node is listening" in error_line(FAILED, "hash", "-d", str(workdir / "none"))
 
 
-def test_three_members(folder: Path, start_node: StartNode) -> None:
-    trio = Trio(folder, start_node, f"{STEADY} snapshot_entries=100")
+def test_three_members(workdir: Path, start_node: StartNode) -> None:
+    trio = Trio(workdir, start_node, f"{STEADY} snapshot_entries=100")
     trio.start(*NAMES)
     leader = trio.leader()
     output("put", "k", "v", *trio.at("a"))
@@ -89,8 +89,8 @@ def test_three_members(folder: Path, start_node: StartNode) -> None:
     assert done.returncode == NOT_COMPARABLE
     assert done.stdout.splitlines()[-1].startswith(f"group trio: not comparable: {gone}. ")
     assert "no node is listening at" in done.stderr
-    with Node(data_dir=folder / "other", registry=None):
-        said_ = complaint(USAGE, "hash", *trio.at(leader), "-d", str(folder / "other"))
+    with Node(data_dir=workdir / "other", registry=None):
+        said_ = error_line(USAGE, "hash", *trio.at(leader), "-d", str(workdir / "other"))
     assert said_ == "coord: These members belong to different groups: coord, trio"
 
     # One member knows of all, once all have cut a snapshot: what each told went through the log.
@@ -108,8 +108,8 @@ def test_three_members(folder: Path, start_node: StartNode) -> None:
     assert min(indexes) >= 100
 
 
-def test_a_difference_is_named(folder: Path) -> None:
-    directory = str(folder / "data")
+def test_a_difference_is_named(workdir: Path) -> None:
+    directory = str(workdir / "data")
     with Node("a", data_dir=directory, registry=None) as node:
         machine = node._caller.running_loop().engine.machine
         told = {"a": 1, "b": 1, "c": 2}

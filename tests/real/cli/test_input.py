@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import coord
-from cli.harness import complaint, output, run_process
+from cli.harness import error_line, output, run_process
 
 CONTROL = "\x1b]0;title\x07\x9b2J"
 VALUES: list[Any] = [
@@ -28,14 +28,14 @@ VALUES: list[Any] = [
 
 
 @pytest.fixture(scope="module")
-def node(shared_folder: Path) -> Iterator[coord.Node]:
-    with coord.Node(data_dir=shared_folder / "data", bind=f"ipc://{shared_folder}/{CONTROL}", registry=None) as node:
+def node(shared_workdir: Path) -> Iterator[coord.Node]:
+    with coord.Node(data_dir=shared_workdir / "data", bind=f"ipc://{shared_workdir}/{CONTROL}", registry=None) as node:
         yield node
 
 
 @pytest.fixture
-def at(node: coord.Node, shared_folder: Path) -> tuple[str, str]:
-    return "-d", str(shared_folder / "data")
+def at(node: coord.Node, shared_workdir: Path) -> tuple[str, str]:
+    return "-d", str(shared_workdir / "data")
 
 
 @pytest.mark.parametrize("value", VALUES, ids=ascii)
@@ -69,7 +69,7 @@ def test_output_does_not_depend_on_the_locale(node: coord.Node, at: tuple[str, s
     ids=["base64", "depth", "integer", "encoding"],
 )
 def test_invalid_input_is_one_line_with_the_cause(at: tuple[str, str], words: tuple[str, ...], cause: str) -> None:
-    assert cause in complaint(2, *words, *at)
+    assert cause in error_line(2, *words, *at)
 
 
 @pytest.mark.parametrize("command", ["status", "members"])
@@ -82,9 +82,11 @@ def test_a_piped_value_is_unchanged(node: coord.Node, at: tuple[str, str]) -> No
     assert output("get", "key", *at) == f"{CONTROL}\n"
 
 
-def test_a_tilde_in_the_environment(node: coord.Node, shared_folder: Path) -> None:
-    assert output("leader", HOME=str(shared_folder), COORD_DATA_DIR="~/data") == f"{node.name}\n"
+def test_a_tilde_in_the_environment(node: coord.Node, shared_workdir: Path) -> None:
+    assert output("leader", HOME=str(shared_workdir), COORD_DATA_DIR="~/data") == f"{node.name}\n"
 
 
-def test_allowed_keys_without_a_key_are_not_ignored(shared_folder: Path) -> None:
-    assert "--key is missing" in complaint(2, "leader", "--endpoints", f"ipc://{shared_folder}/a", "--allowed", "keys")
+def test_allowed_keys_without_a_key_are_not_ignored(shared_workdir: Path) -> None:
+    assert "--key is missing" in error_line(
+        2, "leader", "--endpoints", f"ipc://{shared_workdir}/a", "--allowed", "keys"
+    )

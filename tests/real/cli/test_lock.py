@@ -14,8 +14,8 @@ import msgpack
 import pytest
 
 import coord
-from cli.harness import Process, StartNode, at_once, complaint, output, parsed, run, run_process
-from cli.holding import HOLD, Asker, Diary, Ear, is_gone, wait_until_gone
+from cli.harness import Process, StartNode, error_line, in_parallel, output, parsed, run, run_process
+from cli.holding import HOLD, HoldClient, Journal, LeaseProxy, is_gone, wait_until_gone
 from coord.control import held_locks
 from coord.control.client import ControlClient, control_address
 from coord.control.errors import FAILED, TIMEOUT, USAGE, CommandError
@@ -42,9 +42,9 @@ def wait_for_queue(name: str, length: int, *at: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def at(shared_folder: Path) -> Iterator[tuple[str, str]]:
+def at(shared_workdir: Path) -> Iterator[tuple[str, str]]:
     """The arguments that name the node."""
-    directory = str(shared_folder / "data")
+    directory = str(shared_workdir / "data")
     node = Process("node", "--data-dir", directory)
     node.wait_for(" runs: ")
     yield "--data-dir", directory
@@ -70,8 +70,8 @@ def hold() -> Iterator[LockRun]:
 
 
 @pytest.fixture
-def diary(folder: Path) -> Diary:
-    return Diary(folder / "diary")
+def journal(workdir: Path) -> Journal:
+    return Journal(workdir / "journal")
 
 
 def test_it_runs_a_command_and_gives_the_lock_back(at: tuple[str, str]) -> None:
@@ -89,23 +89,23 @@ def test_it_runs_a_command_and_gives_the_lock_back(at: tuple[str, str]) -> None:
     assert "back" not in locks(*at)
 
 
-def test_one_at_a_time_in_order(at: tuple[str, str], diary: Diary, hold: LockRun) -> None:
-    first = hold("turns", *at, "--", *diary.command(0))
-    begun = diary.wait_for("start")
-    second = hold("turns", *at, "--", *diary.command(0))
+def test_one_at_a_time_in_order(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
+    first = hold("turns", *at, "--", *journal.command(0))
+    begun = journal.wait_for("start")
+    second = hold("turns", *at, "--", *journal.command(0))
     wait_for_queue("turns", 1, *at)
     assert first.end() == 0
-    ended = diary.last(begun.pid)
-    then = diary.wait_for("start", 2)
+    ended = journal.last(begun.pid)
+    then = journal.wait_for("start", 2)
     assert ended.what == "term"
     assert ended.at < then.at
     assert begun.token < then.token
     assert second.end() == 0
 
 
-def test_ls(at: tuple[str, str], diary: Diary, hold: LockRun) -> None:
-    holder = hold("ls/a", *at, "--", *diary.command(0))
-    token = diary.wait_for("start").token
+def test_ls(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
+    holder = hold("ls/a", *at, "--", *journal.command(0))
+    token = journal.wait_for("start").token
     waiter = hold("ls/a", *at, "--", "true")
     wait_for_queue("ls/a", 1, *at)
     (lock,) = parsed("lock", "ls", "ls/", *at)
@@ -123,9 +123,9 @@ def test_ls(at: tuple[str, str], diary: Diary, hold: LockRun) -> None:
     assert waiter.wait() == 0
 
 
-def test_permits_and_shared_holders(at: tuple[str, str], diary: Diary, folder: Path, hold: LockRun) -> None:
-    permitted = [hold("two", "--permits", "2", *at, "--", *diary.command(0)) for _ in range(2)]
-    diary.wait_for("start", 2)
+def test_permits_and_shared_holders(at: tuple[str, str], journal: Journal, workdir: Path, hold: LockRun) -> None:
+    permitted = [hold("two", "--permits", "2", *at, "--", *journal.command(0)) for _ in range(2)]
+    journal.wait_for("start", 2)
     both = locks(*at)["two"]
     assert (both["mode"], both["permits"], sorted(holder["slot"] for holder in both["holders"])) == (
         "semaphore",
@@ -133,23 +133,23 @@ def test_permits_and_shared_holders(at: tuple[str, str], diary: Diary, folder: P
         [0, 1],
     )
     assert len(output("lock", "ls", "two", *at).splitlines()) == 3
-    assert "permits" in complaint(2, "lock", "run", "two", "--no-wait", *at, "--", "true")
-    assert "held by 'node' (token " in complaint(
+    assert "permits" in error_line(2, "lock", "run", "two", "--no-wait", *at, "--", "true")
+    assert "held by 'node' (token " in error_line(
         5, "lock", "run", "two", "--permits", "2", "--no-wait", *at, "--", "true"
     )
-    readers = Diary(folder / "readers")
+    readers = Journal(workdir / "readers")
     shared = [hold("many", "--shared", *at, "--", *readers.command(0)) for _ in range(2)]
     readers.wait_for("start", 2)
     assert (locks(*at)["many"]["mode"], len(locks(*at)["many"]["holders"])) == ("shared", 2)
-    assert "held by" in complaint(5, "lock", "run", "many", "--no-wait", *at, "--", "true")
+    assert "held by" in error_line(5, "lock", "run", "many", "--no-wait", *at, "--", "true")
     assert [process.end() for process in permitted + shared] == [0] * 4
 
 
-def test_not_in_time(at: tuple[str, str], diary: Diary, hold: LockRun) -> None:
-    holder = hold("busy", *at, "--", *diary.command(0))
-    token = diary.wait_for("start").token
+def test_not_in_time(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
+    holder = hold("busy", *at, "--", *journal.command(0))
+    token = journal.wait_for("start").token
     for how in (("--timeout", "0.2"), ("--timeout", "0"), ("--no-wait",)):
-        text = complaint(5, "lock", "run", "busy", *how, *at, "--", "true")
+        text = error_line(5, "lock", "run", "busy", *how, *at, "--", "true")
         assert text.startswith(f"coord: lock 'busy' was not granted in time: held by 'node' (token {token}, for ")
     # Whoever gave up has left nothing behind.
     assert locks(*at)["busy"]["waiting"] == 0
@@ -170,7 +170,7 @@ def test_not_in_time(at: tuple[str, str], diary: Diary, hold: LockRun) -> None:
     ],
 )
 def test_what_cannot_be(at: tuple[str, str], options: tuple[str, ...], problem: str) -> None:
-    assert problem in complaint(2, "lock", "run", *options, *at, "--", "true")
+    assert problem in error_line(2, "lock", "run", *options, *at, "--", "true")
 
 
 def test_wrong_usage(at: tuple[str, str]) -> None:
@@ -182,9 +182,9 @@ def test_wrong_usage(at: tuple[str, str]) -> None:
         assert run(*arguments).returncode == 2
 
 
-def test_a_waiter_that_is_killed_gives_up_its_place(at: tuple[str, str], diary: Diary, hold: LockRun) -> None:
-    holder = hold("killed", *at, "--", *diary.command(0))
-    diary.wait_for("start")
+def test_a_waiter_that_is_killed_gives_up_its_place(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
+    holder = hold("killed", *at, "--", *journal.command(0))
+    journal.wait_for("start")
     waiter = hold("killed", *at, "--", "true")
     wait_for_queue("killed", 1, *at)
     waiter.end(signal.SIGKILL)
@@ -192,18 +192,18 @@ def test_a_waiter_that_is_killed_gives_up_its_place(at: tuple[str, str], diary: 
     assert holder.end() == 0
 
 
-def test_told_to_end_it_gives_the_lock_back_without_delay(at: tuple[str, str], diary: Diary, hold: LockRun) -> None:
-    holder = hold("told", *at, "--", *diary.command(0))
-    pid = diary.wait_for("start").pid
+def test_told_to_end_it_gives_the_lock_back_without_delay(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
+    holder = hold("told", *at, "--", *journal.command(0))
+    pid = journal.wait_for("start").pid
     assert holder.end() == 0
     assert is_gone(pid)
     assert "told" not in locks(*at)
     assert run_process("lock", "run", "told", "--no-wait", *at, "--", "true").returncode == 0
 
 
-def test_a_waiting_terminal_is_told_nothing_that_a_log_is(at: tuple[str, str], diary: Diary, hold: LockRun) -> None:
-    holder = hold("quiet", *at, "--", *diary.command(0))
-    diary.wait_for("start")
+def test_a_waiting_terminal_is_told_nothing_that_a_log_is(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
+    holder = hold("quiet", *at, "--", *journal.command(0))
+    journal.wait_for("start")
     waiter = hold("quiet", *at, "--", "true")
     wait_for_queue("quiet", 1, *at)
     assert holder.end() == 0
@@ -215,97 +215,97 @@ def test_a_waiting_terminal_is_told_nothing_that_a_log_is(at: tuple[str, str], d
 
 
 def test_a_node_that_is_stopped_has_commands_ended_first(
-    folder: Path, start_node: StartNode, diary: Diary, hold: LockRun
+    workdir: Path, start_node: StartNode, journal: Journal, hold: LockRun
 ) -> None:
-    at = ("--data-dir", str(folder / "data"))
+    at = ("--data-dir", str(workdir / "data"))
     node = start_node(*at)
-    holder = hold("x", *at, "--", *diary.command(3))
-    pid = diary.wait_for("start").pid
-    waiter = hold("x", *at, "--", *diary.command(0))
+    holder = hold("x", *at, "--", *journal.command(3))
+    pid = journal.wait_for("start").pid
+    waiter = hold("x", *at, "--", *journal.command(0))
     wait_for_queue("x", 1, *at)
     assert node.end() == 0
     assert is_gone(pid)
-    assert diary.last(pid).what == "term"
+    assert journal.last(pid).what == "term"
     assert holder.wait() == 3
     assert "the node is being stopped" in holder.errors
     assert waiter.wait() == 1
     assert "the node is being stopped" in waiter.errors
-    assert {note.pid for note in diary.notes()} == {pid}
+    assert {record.pid for record in journal.records()} == {pid}
 
 
 def test_a_command_that_does_not_heed_does_not_outlive_a_stopped_node(
-    folder: Path, start_node: StartNode, diary: Diary, hold: LockRun
+    workdir: Path, start_node: StartNode, journal: Journal, hold: LockRun
 ) -> None:
-    at = ("--data-dir", str(folder / "data"))
+    at = ("--data-dir", str(workdir / "data"))
     node = start_node(*at, COORD_OPTIONS=SHORT)
-    holder = hold("x", *at, "--", *diary.command(-1))
-    pid = diary.wait_for("start").pid
+    holder = hold("x", *at, "--", *journal.command(-1))
+    pid = journal.wait_for("start").pid
     assert node.end() == 0
     assert is_gone(pid)
     assert holder.wait() == 128 + signal.SIGKILL
 
 
 @pytest.fixture
-def ear(folder: Path) -> Iterator[Ear]:
-    made = Ear(folder, str(folder / "data"))
+def proxy(workdir: Path) -> Iterator[LeaseProxy]:
+    made = LeaseProxy(workdir, str(workdir / "data"))
     yield made
     made.close()
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
 def test_a_node_that_is_gone_or_hangs_changes_nothing_of_what_it_told(
-    folder: Path, start_node: StartNode, diary: Diary, ear: Ear, number: int, hold: LockRun
+    workdir: Path, start_node: StartNode, journal: Journal, proxy: LeaseProxy, number: int, hold: LockRun
 ) -> None:
-    node = start_node("--data-dir", str(folder / "data"), COORD_OPTIONS=SHORT)
-    holder = hold("x", *ear.at, "--", *diary.command(-1))
-    pid = diary.wait_for("start").pid
+    node = start_node("--data-dir", str(workdir / "data"), COORD_OPTIONS=SHORT)
+    holder = hold("x", *proxy.at, "--", *journal.command(-1))
+    pid = journal.wait_for("start").pid
     node.process.send_signal(number)
     assert holder.wait() == 128 + signal.SIGKILL
     assert is_gone(pid)
-    term = diary.wait_for("term")
-    assert ear.jeopardy_at <= term.at <= diary.last().at < ear.ends_at
+    term = journal.wait_for("term")
+    assert proxy.jeopardy_at <= term.at <= journal.last().at < proxy.ends_at
     assert "lock 'x' was at risk" in holder.errors
 
 
 @pytest.mark.parametrize("delay", [(), ("--lock-delay", "0")])
 def test_a_node_that_is_started_again_gives_nobody_what_it_had_promised(
-    folder: Path, start_node: StartNode, diary: Diary, ear: Ear, delay: tuple[str, ...], hold: LockRun
+    workdir: Path, start_node: StartNode, journal: Journal, proxy: LeaseProxy, delay: tuple[str, ...], hold: LockRun
 ) -> None:
-    at = ("--data-dir", str(folder / "data"))
+    at = ("--data-dir", str(workdir / "data"))
     node = start_node(*at, COORD_OPTIONS=SHORT)
-    holder = hold("x", *delay, *ear.at, "--", *diary.command(-1))
-    pid = diary.wait_for("start").pid
+    holder = hold("x", *delay, *proxy.at, "--", *journal.command(-1))
+    pid = journal.wait_for("start").pid
     node.end(signal.SIGKILL)
     start_node(*at, COORD_OPTIONS=SHORT)
-    following = Diary(folder / "following")
+    following = Journal(workdir / "following")
     after = hold("x", *at, "--", *following.command(0))
-    assert following.wait_for("start").at >= ear.ends_at
+    assert following.wait_for("start").at >= proxy.ends_at
     assert is_gone(pid)
     assert holder.wait() == 128 + signal.SIGKILL
     assert after.end() == 0
 
 
 def test_a_node_that_is_started_again_serves_while_that_goes_on(
-    folder: Path, start_node: StartNode, diary: Diary, ear: Ear, hold: LockRun
+    workdir: Path, start_node: StartNode, journal: Journal, proxy: LeaseProxy, hold: LockRun
 ) -> None:
-    at = ("--data-dir", str(folder / "data"))
+    at = ("--data-dir", str(workdir / "data"))
     node = start_node(*at, COORD_OPTIONS="session_ttl=60.0")
-    holder = hold("x", *ear.at, "--", *diary.command(0))
-    diary.wait_for("start")
+    holder = hold("x", *proxy.at, "--", *journal.command(0))
+    journal.wait_for("start")
     node.end(signal.SIGKILL)
     start_node(*at, COORD_OPTIONS="session_ttl=60.0")
     output("put", "k", "v", *at)
-    assert "its holder was lost, and the lock-delay ends in" in complaint(
+    assert "its holder was lost, and the lock-delay ends in" in error_line(
         5, "lock", "run", "x", "--no-wait", *at, "--", "true"
     )
-    assert clock() < ear.ends_at
+    assert clock() < proxy.ends_at
     assert holder.end() == 0
 
 
-def test_without_a_quorum(folder: Path) -> None:
-    peers = {name: f"ipc://{folder}/{name}.sock" for name in "abc"}
-    with coord.Node("a", bind=peers["a"], peers=peers, data_dir=folder / "data", registry=None):
-        text = complaint(3, "lock", "run", "x", "--timeout", "0.2", "-d", str(folder / "data"), "--", "true")
+def test_without_a_quorum(workdir: Path) -> None:
+    peers = {name: f"ipc://{workdir}/{name}.sock" for name in "abc"}
+    with coord.Node("a", bind=peers["a"], peers=peers, data_dir=workdir / "data", registry=None):
+        text = error_line(3, "lock", "run", "x", "--timeout", "0.2", "-d", str(workdir / "data"), "--", "true")
     assert text == "coord: lock 'x' was not granted in time: the group has no quorum"
 
 
@@ -320,49 +320,49 @@ def node() -> Iterator[coord.Node]:
 
 
 @pytest.fixture
-def server(node: coord.Node, folder: Path) -> Iterator[ControlServer]:
-    made = ControlServer(node, Listener(control_address(None, str(folder))), str(folder))
+def server(node: coord.Node, workdir: Path) -> Iterator[ControlServer]:
+    made = ControlServer(node, Listener(control_address(None, str(workdir))), str(workdir))
     yield made
     made.close(MAX_WAIT)
 
 
 def test_the_words_of_a_hold(server: ControlServer, node: coord.Node) -> None:
-    with Asker(server.address) as asker:
-        kind, (what, token, sequencer) = asker.hear("held")
+    with HoldClient(server.address) as hold_client:
+        kind, (what, token, sequencer) = hold_client.expect("held")
         assert (kind, what) == ("item", "held")
         assert node.check_sequencer(sequencer)
         assert f":{token}:" in sequencer
         before = clock()
-        asker.hear("lease")
-        first = asker.ends_at
-        assert first - asker.jeopardy_at == pytest.approx(node.options.lease - node.options.jeopardy)
+        hold_client.expect("lease")
+        first = hold_client.ends_at
+        assert first - hold_client.jeopardy_at == pytest.approx(node.options.lease - node.options.jeopardy)
         assert first <= clock() + node.options.lease
         # Every renewal is told, and none takes away.
         for _ in range(3):
-            asker.hear("lease")
-            assert asker.ends_at > first
-            first = asker.ends_at
+            hold_client.expect("lease")
+            assert hold_client.ends_at > first
+            first = hold_client.ends_at
         assert clock() > before
-        send_frame(asker.socket, ["release"])
-        assert asker.hear("done") == ["done", None]
+        send_frame(hold_client.socket, ["release"])
+        assert hold_client.expect("done") == ["done", None]
         assert not node.check_sequencer(sequencer)
         # The connection is good for more.
-        send_frame(asker.socket, [1, "hold", {**HOLD, "kind": "election", "value": "me"}])
-        asker.hear("held")
+        send_frame(hold_client.socket, [1, "hold", {**HOLD, "kind": "election", "value": "me"}])
+        hold_client.expect("held")
         leader = node.election("x").leader()
         assert leader is not None
         assert (leader.name, leader.value) == ("node", "me")
-        send_frame(asker.socket, ["release"])
-        asker.hear("done")
+        send_frame(hold_client.socket, ["release"])
+        hold_client.expect("done")
         assert node.election("x").leader() is None
     assert server.dropped == 0
 
 
 def test_one_that_waits_may_give_up(server: ControlServer, node: coord.Node) -> None:
-    with node.lock("x"), Asker(server.address) as asker:
-        assert asker.hear("waiting") == ["item", ["waiting", "'node'"]]
-        send_frame(asker.socket, ["release"])
-        asker.hear("done")
+    with node.lock("x"), HoldClient(server.address) as hold_client:
+        assert hold_client.expect("waiting") == ["item", ["waiting", "'node'"]]
+        send_frame(hold_client.socket, ["release"])
+        hold_client.expect("done")
         wait_for_waiters(node, 0)
 
 
@@ -373,16 +373,16 @@ def wait_for_waiters(node: coord.Node, count: int) -> None:
 def test_what_a_vanished_asker_may_still_use_stays_held(server: ControlServer, node: coord.Node) -> None:
     last_words = {"silent": b"", "nonsense": b"\0\0\0\1\1", "half": b"\0\0", "endless": b"\xff\xff\xff\xff"}
     with ExitStack() as asking:
-        askers = {name: asking.enter_context(Asker(server.address, name=name)) for name in last_words}
-        for name, asker in askers.items():
-            asker.hear("held")
-            asker.hear("lease")
-            asker.socket.sendall(last_words[name])
+        hold_clients = {name: asking.enter_context(HoldClient(server.address, name=name)) for name in last_words}
+        for name, hold_client in hold_clients.items():
+            hold_client.expect("held")
+            hold_client.expect("lease")
+            hold_client.socket.sendall(last_words[name])
         # Side by side: each hears the node out, and half a frame is no mistake once its sender was silent for a while.
-        at_once(*(asker.end for asker in askers.values()))
-        for name, asker in askers.items():
+        in_parallel(*(hold_client.end for hold_client in hold_clients.values()))
+        for name, hold_client in hold_clients.items():
             granted = node.lock(name).acquire(timeout=MAX_WAIT)
-            assert clock() >= asker.ends_at
+            assert clock() >= hold_client.ends_at
             assert granted is not None
             granted.release()
     until(lambda: server.dropped == len(last_words) - 1, "all but the silent one are counted")
@@ -390,53 +390,53 @@ def test_what_a_vanished_asker_may_still_use_stays_held(server: ControlServer, n
 
 
 def test_what_was_told_is_remembered_as_long_as_it_is_relied_on(server: ControlServer, node: coord.Node) -> None:
-    folder = str(Path(server.address.path).parent)
-    with Asker(server.address) as asker, Asker(server.address, name="y") as other:
-        asker.hear("held")
-        other.hear("held")
-        for one in (asker, other):
-            one.hear("lease")
-            assert promised(folder).until >= one.ends_at - 1e-3
-        for one in (asker, other):
-            assert promised(folder).until > 0.0
+    workdir = str(Path(server.address.path).parent)
+    with HoldClient(server.address) as hold_client, HoldClient(server.address, name="y") as other:
+        hold_client.expect("held")
+        other.expect("held")
+        for one in (hold_client, other):
+            one.expect("lease")
+            assert promised(workdir).until >= one.ends_at - 1e-3
+        for one in (hold_client, other):
+            assert promised(workdir).until > 0.0
             send_frame(one.socket, ["release"])
-            one.hear("done")
-    assert promised(folder) == (0.0, 0.0)
+            one.expect("done")
+    assert promised(workdir) == (0.0, 0.0)
 
 
 def test_one_that_waits_in_vain_leaves_its_place(server: ControlServer, node: coord.Node) -> None:
     with node.lock("x"):
-        with Asker(server.address) as asker:
-            asker.hear("waiting")
+        with HoldClient(server.address) as hold_client:
+            hold_client.expect("waiting")
             wait_for_waiters(node, 1)
         wait_for_waiters(node, 0)
-        with Asker(server.address) as asker:
-            asker.hear("waiting")
-            asker.socket.sendall(b"nonsense")
+        with HoldClient(server.address) as hold_client:
+            hold_client.expect("waiting")
+            hold_client.socket.sendall(b"nonsense")
             wait_for_waiters(node, 0)
     until(lambda: server.dropped == 1, "the nonsense is counted")
 
 
 def test_a_hold_that_is_lost_is_told(server: ControlServer, node: coord.Node) -> None:
-    with Asker(server.address) as asker:
-        asker.hear("held")
+    with HoldClient(server.address) as hold_client:
+        hold_client.expect("held")
         node.stop()
-        assert asker.hear("lost") == ["item", ["lost", "closed"]]
-        asker.hear("done")
+        assert hold_client.expect("lost") == ["item", ["lost", "closed"]]
+        hold_client.expect("done")
 
 
 def test_others_are_served_while_all_holds_are_taken(server: ControlServer, monkeypatch: pytest.MonkeyPatch) -> None:
     assert held_locks.HOLDS_MAX < CONNECTIONS_MAX
     monkeypatch.setattr(held_locks, "HOLDS_MAX", 1)
-    with Asker(server.address) as asker:
-        asker.hear("held")
+    with HoldClient(server.address) as hold_client:
+        hold_client.expect("held")
         with ControlClient(server.address) as client, pytest.raises(CommandError, match="try again later") as caught:
             list(client._request("hold", {**HOLD, "name": "y"}, MAX_WAIT))
         assert caught.value.code == FAILED
         with ControlClient(server.address) as client:
             assert client.call("status")["name"] == "node"
-        send_frame(asker.socket, ["release"])
-        asker.hear("done")
+        send_frame(hold_client.socket, ["release"])
+        hold_client.expect("done")
 
 
 @pytest.mark.parametrize(
@@ -477,8 +477,8 @@ def test_holds_that_are_refused(server: ControlServer, more: dict[str, Any], cod
     ],
 )
 def test_holds_that_are_malformed(server: ControlServer, more: dict[str, Any]) -> None:
-    with Asker(server.address, **more) as asker, pytest.raises((ConnectionClosed, ConnectionError)):
-        receive_frame(asker.socket)
+    with HoldClient(server.address, **more) as hold_client, pytest.raises((ConnectionClosed, ConnectionError)):
+        receive_frame(hold_client.socket)
     assert (server.served, server.dropped) == (0, 1)
 
 
@@ -505,14 +505,14 @@ def test_frames_are_those_of_the_protocol() -> None:
 
 
 def test_a_killed_holder_keeps_the_lock_no_longer_than_its_lease(
-    folder: Path, server: ControlServer, node: coord.Node, diary: Diary, hold: LockRun
+    workdir: Path, server: ControlServer, node: coord.Node, journal: Journal, hold: LockRun
 ) -> None:
-    ear = Ear(folder, str(folder))
-    holder = hold("x", *ear.at, "--", *diary.command(-1))
-    pid = diary.wait_for("start").pid
+    proxy = LeaseProxy(workdir, str(workdir))
+    holder = hold("x", *proxy.at, "--", *journal.command(-1))
+    pid = journal.wait_for("start").pid
     holder.end(signal.SIGKILL)
     wait_until_gone(pid)
     granted = node.lock("x").acquire(timeout=MAX_WAIT)
     assert granted is not None
-    assert clock() >= ear.ends_at
-    ear.close()
+    assert clock() >= proxy.ends_at
+    proxy.close()

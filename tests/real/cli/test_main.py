@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 
 import coord
-from cli.harness import Process, complaint, environment, output, run, run_process
+from cli.harness import Process, environment, error_line, output, run, run_process
 from coord.cli.commands import build_parser
 from coord.cli.completion import places
 from coord.control.errors import exit_code
@@ -51,7 +51,7 @@ def test_wrong_usage_ends_with_2(arguments: tuple[str, ...]) -> None:
 
 
 def test_without_a_node_named_it_says_how() -> None:
-    assert complaint(2, "status").endswith(
+    assert error_line(2, "status").endswith(
         "Pass --data-dir DIR or --control ADDRESS, or set COORD_DATA_DIR or COORD_CONTROL."
     )
 
@@ -90,7 +90,7 @@ def test_nobody_has_to_listen(shell: str, code: int, said: str, tmp_path: Path) 
 @pytest.mark.parametrize("kind", ERRORS)
 def test_an_error_of_a_command_is_one_line_and_its_exit_code(kind: type[CoordError]) -> None:
     with mock.patch("coord.cli.monitoring.alerts.render", side_effect=kind("why")):
-        assert complaint(exit_code(kind("why")), "monitoring", "rules") == f"coord: {kind('why')}"
+        assert error_line(exit_code(kind("why")), "monitoring", "rules") == f"coord: {kind('why')}"
 
 
 def test_every_error_has_an_exit_code() -> None:
@@ -115,10 +115,10 @@ def test_without_a_command_it_shows_its_help(tmp_path: Path) -> None:
         assert done.returncode == 2 and "run-if-leader" in done.stderr
 
 
-def test_a_text_that_looks_like_something_else_is_told_of(folder: Path) -> None:
+def test_a_text_that_looks_like_something_else_is_told_of(workdir: Path) -> None:
     """`false` as a text is true in every program that reads it."""
-    with coord.Node(data_dir=folder / "d", registry=None) as node:
-        at = ("-d", str(folder / "d"))
+    with coord.Node(data_dir=workdir / "d", registry=None) as node:
+        at = ("-d", str(workdir / "d"))
         for value, said in (("false", True), ("5", True), ("[1]", True), ("hello", False), ('"x"', False)):
             done = run("put", "k", value, *at)
             assert done.returncode == 0 and ("--json" in done.stderr) is said, value

@@ -7,30 +7,30 @@ import time
 from pathlib import Path
 from typing import Any
 
-from cli.harness import QUICK, StartNode, complaint, output, parsed
+from cli.harness import QUICK, StartNode, error_line, output, parsed
 from support.waiting import MAX_WAIT
 
 
 class Hosts:
     """Nodes by name, in one folder."""
 
-    def __init__(self, folder: Path, start_node: StartNode) -> None:
-        self.folder = folder
+    def __init__(self, workdir: Path, start_node: StartNode) -> None:
+        self.workdir = workdir
         self._start_node = start_node
         self.nodes: dict[str, Any] = {}
 
     def address(self, name: str) -> str:
-        return f"ipc://{self.folder}/{name}.sock"
+        return f"ipc://{self.workdir}/{name}.sock"
 
     def start(self, name: str, peers: str, *more: str) -> None:
         self.nodes[name] = self._start_node(
-            *("--name", name, "--bind", self.address(name), "-d", str(self.folder / name), *more),
+            *("--name", name, "--bind", self.address(name), "-d", str(self.workdir / name), *more),
             COORD_PEERS=",".join(f"{peer}={self.address(peer)}" for peer in peers),
             COORD_OPTIONS=QUICK,
         )
 
     def at(self, name: str) -> list[str]:
-        return ["-d", str(self.folder / name)]
+        return ["-d", str(self.workdir / name)]
 
     def wait_for_voters(self, asked: str, names: str) -> None:
         deadline = time.monotonic() + MAX_WAIT
@@ -39,8 +39,8 @@ class Hosts:
             time.sleep(0.05)
 
 
-def test_a_group_grows_loses_a_disk_and_shrinks(folder: Path, start_node: StartNode) -> None:
-    hosts = Hosts(folder, start_node)
+def test_a_group_grows_loses_a_disk_and_shrinks(workdir: Path, start_node: StartNode) -> None:
+    hosts = Hosts(workdir, start_node)
     hosts.start("a", "a")
     output("put", "k", "v", *hosts.at("a"))
     for name in "bc":
@@ -49,13 +49,13 @@ def test_a_group_grows_loses_a_disk_and_shrinks(folder: Path, start_node: StartN
     hosts.wait_for_voters("a", "abc")
     assert output("get", "k", "--linearizable", *hosts.at("c")) == "v\n"
 
-    said = complaint(1, "member", "add", "b", hosts.address("b"), *hosts.at("c"))
+    said = error_line(1, "member", "add", "b", hosts.address("b"), *hosts.at("c"))
     assert "'b' is already a member" in said
-    assert "'x' is not a member" in complaint(1, "member", "remove", "x", *hosts.at("a"))
+    assert "'x' is not a member" in error_line(1, "member", "remove", "x", *hosts.at("a"))
 
     hosts.nodes["c"].end()
-    assert "no answer from c" in complaint(1, "member", "remove", "b", "--timeout", "30", *hosts.at("a"))
-    shutil.rmtree(folder / "c")
+    assert "no answer from c" in error_line(1, "member", "remove", "b", "--timeout", "30", *hosts.at("a"))
+    shutil.rmtree(workdir / "c")
     assert parsed("member", "replace", "c", hosts.address("c"), *hosts.at("b")) == {"change": "replace", "name": "c"}
     hosts.start("c", "abc", "--join")
     hosts.wait_for_voters("b", "abc")

@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 
 from cli import harness
-from cli.harness import StartNode, complaint, output, run
+from cli.harness import StartNode, error_line, output, run
 from coord.control.errors import CommandError
 from coord.node import Node
 from support.ports import free_port
@@ -35,22 +35,22 @@ THREE = "a=tcp://127.0.0.1:1,b=tcp://127.0.0.1:2,c=tcp://127.0.0.1:3"
     ],
 )
 def test_settings_that_are_refused(
-    folder: Path, arguments: tuple[str, ...], problem: str, monkeypatch: pytest.MonkeyPatch
+    workdir: Path, arguments: tuple[str, ...], problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Before it has taken over its process, so this one will do.
     monkeypatch.setattr(harness, "NEED_A_PROCESS", ())
     monkeypatch.setattr(Node, "start", mock.Mock(side_effect=CommandError("it was started")))
-    assert problem in complaint(2, "node", *(argument.replace("{}", str(folder)) for argument in arguments))
-    assert not list(folder.iterdir())
+    assert problem in error_line(2, "node", *(argument.replace("{}", str(workdir)) for argument in arguments))
+    assert not list(workdir.iterdir())
 
 
 def test_a_directory_that_cannot_be() -> None:
-    assert "/dev/null/d" in complaint(2, "node", "-d", "/dev/null/d")
+    assert "/dev/null/d" in error_line(2, "node", "-d", "/dev/null/d")
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_it_cleanly(folder: Path, start_node: StartNode, number: int) -> None:
-    directory = folder / "data"
+def test_a_signal_ends_it_cleanly(workdir: Path, start_node: StartNode, number: int) -> None:
+    directory = workdir / "data"
     node = start_node("--data-dir", str(directory), "--name", "a")
     assert node.end(number) == 0
     assert node.errors == ""
@@ -61,34 +61,34 @@ def test_a_signal_ends_it_cleanly(folder: Path, start_node: StartNode, number: i
     assert not (directory / "control.sock").exists()
 
 
-def test_it_serves_its_pages_and_tells_systemd(folder: Path, start_node: StartNode) -> None:
+def test_it_serves_its_pages_and_tells_systemd(workdir: Path, start_node: StartNode) -> None:
     port = free_port()
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
-        systemd.bind(str(folder / "notify"))
+        systemd.bind(str(workdir / "notify"))
         systemd.settimeout(MAX_WAIT)
-        start_node("-d", str(folder / "data"), "--metrics", str(port), NOTIFY_SOCKET=str(folder / "notify"))
+        start_node("-d", str(workdir / "data"), "--metrics", str(port), NOTIFY_SOCKET=str(workdir / "notify"))
         assert systemd.recv(100).startswith(b"READY=1\n")
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/readyz", timeout=MAX_WAIT) as answer:
         assert answer.read() == b"ok\n"
 
 
-def test_it_starts_again_after_a_kill_with_what_it_had(folder: Path, start_node: StartNode) -> None:
-    at = ("--data-dir", str(folder / "data"))
+def test_it_starts_again_after_a_kill_with_what_it_had(workdir: Path, start_node: StartNode) -> None:
+    at = ("--data-dir", str(workdir / "data"))
     node = start_node(*at)
     output("put", "k", "kept", *at)
     assert node.end(signal.SIGKILL) == -signal.SIGKILL
-    assert (folder / "data" / "control.sock").exists()
-    assert "no node is listening" in complaint(1, "get", "k", "--linearizable", *at)
+    assert (workdir / "data" / "control.sock").exists()
+    assert "no node is listening" in error_line(1, "get", "k", "--linearizable", *at)
     node = start_node(*at)
     assert output("get", "k", *at) == "kept\n"
     assert node.end() == 0
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="limits of another process are Linux's")
-def test_a_disk_that_fails_ends_it_with_the_reason(folder: Path, start_node: StartNode) -> None:
+def test_a_disk_that_fails_ends_it_with_the_reason(workdir: Path, start_node: StartNode) -> None:
     import resource
 
-    at = ("--data-dir", str(folder / "data"))
+    at = ("--data-dir", str(workdir / "data"))
     node = start_node(*at)
     # From here on no file of that process takes a byte beyond its first.
     resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (1, 1))
@@ -97,31 +97,31 @@ def test_a_disk_that_fails_ends_it_with_the_reason(folder: Path, start_node: Sta
     assert node.wait() == 1
     assert "coord: this member stopped because the disk failed" in node.errors
     assert "Traceback" not in node.errors
-    assert not (folder / "data" / "control.sock").exists()
+    assert not (workdir / "data" / "control.sock").exists()
 
 
-def test_a_control_address_of_its_own(folder: Path, start_node: StartNode) -> None:
+def test_a_control_address_of_its_own(workdir: Path, start_node: StartNode) -> None:
     address = f"tcp://127.0.0.1:{free_port()}"
-    start_node("--data-dir", str(folder / "data"), "--control", address)
+    start_node("--data-dir", str(workdir / "data"), "--control", address)
     assert output("leader", "--control", address) == "node\n"
 
 
-def test_a_control_address_that_is_taken(folder: Path, start_node: StartNode) -> None:
-    address = f"ipc://{folder}/control"
-    start_node("--data-dir", str(folder / "data"), "--control", address)
-    text = complaint(2, "node", "--data-dir", str(folder / "other"), "--control", address)
+def test_a_control_address_that_is_taken(workdir: Path, start_node: StartNode) -> None:
+    address = f"ipc://{workdir}/control"
+    start_node("--data-dir", str(workdir / "data"), "--control", address)
+    text = error_line(2, "node", "--data-dir", str(workdir / "other"), "--control", address)
     assert text.startswith(f"coord: control: another process listens on {address}")
 
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="tomllib came with Python 3.11")
-def test_a_file_says_it_all(folder: Path, start_node: StartNode) -> None:
-    path = folder / "node.toml"
-    path.write_text(f'name = "x"\ndata_dir = "{folder}/data"\ngroup = "filed"\n[options]\npriority = 1\n')
+def test_a_file_says_it_all(workdir: Path, start_node: StartNode) -> None:
+    path = workdir / "node.toml"
+    path.write_text(f'name = "x"\ndata_dir = "{workdir}/data"\ngroup = "filed"\n[options]\npriority = 1\n')
     start_node("--config", str(path))
-    assert output("status", "-d", f"{folder}/data").startswith("group filed  leader x  quorum yes")
+    assert output("status", "-d", f"{workdir}/data").startswith("group filed  leader x  quorum yes")
 
 
-def test_another_members_directory_is_refused(folder: Path, start_node: StartNode) -> None:
-    directory = str(folder / "data")
+def test_another_members_directory_is_refused(workdir: Path, start_node: StartNode) -> None:
+    directory = str(workdir / "data")
     assert start_node("--data-dir", directory, "--name", "a").end() == 0
-    assert "'a'" in complaint(1, "node", "--data-dir", directory, "--name", "b")
+    assert "'a'" in error_line(1, "node", "--data-dir", directory, "--name", "b")

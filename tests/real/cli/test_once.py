@@ -12,64 +12,64 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import complaint, output, parsed, run, run_process
+from cli.harness import error_line, output, parsed, run, run_process
 from coord.api.config_map import Transaction
 from coord.cli import once as once_commands
 from support.waiting import until
 
 
 @pytest.fixture
-def node(folder: Path) -> Iterator[coord.Node]:
-    with coord.Node("a", data_dir=folder / "d", registry=None) as node:
+def node(workdir: Path) -> Iterator[coord.Node]:
+    with coord.Node("a", data_dir=workdir / "d", registry=None) as node:
         yield node
 
 
-def once(folder: Path, *arguments: str, key: str = "monday", command: str = "echo $COORD_JOB_KEY") -> tuple[int, str]:
-    done = run_process("once", "run", *arguments, "report", key, "-d", str(folder / "d"), "--", "sh", "-c", command)
+def once(workdir: Path, *arguments: str, key: str = "monday", command: str = "echo $COORD_JOB_KEY") -> tuple[int, str]:
+    done = run_process("once", "run", *arguments, "report", key, "-d", str(workdir / "d"), "--", "sh", "-c", command)
     return done.returncode, done.stdout + done.stderr
 
 
-def test_it_runs_one_time_for_each_key(node: coord.Node, folder: Path) -> None:
-    assert [once(folder), once(folder), once(folder, key="tuesday")] == [(0, "monday\n"), (0, ""), (0, "tuesday\n")]
-    found = parsed("once", "ls", "-d", str(folder / "d"))
+def test_it_runs_one_time_for_each_key(node: coord.Node, workdir: Path) -> None:
+    assert [once(workdir), once(workdir), once(workdir, key="tuesday")] == [(0, "monday\n"), (0, ""), (0, "tuesday\n")]
+    found = parsed("once", "ls", "-d", str(workdir / "d"))
     assert [(run["key"], run["state"], run["tries"], run["by"]) for run in found] == [
         ("monday", "done", 1, "a"),
         ("tuesday", "done", 1, "a"),
     ]
-    assert output("once", "ls", "other", "-d", str(folder / "d")).splitlines()[1:] == []
+    assert output("once", "ls", "other", "-d", str(workdir / "d")).splitlines()[1:] == []
 
 
-def test_ls_skips_values_that_are_not_records(node: coord.Node, folder: Path) -> None:
+def test_ls_skips_values_that_are_not_records(node: coord.Node, workdir: Path) -> None:
     node.once("report", key="monday")(lambda: None)()
     node.config["coord/once/report/text"] = "not a record"
     node.config["coord/once/report/dict"] = {"state": "done"}
-    assert [run["key"] for run in parsed("once", "ls", "-d", str(folder / "d"))] == ["monday"]
-    assert len(output("once", "ls", "-d", str(folder / "d")).splitlines()) == 2
+    assert [run["key"] for run in parsed("once", "ls", "-d", str(workdir / "d"))] == ["monday"]
+    assert len(output("once", "ls", "-d", str(workdir / "d")).splitlines()) == 2
 
 
-def test_the_library_and_the_command_know_of_each_other(node: coord.Node, folder: Path) -> None:
+def test_the_library_and_the_command_know_of_each_other(node: coord.Node, workdir: Path) -> None:
     job = node.once("report", key="monday")(lambda: "done by the library")
-    assert once(folder) == (0, "monday\n")
+    assert once(workdir) == (0, "monday\n")
     assert job.run().outcome == "done"
     assert job(key="sunday") == "done by the library"
-    assert once(folder, key="sunday") == (0, "")
+    assert once(workdir, key="sunday") == (0, "")
 
 
-def test_one_that_fails_rests_and_is_given_up(node: coord.Node, folder: Path) -> None:
-    assert once(folder, "--retry", "0", command="exit 7") == (7, "")
-    assert once(folder, "--retry", "600", command="exit 7") == (7, "")
-    assert once(folder) == (0, ""), "it rests"
-    (record,) = parsed("once", "ls", "report", "-d", str(folder / "d"))
+def test_one_that_fails_rests_and_is_given_up(node: coord.Node, workdir: Path) -> None:
+    assert once(workdir, "--retry", "0", command="exit 7") == (7, "")
+    assert once(workdir, "--retry", "600", command="exit 7") == (7, "")
+    assert once(workdir) == (0, ""), "it rests"
+    (record,) = parsed("once", "ls", "report", "-d", str(workdir / "d"))
     assert (record["state"], record["tries"], record["error"]) == ("failed", 2, "exit code 7")
     del node.config["coord/once-rests/report/monday"]
-    assert once(folder, "--attempts", "2") == (0, ""), "it was given up"
-    assert once(folder) == (0, "monday\n")
+    assert once(workdir, "--attempts", "2") == (0, ""), "it was given up"
+    assert once(workdir) == (0, "monday\n")
 
 
-def test_while_another_runs_it_there_is_nothing_to_do(node: coord.Node, folder: Path) -> None:
+def test_while_another_runs_it_there_is_nothing_to_do(node: coord.Node, workdir: Path) -> None:
     @node.once("report", key="monday")
     def report() -> tuple[int, str]:
-        return once(folder)
+        return once(workdir)
 
     assert report() == (0, "")
 
@@ -93,18 +93,18 @@ def lost(node: coord.Node, monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 def test_a_run_whose_end_was_noted_is_done_though_the_answer_was_lost(
-    node: coord.Node, folder: Path, lost: list[str]
+    node: coord.Node, workdir: Path, lost: list[str]
 ) -> None:
     lost.append("done")
-    assert once(folder) == (0, "monday\n")
-    assert not lost and once(folder) == (0, "")
+    assert once(workdir) == (0, "monday\n")
+    assert not lost and once(workdir) == (0, "")
 
 
-def test_nothing_is_run_before_its_beginning_is_noted(node: coord.Node, folder: Path, lost: list[str]) -> None:
+def test_nothing_is_run_before_its_beginning_is_noted(node: coord.Node, workdir: Path, lost: list[str]) -> None:
     lost.append("running")
-    code, said = once(folder)
+    code, said = once(workdir)
     assert code == 3 and "was not started" in said and "monday" not in said
-    assert once(folder) == (0, "monday\n")
+    assert once(workdir) == (0, "monday\n")
 
 
 @pytest.fixture
@@ -116,11 +116,11 @@ def spared() -> Iterator[None]:
 
 
 def test_it_ends_when_asked_though_the_end_of_the_run_is_not_noted(
-    node: coord.Node, folder: Path, spared: None, monkeypatch: pytest.MonkeyPatch
+    node: coord.Node, workdir: Path, spared: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It would wait for ever before its second try."""
     monkeypatch.setattr(once_commands, "_PAUSE_SECONDS", math.inf)
-    runs = folder / "runs"
+    runs = workdir / "runs"
 
     def interrupt() -> None:
         until(runs.exists, "the command runs")
@@ -130,13 +130,15 @@ def test_it_ends_when_asked_though_the_end_of_the_run_is_not_noted(
     interrupting = threading.Thread(target=interrupt)
     interrupting.start()
     command = ("sh", "-c", f"touch {runs}; exec sleep 600")
-    done = run("once", "run", "report", "monday", "-d", str(folder / "d"), "--", *command)
+    done = run("once", "run", "report", "monday", "-d", str(workdir / "d"), "--", *command)
     interrupting.join()
     assert done.returncode == 1 and "ran, but its result could not be recorded" in done.stderr
 
 
-def test_what_makes_no_sense_is_refused(node: coord.Node, folder: Path) -> None:
-    at = ("-d", str(folder / "d"))
-    assert "--attempts must be at least 1, got 0" in complaint(2, "once", "run", "--attempts", "0", "report", "monday", *at, "--", "true")
-    assert "key=''" in complaint(2, "once", "run", "report", "", *at, "--", "true")
-    assert "no-such-command" in complaint(127, "once", "run", "report", "monday", *at, "--", "no-such-command")
+def test_what_makes_no_sense_is_refused(node: coord.Node, workdir: Path) -> None:
+    at = ("-d", str(workdir / "d"))
+    assert "--attempts must be at least 1, got 0" in error_line(
+        2, "once", "run", "--attempts", "0", "report", "monday", *at, "--", "true"
+    )
+    assert "key=''" in error_line(2, "once", "run", "report", "", *at, "--", "true")
+    assert "no-such-command" in error_line(127, "once", "run", "report", "monday", *at, "--", "no-such-command")

@@ -28,30 +28,30 @@ def check_counts(registry: CollectorRegistry) -> None:
 
 
 @pytest.mark.parametrize("start", [coord.Node, coord.open])
-def test_runs_count_in_the_metrics_of_a_running_application(folder: Path, start) -> None:
+def test_runs_count_in_the_metrics_of_a_running_application(workdir: Path, start) -> None:
     registry = CollectorRegistry()
-    with start("a", data_dir=folder, registry=registry):
-        succeed_and_fail(folder)
+    with start("a", data_dir=workdir, registry=registry):
+        succeed_and_fail(workdir)
         check_counts(registry)
 
 
-def test_runs_count_while_the_application_is_stopped(folder: Path) -> None:
-    coord.open("a", data_dir=folder, registry=None).stop()
-    succeed_and_fail(folder)
+def test_runs_count_while_the_application_is_stopped(workdir: Path) -> None:
+    coord.open("a", data_dir=workdir, registry=None).stop()
+    succeed_and_fail(workdir)
     registry = CollectorRegistry()
-    with coord.open("a", data_dir=folder, registry=registry):
+    with coord.open("a", data_dir=workdir, registry=registry):
         check_counts(registry)
 
 
-def test_commands_accept_the_metrics_files(folder: Path) -> None:
-    directory = folder / "d"
+def test_commands_accept_the_metrics_files(workdir: Path) -> None:
+    directory = workdir / "d"
     with coord.open(data_dir=directory, registry=CollectorRegistry()):
         until(lambda: list(directory.glob("metrics-*")), "the metrics are written")
     at = ("-d", str(directory))
     assert "belongs to member 'node'" in run("doctor", "--seconds", "0.1", *at).stdout
     for command in (
         ("wal", "verify", str(directory)),
-        ("snapshot", "save", str(folder / "backup"), *at),
+        ("snapshot", "save", str(workdir / "backup"), *at),
         ("recover", "--force-new-cluster", "--yes-i-know", "coord", *at),
         ("ls", *at),
     ):

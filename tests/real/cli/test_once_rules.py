@@ -45,19 +45,19 @@ def address() -> str:
 
 
 @pytest.fixture(scope="module")
-def node(shared_folder: Path, address: str) -> Iterator[coord.Node]:
-    with coord.Node("a", bind=address, peers={"a": address}, data_dir=shared_folder / "d", registry=None) as node:
+def node(shared_workdir: Path, address: str) -> Iterator[coord.Node]:
+    with coord.Node("a", bind=address, peers={"a": address}, data_dir=shared_workdir / "d", registry=None) as node:
         yield node
 
 
 @pytest.fixture(params=["member", "endpoints", "member without commit"])
-def at(request: pytest.FixtureRequest, node: coord.Node, shared_folder: Path, address: str) -> tuple[str, str]:
+def at(request: pytest.FixtureRequest, node: coord.Node, shared_workdir: Path, address: str) -> tuple[str, str]:
     """The arguments that select the node."""
     if request.param == "member without commit":
         for operation in ("commit", "job_start"):
             request.getfixturevalue("monkeypatch").delitem(operations.OPERATIONS, operation)
     node.config.delete_prefix("coord/once")
-    return ("--endpoints", address) if request.param == "endpoints" else ("-d", str(shared_folder / "d"))
+    return ("--endpoints", address) if request.param == "endpoints" else ("-d", str(shared_workdir / "d"))
 
 
 def by_library(node: coord.Coordinator) -> Call:
@@ -104,9 +104,9 @@ def check_agreement(node: coord.Coordinator, command: Call) -> None:
 
 
 def test_the_command_and_the_library_write_the_same_records(
-    node: coord.Node, at: tuple[str, str], folder: Path
+    node: coord.Node, at: tuple[str, str], workdir: Path
 ) -> None:
-    check_agreement(node, by_command(at, folder / "ran"))
+    check_agreement(node, by_command(at, workdir / "ran"))
 
 
 def during_the_job(monkeypatch: pytest.MonkeyPatch, action: Callable[[], object]) -> None:

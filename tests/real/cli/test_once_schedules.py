@@ -23,9 +23,9 @@ def declare(node, name, when, tz="UTC"):
     return job, {"when": when, "tz": tz, "next": timetable.after(time.time()), "overdue": 0}
 
 
-def test_schedules_are_listed_by_a_running_and_a_stopped_member(folder):
-    at = "-d", str(folder / "d")
-    with coord.Node("a", data_dir=folder / "d", registry=None) as node:
+def test_schedules_are_listed_by_a_running_and_a_stopped_member(workdir):
+    at = "-d", str(workdir / "d")
+    with coord.Node("a", data_dir=workdir / "d", registry=None) as node:
         node.once("plain", key="monday")(lambda: None)()
         replaced = {"when": 60, "tz": "UTC", "since": 0, "next": 60, "renewed": 0}
         node.config["coord/schedule/report/replaced"] = replaced
@@ -58,9 +58,9 @@ def test_schedules_are_listed_by_a_running_and_a_stopped_member(folder):
     assert "is not reachable" in stopped.stderr
 
 
-def test_overdue_schedules_are_marked(folder):
-    at, due = ("-d", str(folder / "d")), time.time() - 7200
-    with coord.Node("a", data_dir=folder / "d", registry=None) as node:
+def test_overdue_schedules_are_marked(workdir):
+    at, due = ("-d", str(workdir / "d")), time.time() - 7200
+    with coord.Node("a", data_dir=workdir / "d", registry=None) as node:
         for name, period in {"abandoned": 86_400, "hung": 3600, "slow": 86_400}.items():
             times = {"since": 0, "next": due, "following": due + period, "renewed": 0}
             node.config[f"coord/schedule/{name}/1"] = {"when": period, "tz": "UTC", **times}
@@ -75,16 +75,18 @@ def test_overdue_schedules_are_marked(folder):
 
 
 @pytest.mark.parametrize("prefix", ["coord/", "coord/once/"])
-def test_the_runs_are_listed_without_the_permission_to_read_schedules(folder, prefix):
-    address, allowed = next(free_addresses()), folder / "allowed"
-    member, client = (generate(str(folder / name)) for name in ("member.key", "client.key"))
+def test_the_runs_are_listed_without_the_permission_to_read_schedules(workdir, prefix):
+    address, allowed = next(free_addresses()), workdir / "allowed"
+    member, client = (generate(str(workdir / name)) for name in ("member.key", "client.key"))
     allowed.write_text(f"member a {member}\nclient * {client} read={prefix}\n")
     allowed.chmod(0o644)
-    keys = coord.Keys.load(folder / "member.key", allowed)
-    with coord.Node("a", bind=address, peers={"a": address}, data_dir=folder / "d", keys=keys, registry=None) as node:
+    keys = coord.Keys.load(workdir / "member.key", allowed)
+    with coord.Node("a", bind=address, peers={"a": address}, data_dir=workdir / "d", keys=keys, registry=None) as node:
         job, schedule = declare(node, "report", DECADE)
         job()
-        done = run("once", "ls", "--endpoints", address, "--key", str(folder / "client.key"), "--allowed", str(allowed))
+        done = run(
+            "once", "ls", "--endpoints", address, "--key", str(workdir / "client.key"), "--allowed", str(allowed)
+        )
     assert done.returncode == 0 and "done" in done.stdout
     assert (str(schedule["when"]) in done.stdout) == (prefix == "coord/")
     assert ("Schedules are not listed" in done.stderr) == (prefix != "coord/")

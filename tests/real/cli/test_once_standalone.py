@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import Process, complaint, environment, run, run_process
+from cli.harness import Process, environment, error_line, run, run_process
 from coord.cli.standby import is_standby
 from coord.cli.stopped import read_directory
 from support.ports import free_port
@@ -22,9 +22,9 @@ from support.waiting import MAX_WAIT, until
 
 
 @pytest.fixture
-def directory(folder: Path) -> Path:
-    coord.open("web", data_dir=folder / "d", group="shop", registry=None).stop()
-    return folder / "d"
+def directory(workdir: Path) -> Path:
+    coord.open("web", data_dir=workdir / "d", group="shop", registry=None).stop()
+    return workdir / "d"
 
 
 def once(directory: Path, *options: str, key: str = "monday", command: str = "echo ran") -> tuple[int, str]:
@@ -64,25 +64,25 @@ def start_job(directory: Path) -> Iterator:
         job.end(signal.SIGKILL)
 
 
-def test_only_create_makes_a_new_group(folder: Path) -> None:
-    for path in (folder, folder / "d"):
-        assert "--create" in complaint(1, "once", "run", "report", "monday", "-d", str(path), "--", "true")
-    assert list(folder.iterdir()) == []
-    assert once(folder / "d", "--create") == (0, "ran\n")
-    written = (folder / "d" / "LOCK").stat().st_mtime_ns
-    assert run("once", "run", "--create", "report", "monday", "-d", str(folder / "d"), "--", "false").returncode == 0
-    assert (folder / "d" / "LOCK").stat().st_mtime_ns == written, "a job that is done needs no member"
-    with coord.open(data_dir=folder / "d", registry=None) as application:
+def test_only_create_makes_a_new_group(workdir: Path) -> None:
+    for path in (workdir, workdir / "d"):
+        assert "--create" in error_line(1, "once", "run", "report", "monday", "-d", str(path), "--", "true")
+    assert list(workdir.iterdir()) == []
+    assert once(workdir / "d", "--create") == (0, "ran\n")
+    written = (workdir / "d" / "LOCK").stat().st_mtime_ns
+    assert run("once", "run", "--create", "report", "monday", "-d", str(workdir / "d"), "--", "false").returncode == 0
+    assert (workdir / "d" / "LOCK").stat().st_mtime_ns == written, "a job that is done needs no member"
+    with coord.open(data_dir=workdir / "d", registry=None) as application:
         assert application.once("report", key="monday")(lambda: None).run().outcome == "done"
 
 
-def test_a_stopped_member_of_a_larger_group_is_refused(folder: Path) -> None:
-    peers = {name: f"ipc://{folder}/{name}.sock" for name in "ab"}
-    a, b = (coord.Node(name, bind=peers[name], peers=peers, data_dir=folder / name, registry=None) for name in peers)
+def test_a_stopped_member_of_a_larger_group_is_refused(workdir: Path) -> None:
+    peers = {name: f"ipc://{workdir}/{name}.sock" for name in "ab"}
+    a, b = (coord.Node(name, bind=peers[name], peers=peers, data_dir=workdir / name, registry=None) for name in peers)
     with a, b:
         for node in (a, b):
             node.config.put("k", 1, timeout=60.0)
-    error = complaint(3, "once", "run", "--create", "report", "monday", "-d", str(folder / "a"), "--", "true")
+    error = error_line(3, "once", "run", "--create", "report", "monday", "-d", str(workdir / "a"), "--", "true")
     assert "is not running. Its group has the members a, b" in error
 
 
@@ -111,16 +111,18 @@ def test_the_application_starts_and_stops_during_a_job(directory: Path, start_jo
     assert records(directory) == [("before", "monday", "done", 1, "web"), ("during", "monday", "done", 1, "web")]
 
 
-def test_the_limits_and_the_address_of_the_application_are_kept(folder: Path) -> None:
+def test_the_limits_and_the_address_of_the_application_are_kept(workdir: Path) -> None:
     options = coord.Options(
         max_keys=500_000, max_value_bytes=1 << 20, max_transaction_bytes=2 << 20, max_batch_bytes=3 << 20
     )
-    with coord.open(data_dir=folder / "d", bind=f"ipc://{folder}/bind", options=options, registry=None) as application:
+    with coord.open(
+        data_dir=workdir / "d", bind=f"ipc://{workdir}/bind", options=options, registry=None
+    ) as application:
         application.config["k"] = 1
-    before = read_directory(str(folder / "d")).coordinator
+    before = read_directory(str(workdir / "d")).coordinator
     assert before.machine.limits.keys == 500_000
-    assert once(folder / "d") == (0, "ran\n")
-    after = read_directory(str(folder / "d")).coordinator
+    assert once(workdir / "d") == (0, "ran\n")
+    after = read_directory(str(workdir / "d")).coordinator
     assert (after.machine.limits, after.membership) == (before.machine.limits, before.membership)
 
 
@@ -164,4 +166,4 @@ def test_root_leaves_all_files_to_the_owner_of_the_directory(directory: Path, st
     assert {path.lstat().st_uid for path in directory.iterdir()} == {12345}
 
     deep = directory.rename(directory.with_name("d" * 120))
-    assert "as that user" in complaint(1, "once", "run", "report", "tuesday", "-d", str(deep), "--", "true")
+    assert "as that user" in error_line(1, "once", "run", "report", "tuesday", "-d", str(deep), "--", "true")

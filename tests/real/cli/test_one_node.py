@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from cli.harness import Process, complaint, environment, output, parsed, run
+from cli.harness import Process, environment, error_line, output, parsed, run
 from support.waiting import MAX_WAIT
 
 
 @pytest.fixture(scope="module")
-def at(shared_folder: Path) -> Iterator[tuple[str, str]]:
+def at(shared_workdir: Path) -> Iterator[tuple[str, str]]:
     """The arguments that name the node."""
-    directory = str(shared_folder / "data")
+    directory = str(shared_workdir / "data")
     node = Process("node", "--data-dir", directory)
     node.wait_for(" runs: ")
     yield "--data-dir", directory
@@ -50,9 +50,9 @@ def test_values_that_are_json(at: tuple[str, str]) -> None:
     assert parsed("get", "json", *at)["value"] == "12"
     output("put", "json", "12", "--json", *at)
     assert parsed("get", "json", *at)["value"] == 12
-    assert "VALUE is not valid JSON" in complaint(2, "put", "json", "{", "--json", *at)
-    assert "cannot be stored" in complaint(2, "put", "json", "NaN", "--json", *at)
-    assert "does not fit in 64 bits" in complaint(2, "put", "json", str(1 << 70), "--json", *at)
+    assert "VALUE is not valid JSON" in error_line(2, "put", "json", "{", "--json", *at)
+    assert "cannot be stored" in error_line(2, "put", "json", "NaN", "--json", *at)
+    assert "does not fit in 64 bits" in error_line(2, "put", "json", str(1 << 70), "--json", *at)
 
 
 def test_a_value_from_stdin(at: tuple[str, str]) -> None:
@@ -82,18 +82,18 @@ def test_a_value_from_stdin(at: tuple[str, str]) -> None:
 
 def test_compare_and_set(at: tuple[str, str]) -> None:
     first = output("put", "cas", "one", "--if-revision", "0", *at).strip()
-    conflict = complaint(1, "put", "cas", "two", "--if-revision", "0", *at)
+    conflict = error_line(1, "put", "cas", "two", "--if-revision", "0", *at)
     assert "comparison failed: 'cas' is at revision" in conflict and "; nothing was changed" in conflict
     output("put", "cas", "two", "--if-revision", first, *at)
-    assert "nothing was changed" in complaint(1, "delete", "cas", "--if-revision", first, *at)
+    assert "nothing was changed" in error_line(1, "delete", "cas", "--if-revision", first, *at)
     assert output("get", "cas", *at) == "two\n"
 
 
 def test_delete(at: tuple[str, str]) -> None:
     output("put", "gone", "x", *at)
     assert output("delete", "gone", *at) == ""
-    assert complaint(1, "get", "gone", *at) == "coord: key 'gone' does not exist"
-    assert complaint(1, "delete", "gone", *at) == "coord: key 'gone' does not exist, so nothing was deleted"
+    assert error_line(1, "get", "gone", *at) == "coord: key 'gone' does not exist"
+    assert error_line(1, "delete", "gone", *at) == "coord: key 'gone' does not exist, so nothing was deleted"
     output("put", "gone", "x", *at)
     assert parsed("delete", "gone", *at) == {"key": "gone", "deleted": True}
 
@@ -105,7 +105,7 @@ def test_a_key_with_a_ttl_goes(at: tuple[str, str]) -> None:
     output("put", "ttl/k", "x", "--ttl", "0.3", *at)
     watch.wait_for('"delete"')
     assert watch.end(signal.SIGINT) == 0
-    assert "ttl" in complaint(2, "put", "ttl/k", "x", "--ttl", "0", *at)
+    assert "ttl" in error_line(2, "put", "ttl/k", "x", "--ttl", "0", *at)
 
 
 def test_ls(at: tuple[str, str]) -> None:
@@ -149,7 +149,7 @@ def test_watch_from_a_revision_until_a_timeout(at: tuple[str, str]) -> None:
     assert [json.loads(line) for line in lines.splitlines()] == [
         {"kind": "put", "key": "since/a", "value": "two", "revision": revision}
     ]
-    assert "from_revision=0" in complaint(2, "watch", "--from-revision", "0", "--timeout", "5", *at)
+    assert "from_revision=0" in error_line(2, "watch", "--from-revision", "0", "--timeout", "5", *at)
 
 
 def test_status_members_leader(at: tuple[str, str]) -> None:
@@ -168,15 +168,15 @@ def test_status_members_leader(at: tuple[str, str]) -> None:
 
 
 def test_transfer_with_nobody_to_transfer_to(at: tuple[str, str]) -> None:
-    assert "leadership was not handed over" in complaint(1, "transfer", *at)
-    assert "'x' is not a member of the group" in complaint(2, "transfer", "x", *at)
+    assert "leadership was not handed over" in error_line(1, "transfer", *at)
+    assert "'x' is not a member of the group" in error_line(2, "transfer", "x", *at)
 
 
 def test_the_node_may_be_named_by_the_environment(at: tuple[str, str]) -> None:
     assert output("leader", COORD_DATA_DIR=at[1]) == "node\n"
     assert output("leader", COORD_CONTROL=f"ipc://{at[1]}/control.sock", COORD_DATA_DIR="/nowhere") == "node\n"
-    assert "not both" in complaint(2, "leader", *at, "--control", "ipc:///x")
-    assert "no node is listening at ipc:///nowhere/control.sock" in complaint(1, "leader", "-d", "/nowhere")
+    assert "not both" in error_line(2, "leader", *at, "--control", "ipc:///x")
+    assert "no node is listening at ipc:///nowhere/control.sock" in error_line(1, "leader", "-d", "/nowhere")
 
 
 def test_a_reader_that_stops_reading_is_no_error(at: tuple[str, str]) -> None:
@@ -209,7 +209,7 @@ def test_hostile_bytes_do_not_stop_the_node(at: tuple[str, str]) -> None:
 
 
 def test_the_directory_is_taken(at: tuple[str, str]) -> None:
-    assert at[1] in complaint(1, "node", *at)
+    assert at[1] in error_line(1, "node", *at)
 
 
 def test_the_log_can_be_looked_into_meanwhile(at: tuple[str, str]) -> None:

@@ -16,8 +16,20 @@ from pathlib import Path
 
 import pytest
 
-from cli.harness import NAMES, QUICK, Process, StartNode, Trio, at_once, complaint, environment, output, parsed, run
-from cli.holding import Asker
+from cli.harness import (
+    NAMES,
+    QUICK,
+    Process,
+    StartNode,
+    Trio,
+    environment,
+    error_line,
+    in_parallel,
+    output,
+    parsed,
+    run,
+)
+from cli.holding import HoldClient
 from coord.backup.new_group import INDEX_GAP
 from coord.cli.snapshot import HISTORY_SUFFIX
 from coord.control.client import control_address
@@ -36,7 +48,7 @@ from coord.storage.offline import MARKER, make_directory, open_stopped
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH, appended, batch, counter_mint, fresh_storage, put, take_snapshot, voted
 from storage.crash_workload import CHANGING
-from support.pages import blocks, read, typed
+from support.pages import blocks, read, run_shell
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
@@ -210,10 +222,10 @@ def test_a_copy_counts_only_when_it_is_whole() -> None:
 
 def token_of(lock: str, *at: str) -> int:
     """Take and release a lock, as `coord lock run` does."""
-    with Asker(control_address(None, at[1]), name=lock) as asker:
-        _, (_, token, _) = asker.hear("held")
-        send_frame(asker.socket, ["release"])
-        asker.hear("done")
+    with HoldClient(control_address(None, at[1]), name=lock) as hold_client:
+        _, (_, token, _) = hold_client.expect("held")
+        send_frame(hold_client.socket, ["release"])
+        hold_client.expect("done")
     return int(token)
 
 
@@ -265,16 +277,16 @@ with ControlClient(control_address(None, sys.argv[1])) as client:
 """
 
 
-def test_the_drill(folder: Path, start_node: StartNode) -> None:
+def test_the_drill(workdir: Path, start_node: StartNode) -> None:
     """Three members under load; two disks are lost; the third goes on alone, and the old group stays what it was."""
-    group = Trio(folder, start_node, QUICK)
+    group = Trio(workdir, start_node, QUICK)
     group.start(*NAMES)
     wait_for_leader(*group.at("c"))
     output("put", "service", "up", *group.at("c"))
     before = token_of("job", *group.at("c"))
     load = Load(*group.at("c"))
     load.wait_for(30)
-    saved, last_before = str(folder / "saved"), load.newest
+    saved, last_before = str(workdir / "saved"), load.newest
     output("snapshot", "save", saved, *group.at("b"))
     load.wait_for(30)
     newest = load.newest
@@ -286,7 +298,7 @@ def test_the_drill(folder: Path, start_node: StartNode) -> None:
         group.nodes[name].end(9)
     load.end()
     group.nodes["c"].end(9)
-    shutil.move(group.path("b"), folder / "old-b")
+    shutil.move(group.path("b"), workdir / "old-b")
     shutil.rmtree(group.path("a"))
 
     # Before anything is done, it says what there is.
@@ -315,13 +327,13 @@ def test_the_drill(folder: Path, start_node: StartNode) -> None:
         guard.check("job", before)
     revision = int(output("put", "service", "again", *group.at("c")))
     assert revision > newest + (1 << 29), "a revision that clients have seen could come a second time"
-    refused = complaint(FAILED, "watch", "--from-revision", str(newest + 1), *group.at("c"))
+    refused = error_line(FAILED, "watch", "--from-revision", str(newest + 1), *group.at("c"))
     assert "Read the current state, then watch from its revision" in refused
 
     # What comes back of the old group finds nobody: its name and place are right, its group is not.
-    group.start("b", directory=str(folder / "old-b"))
+    group.start("b", directory=str(workdir / "old-b"))
     until(lambda: "dropped a frame: cluster: " in group.nodes["c"].errors, "news of the old member")
-    assert run("leader", "--data-dir", str(folder / "old-b")).returncode == NO_QUORUM
+    assert run("leader", "--data-dir", str(workdir / "old-b")).returncode == NO_QUORUM
     assert wait_for_leader(*group.at("c")) == "c"
     assert parsed("members", *group.at("c"))[0]["name"] == "c"
 
@@ -329,15 +341,15 @@ def test_the_drill(folder: Path, start_node: StartNode) -> None:
     assert parsed("snapshot", "inspect", saved)["index"] >= last_before
 
 
-def test_the_typed_confirmation(folder: Path) -> None:
-    directory = str(folder / "data")
+def test_the_typed_confirmation(workdir: Path) -> None:
+    directory = str(workdir / "data")
     member(directory)
-    said = complaint(USAGE, "recover", "--force-new-cluster", "-d", directory)
+    said = error_line(USAGE, "recover", "--force-new-cluster", "-d", directory)
     assert said.endswith("Cannot prompt without a terminal, so nothing was changed. Confirm with --yes-i-know 'g 1'.")
-    said = complaint(USAGE, "recover", "--force-new-cluster", "-d", directory, "--yes-i-know", "g")
+    said = error_line(USAGE, "recover", "--force-new-cluster", "-d", directory, "--yes-i-know", "g")
     assert said.endswith("The group is named 'g 1', not 'g', so nothing was changed.")
-    assert "Pass --force-new-cluster" in complaint(USAGE, "recover", "-d", directory)
-    assert complaint(USAGE, "recover", "--force-new-cluster").endswith("Pass --data-dir DIR, or set COORD_DATA_DIR.")
+    assert "Pass --force-new-cluster" in error_line(USAGE, "recover", "-d", directory)
+    assert error_line(USAGE, "recover", "--force-new-cluster").endswith("Pass --data-dir DIR, or set COORD_DATA_DIR.")
     assert at_a_terminal(directory, "g 2\n") == USAGE
     index = parsed("recover", "--dry-run", "-d", directory)["last_index"]
     assert index < 1 << 20, "a refused confirmation changed something"
@@ -352,7 +364,7 @@ def member(directory: str) -> None:
         node.config["k"] = "v"
 
 
-def at_a_terminal(directory: str, typed: str) -> int:
+def at_a_terminal(directory: str, run_shell: str) -> int:
     ours, theirs = pty.openpty()
     try:
         process = subprocess.Popen(
@@ -362,7 +374,7 @@ def at_a_terminal(directory: str, typed: str) -> int:
             stderr=subprocess.PIPE,
             env=environment(),
         )
-        os.write(ours, typed.encode())
+        os.write(ours, run_shell.encode())
         out, err = process.communicate(timeout=MAX_WAIT)
         assert b"Type the name of the group (g 1) to continue: " in out, (out, err)
         return process.returncode
@@ -371,8 +383,8 @@ def at_a_terminal(directory: str, typed: str) -> int:
         os.close(theirs)
 
 
-def test_commands_of_the_version_in_force_are_recovered(folder: Path) -> None:
-    directory = str(folder / "data")
+def test_commands_of_the_version_in_force_are_recovered(workdir: Path) -> None:
+    directory = str(workdir / "data")
     member(directory)
     with Node(data_dir=directory, group="g 1", registry=None) as node, node.config.transaction() as changes:
         changes.require_exists("k")
@@ -380,36 +392,36 @@ def test_commands_of_the_version_in_force_are_recovered(folder: Path) -> None:
     assert parsed("recover", "--dry-run", "-d", directory)["keys"] == 2
 
 
-def test_the_copy_is_the_member_as_it_was(folder: Path) -> None:
-    directory = str(folder / "data")
+def test_the_copy_is_the_member_as_it_was(workdir: Path) -> None:
+    directory = str(workdir / "data")
     member(directory)
     index = parsed("recover", "--dry-run", "-d", directory)["last_index"]
     arguments = ("recover", "--force-new-cluster", "-d", directory, "--yes-i-know", "g 1")
     output(*arguments)
     copy = f"{directory}.before-recovery"
     assert parsed("recover", "--dry-run", "-d", copy)["last_index"] == index
-    assert output(*arguments, "--backup", str(folder / "mine")).count(str(folder / "mine")) == 1
+    assert output(*arguments, "--backup", str(workdir / "mine")).count(str(workdir / "mine")) == 1
     output(*arguments)
     assert os.path.isdir(f"{copy}-2"), "a second copy took the place of the first"
     output(*arguments, "--no-backup")
     assert not os.path.exists(f"{copy}-3")
-    assert "already contains 'identity'" in complaint(USAGE, *arguments, "--backup", copy)
+    assert "already contains 'identity'" in error_line(USAGE, *arguments, "--backup", copy)
     # Each time it is a new group, above the one before.
     rows = [parsed("recover", "--dry-run", "-d", each)["last_index"] for each in (copy, f"{copy}-2", directory)]
     assert rows == sorted(set(rows))
 
 
-def test_what_is_refused(folder: Path, start_node: StartNode) -> None:
+def test_what_is_refused(workdir: Path, start_node: StartNode) -> None:
     yes = ("--force-new-cluster", "--yes-i-know", "coord")
-    assert "cannot be read" in complaint(USAGE, "recover", *yes, "-d", str(folder / "nowhere"))
-    empty = folder / "empty"
+    assert "cannot be read" in error_line(USAGE, "recover", *yes, "-d", str(workdir / "nowhere"))
+    empty = workdir / "empty"
     empty.mkdir()
-    assert "contains no member's data" in complaint(USAGE, "recover", *yes, "-d", str(empty))
+    assert "contains no member's data" in error_line(USAGE, "recover", *yes, "-d", str(empty))
     assert not list(empty.iterdir()), "looking into it left something behind"
 
-    directory = str(folder / "data")
+    directory = str(workdir / "data")
     node = start_node("--data-dir", directory)
-    said = complaint(FAILED, "recover", *yes, "-d", directory)
+    said = error_line(FAILED, "recover", *yes, "-d", directory)
     assert f"is in use by another process (pid {node.process.pid})" in said
     for value in ("one", "two"):
         # What a later record says was on disk is damaged below, and not torn.
@@ -417,20 +429,20 @@ def test_what_is_refused(folder: Path, start_node: StartNode) -> None:
     node.end()
 
     # A member that never met the others: nobody ever gave it an entry.
-    alone = str(folder / "alone")
+    alone = str(workdir / "alone")
     node = start_node(
-        *("--name", "a", "--bind", f"ipc://{folder}/a.sock", "--data-dir", alone),
-        *("--peers", f"a=ipc://{folder}/a.sock,b=ipc://{folder}/b.sock,c=ipc://{folder}/c.sock"),
+        *("--name", "a", "--bind", f"ipc://{workdir}/a.sock", "--data-dir", alone),
+        *("--peers", f"a=ipc://{workdir}/a.sock,b=ipc://{workdir}/b.sock,c=ipc://{workdir}/c.sock"),
     )
     node.end()
-    assert "was never part of a running group" in complaint(USAGE, "recover", *yes, "-d", alone)
+    assert "was never part of a running group" in error_line(USAGE, "recover", *yes, "-d", alone)
 
     before = contents(directory)
     segment = next(path for path in sorted(Path(directory).iterdir()) if path.name.startswith("wal-"))
     with open(segment, "r+b") as file:
         file.seek(100)
         file.write(b"\xff\xff\xff\xff")
-    said = complaint(FAILED, "recover", *yes, "-d", directory)
+    said = error_line(FAILED, "recover", *yes, "-d", directory)
     assert "is damaged" in said
     assert "Nothing was changed" in said
     assert contents(directory) == before
@@ -446,7 +458,7 @@ def contents(directory: str) -> list[tuple[str, int]]:
 DOCUMENT = read("recovery")
 
 
-def test_the_commands_of_the_documentation_run_in_its_order(folder: Path, start_node: StartNode) -> None:
+def test_the_commands_of_the_documentation_run_in_its_order(workdir: Path, start_node: StartNode) -> None:
     save, compare, recover, grow, restore = blocks(DOCUMENT, "sh")
     addresses = {name: f"tcp://127.0.0.1:{free_port()}" for name in NAMES}
     peers = ",".join(f"{name}={address}" for name, address in addresses.items())
@@ -457,22 +469,22 @@ def test_the_commands_of_the_documentation_run_in_its_order(folder: Path, start_
         return start_node(
             *more,
             *("--name", name, "--bind", addresses[name], "--peers", peers, "--group", "orders"),
-            *("--data-dir", str(folder / directory / name)),
+            *("--data-dir", str(workdir / directory / name)),
             COORD_OPTIONS=QUICK,
         )
 
     def do(block: str) -> str:
         for name in NAMES:
             block = block.replace(documented[name], addresses[name])
-        return typed(block, folder)
+        return run_shell(block, workdir)
 
     def start_all(directory: str, names: Sequence[str] = NAMES, *more: str) -> list[Process]:
         nodes: list[Process] = []
-        at_once(*(lambda name=name: nodes.append(start(name, directory, *more)) for name in names))
+        in_parallel(*(lambda name=name: nodes.append(start(name, directory, *more)) for name in names))
         return nodes
 
     nodes = start_all("data")
-    at_c = ("--data-dir", str(folder / "data" / "c"))
+    at_c = ("--data-dir", str(workdir / "data" / "c"))
     wait_for_leader(*at_c)
     output("put", "k", "v", *at_c)
     assert "confirmed by a quorum" in do(save)
@@ -488,7 +500,7 @@ def test_the_commands_of_the_documentation_run_in_its_order(folder: Path, start_
     assert output("get", "k", "--linearizable", *at_c) == "v\n"
     nodes = start_all("grown", ("a", "b"), "--join")
     assert do(grow).splitlines() == ["add a: done", "add b: done"]
-    at_b = ("--data-dir", str(folder / "grown" / "b"))
+    at_b = ("--data-dir", str(workdir / "grown" / "b"))
     until(lambda: [m["voter"] for m in parsed("members", *at_b)] == [True, True, True], "three voters")
     assert output("get", "k", "--linearizable", *at_b) == "v\n"
     for node in (*nodes, alone):
@@ -496,7 +508,7 @@ def test_the_commands_of_the_documentation_run_in_its_order(folder: Path, start_
 
     assert do(restore).count("attempt 1: ") == 3
     start_all("new")
-    at_a = ("--data-dir", str(folder / "new" / "a"))
+    at_a = ("--data-dir", str(workdir / "new" / "a"))
     wait_for_leader(*at_a)
     assert output("get", "k", "--linearizable", *at_a) == "v\n"
     assert len(parsed("members", *at_a)) == 3

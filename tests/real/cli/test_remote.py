@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import Process, complaint, output, parsed, run, run_process
+from cli.harness import Process, error_line, output, parsed, run, run_process
 from coord.cli import remote
 from support.ports import free_addresses
 
@@ -40,10 +40,10 @@ def test_the_map_from_afar(node: coord.Node, address: str) -> None:
     assert watch.end(signal.SIGINT) == 0
 
 
-def test_a_program_that_holds_a_lock(node: coord.Node, address: str, folder: Path) -> None:
+def test_a_program_that_holds_a_lock(node: coord.Node, address: str, workdir: Path) -> None:
     at = ("--endpoints", address, "--group", "orders")
     with node.lock("nightly"):
-        assert "held by 'a'" in complaint(5, "lock", "run", "--no-wait", "nightly", *at, "--", "true")
+        assert "held by 'a'" in error_line(5, "lock", "run", "--no-wait", "nightly", *at, "--", "true")
         assert [(lock["name"], lock["holders"][0]["owner"]) for lock in parsed("lock", "ls", *at)] == [("nightly", "a")]
     done = run_process("lock", "run", "nightly", *at, "--", "sh", "-c", "echo $COORD_LOCK_TOKEN; exit 7")
     assert (done.returncode, done.stdout.strip().isdecimal()) == (7, True)
@@ -61,20 +61,20 @@ def test_a_command_killed_beside_a_member_keeps_its_lock(node: coord.Node, addre
 
 
 def test_what_only_a_member_knows(
-    node: coord.Node, address: str, folder: Path, monkeypatch: pytest.MonkeyPatch
+    node: coord.Node, address: str, workdir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     at = ("--endpoints", address, "--group", "orders")
-    assert "Run this command on a member's machine, with --data-dir" in complaint(2, "session", "ls", *at)
-    assert "--endpoints cannot be combined with --data-dir" in complaint(2, "get", "k", *at, "-d", str(folder))
+    assert "Run this command on a member's machine, with --data-dir" in error_line(2, "session", "ls", *at)
+    assert "--endpoints cannot be combined with --data-dir" in error_line(2, "get", "k", *at, "-d", str(workdir))
     monkeypatch.setattr(remote, "_START_SECONDS", 0.5)
     nobody = next(free_addresses())
-    assert nobody in complaint(3, "get", "k", "--endpoints", nobody)
+    assert nobody in error_line(3, "get", "k", "--endpoints", nobody)
 
 
-def test_with_keys(address: str, folder: Path) -> None:
-    key = str(folder / "key")
+def test_with_keys(address: str, workdir: Path) -> None:
+    key = str(workdir / "key")
     output("keygen", key)
     with coord.Node("a", bind=address, peers={"a": address}, keys=coord.Keys.load(key), registry=None) as node:
         node.config["k"] = "secret"
         assert output("get", "k", "--endpoints", address, "--key", key) == "secret\n"
-        assert "only one end of the connection has keys" in complaint(1, "get", "k", "--endpoints", address)
+        assert "only one end of the connection has keys" in error_line(1, "get", "k", "--endpoints", address)

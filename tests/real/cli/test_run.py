@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.harness import Process, complaint, environment, run
-from cli.holding import Diary, ToldNode, is_gone, wait_until_gone
+from cli.harness import Process, environment, error_line, run
+from cli.holding import Journal, ScriptedNode, is_gone, wait_until_gone
 from coord.cli.run import RestartBackoff
 from coord.control.protocol import BadControlFrame, FrameReader
 from coord.member.promised_leases import Promises, promised
@@ -24,36 +24,38 @@ from support.waiting import MAX_WAIT
 LONG = (500.0, 1000.0)
 #: For a command that ends when told. It has to begin before SIGTERM is due, and to end long before SIGKILL, on a busy
 #: machine too.
-TOLD = (1.0, 20.0)
+GRACEFUL = (1.0, 20.0)
 #: For one that does not, and is waited for.
 KILLED = (1.0, 3.0)
 
 
 @pytest.fixture
-def node(folder: Path) -> Iterator[ToldNode]:
-    made = ToldNode(folder)
+def node(workdir: Path) -> Iterator[ScriptedNode]:
+    made = ScriptedNode(workdir)
     yield made
     made.close()
 
 
 @pytest.fixture
-def diary(folder: Path) -> Diary:
-    return Diary(folder / "diary")
+def journal(workdir: Path) -> Journal:
+    return Journal(workdir / "journal")
 
 
 class Started:
     """`coord lock run` of a command, which has begun."""
 
-    def __init__(self, node: ToldNode, diary: Diary, command: list[str], *options: str, lease: tuple[float, float]):
+    def __init__(
+        self, node: ScriptedNode, journal: Journal, command: list[str], *options: str, lease: tuple[float, float]
+    ):
         self.process = Process("lock", "run", "x", *node.at, *options, "--", *command)
         node.accept()
         node.grant()
         node.lease(*lease)
-        self.command = diary.wait_for("start").pid
+        self.command = journal.wait_for("start").pid
 
-    def exit_code(self, node: ToldNode) -> int:
+    def exit_code(self, node: ScriptedNode) -> int:
         """After what it held was given back; by then nothing runs any more."""
-        assert node.hear() == ["release"]
+        assert node.receive() == ["release"]
         assert is_gone(self.command), "given back while the command runs"
         node.done()
         return self.process.wait()
@@ -63,11 +65,11 @@ Start = Callable[..., Started]
 
 
 @pytest.fixture
-def start(node: ToldNode, diary: Diary) -> Iterator[Start]:
+def start(node: ScriptedNode, journal: Journal) -> Iterator[Start]:
     started: list[Started] = []
 
     def begin(command: list[str], *options: str, lease: tuple[float, float] = LONG) -> Started:
-        started.append(Started(node, diary, command, *options, lease=lease))
+        started.append(Started(node, journal, command, *options, lease=lease))
         return started[-1]
 
     yield begin
@@ -75,7 +77,7 @@ def start(node: ToldNode, diary: Diary) -> Iterator[Start]:
         one.process.end(signal.SIGKILL)
 
 
-def test_it_gets_what_was_granted_and_its_exit_code_is_ours(node: ToldNode) -> None:
+def test_it_gets_what_was_granted_and_its_exit_code_is_ours(node: ScriptedNode) -> None:
     script = 'echo "$COORD_LOCK_NAME $COORD_LOCK_TOKEN $COORD_SEQUENCER"; exit 7'
     process = Process("lock", "run", "x", *node.at, "--", "sh", "-c", script)
     asked = node.accept()
@@ -90,65 +92,65 @@ def test_it_gets_what_was_granted_and_its_exit_code_is_ours(node: ToldNode) -> N
         "wait": True,
         "timeout": None,
     }
-    node.say("waiting", "'b'")
+    node.send("waiting", "'b'")
     node.grant(12)
     assert process.lines == []
     node.lease(*LONG)
-    assert node.hear() == ["release"]
+    assert node.receive() == ["release"]
     node.done()
     assert process.wait() == 7
     assert process.lines == ["x 12 sequencer-12"]
     assert process.errors == ""
 
 
-def test_the_arguments_of_a_command_are_its_own(node: ToldNode) -> None:
+def test_the_arguments_of_a_command_are_its_own(node: ScriptedNode) -> None:
     process = Process("lock", "run", *node.at, "x", "--timeout", "30", "--", "echo", "-o", "json", "--", "--shared")
     assert node.accept()["timeout"] == 30
     node.grant()
     node.lease(*LONG)
-    assert node.hear() == ["release"]
+    assert node.receive() == ["release"]
     node.done()
     assert process.wait() == 0
     assert process.lines == ["-o json -- --shared"]
 
 
-def test_a_signal_that_ends_it_is_told_as_shells_do(node: ToldNode) -> None:
+def test_a_signal_that_ends_it_is_told_as_shells_do(node: ScriptedNode) -> None:
     process = Process("lock", "run", "x", *node.at, "--", "sh", "-c", "kill -KILL $$")
     node.accept()
     node.grant()
     node.lease(*LONG)
-    assert node.hear() == ["release"]
+    assert node.receive() == ["release"]
     node.done()
     assert process.wait() == 128 + signal.SIGKILL
 
 
 @pytest.mark.parametrize(("command", "code", "problem"), [("no-such-thing", 127, "not found"), ("/", 126, "cannot be")])
-def test_a_command_that_cannot_be_run(folder: Path, command: str, code: int, problem: str) -> None:
-    assert problem in complaint(code, "lock", "run", "x", "-d", str(folder), "--", command)
-    assert problem in complaint(code, "run-if-leader", "-d", str(folder), "--", command)
+def test_a_command_that_cannot_be_run(workdir: Path, command: str, code: int, problem: str) -> None:
+    assert problem in error_line(code, "lock", "run", "x", "-d", str(workdir), "--", command)
+    assert problem in error_line(code, "run-if-leader", "-d", str(workdir), "--", command)
 
 
-def test_one_that_proves_impossible_gives_back_what_was_granted(node: ToldNode, folder: Path) -> None:
-    path = folder / "script"
+def test_one_that_proves_impossible_gives_back_what_was_granted(node: ScriptedNode, workdir: Path) -> None:
+    path = workdir / "script"
     path.write_text("#!/no/such/interpreter\n")
     path.chmod(0o755)
     process = Process("lock", "run", "x", *node.at, "--", str(path))
     node.accept()
     node.grant()
     node.lease(*LONG)
-    assert node.hear() == ["release"]
+    assert node.receive() == ["release"]
     node.done()
     assert process.wait() == 127
     assert "cannot be run" in process.errors
 
 
 def test_in_jeopardy_it_is_told_to_end_and_before_the_lease_ends_it_is_killed(
-    node: ToldNode, diary: Diary, start: Start
+    node: ScriptedNode, journal: Journal, start: Start
 ) -> None:
-    started = start(diary.command(-1), lease=KILLED)
+    started = start(journal.command(-1), lease=KILLED)
     assert started.exit_code(node) == 128 + signal.SIGKILL
-    term = diary.wait_for("term")
-    assert node.jeopardy_at <= term.at < diary.last().at < node.ends_at
+    term = journal.wait_for("term")
+    assert node.jeopardy_at <= term.at < journal.last().at < node.ends_at
     assert "lock 'x' was at risk of being lost, so the command was terminated: the lease was not renewed in time" in (
         started.process.errors
     )
@@ -156,57 +158,57 @@ def test_in_jeopardy_it_is_told_to_end_and_before_the_lease_ends_it_is_killed(
 
 @pytest.mark.parametrize(("exits", "code"), [(3, 3), (0, 1)])
 def test_one_that_ends_when_told_is_no_success_for_that(
-    node: ToldNode, diary: Diary, start: Start, exits: int, code: int
+    node: ScriptedNode, journal: Journal, start: Start, exits: int, code: int
 ) -> None:
-    started = start(diary.command(exits), lease=TOLD)
+    started = start(journal.command(exits), lease=GRACEFUL)
     assert started.exit_code(node) == code
-    assert diary.last().what == "term"
+    assert journal.last().what == "term"
 
 
-def test_a_lease_that_is_renewed_goes_on(node: ToldNode, diary: Diary, start: Start) -> None:
-    started = start(diary.command(0), lease=(2.0, 3.0))
+def test_a_lease_that_is_renewed_goes_on(node: ScriptedNode, journal: Journal, start: Start) -> None:
+    started = start(journal.command(0), lease=(2.0, 3.0))
     first_end = node.ends_at
     node.lease(*LONG)
-    while diary.last().at < first_end:
-        diary.wait_for("alive", len(diary.notes()))
+    while journal.last().at < first_end:
+        journal.wait_for("alive", len(journal.records()))
     started.process.process.send_signal(signal.SIGTERM)
     assert started.exit_code(node) == 0
 
 
-def test_a_lease_that_recovers_too_late_changes_nothing(node: ToldNode, diary: Diary, start: Start) -> None:
-    started = start(diary.command(-1), "--term-grace", "0.3", lease=KILLED)
+def test_a_lease_that_recovers_too_late_changes_nothing(node: ScriptedNode, journal: Journal, start: Start) -> None:
+    started = start(journal.command(-1), "--term-grace", "0.3", lease=KILLED)
     jeopardy_at = node.jeopardy_at
-    assert diary.wait_for("term").at >= jeopardy_at
+    assert journal.wait_for("term").at >= jeopardy_at
     node.lease(*LONG)
     assert started.exit_code(node) == 128 + signal.SIGKILL
-    assert len([note for note in diary.notes() if note.what == "term"]) == 1
+    assert len([record for record in journal.records() if record.what == "term"]) == 1
 
 
-def test_what_is_lost_is_not_waited_for(node: ToldNode, diary: Diary, start: Start) -> None:
-    started = start(diary.command(-1))
-    node.say("lost", "superseded")
+def test_what_is_lost_is_not_waited_for(node: ScriptedNode, journal: Journal, start: Start) -> None:
+    started = start(journal.command(-1))
+    node.send("lost", "superseded")
     node.done()
     assert started.process.wait() == 128 + signal.SIGKILL
     assert is_gone(started.command)
     assert "superseded" in started.process.errors
 
 
-def test_a_node_that_stops_has_it_ended_first(node: ToldNode, diary: Diary, start: Start) -> None:
-    started = start(diary.command(4))
-    node.say("ending", "the node is being stopped")
+def test_a_node_that_stops_has_it_ended_first(node: ScriptedNode, journal: Journal, start: Start) -> None:
+    started = start(journal.command(4))
+    node.send("ending", "the node is being stopped")
     assert started.exit_code(node) == 4
-    assert diary.last().what == "term"
+    assert journal.last().what == "term"
 
 
-def test_a_node_that_is_gone_leaves_it_its_lease(node: ToldNode, diary: Diary, start: Start) -> None:
-    started = start(diary.command(3), lease=TOLD)
+def test_a_node_that_is_gone_leaves_it_its_lease(node: ScriptedNode, journal: Journal, start: Start) -> None:
+    started = start(journal.command(3), lease=GRACEFUL)
     node.hang_up()
     assert started.process.wait() == 3
-    assert node.jeopardy_at <= diary.wait_for("term").at < node.ends_at
+    assert node.jeopardy_at <= journal.wait_for("term").at < node.ends_at
 
 
-def test_a_command_that_is_faster_than_the_end_of_its_lease_went_well(node: ToldNode, folder: Path) -> None:
-    fifo = folder / "fifo"
+def test_a_command_that_is_faster_than_the_end_of_its_lease_went_well(node: ScriptedNode, workdir: Path) -> None:
+    fifo = workdir / "fifo"
     os.mkfifo(fifo)
     process = Process("lock", "run", "x", *node.at, "--", "sh", "-c", f"echo begun; cat {fifo}")
     node.accept()
@@ -220,60 +222,62 @@ def test_a_command_that_is_faster_than_the_end_of_its_lease_went_well(node: Told
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
-def test_told_to_end_we_end_it_first(node: ToldNode, diary: Diary, start: Start, number: int) -> None:
-    started = start(diary.command(5))
+def test_told_to_end_we_end_it_first(node: ScriptedNode, journal: Journal, start: Start, number: int) -> None:
+    started = start(journal.command(5))
     started.process.process.send_signal(number)
     assert started.exit_code(node) == 5
-    assert diary.last().what == "term"
+    assert journal.last().what == "term"
     assert started.process.errors == ""
 
 
-def test_told_twice_we_kill_it(node: ToldNode, diary: Diary, start: Start) -> None:
-    started = start(diary.command(-1), "--term-grace", "1000")
+def test_told_twice_we_kill_it(node: ScriptedNode, journal: Journal, start: Start) -> None:
+    started = start(journal.command(-1), "--term-grace", "1000")
     started.process.process.send_signal(signal.SIGTERM)
-    diary.wait_for("term")
-    started.process.process.send_signal(signal.SIGTERM)
-    assert started.exit_code(node) == 128 + signal.SIGKILL
-
-
-def test_the_grace_never_goes_beyond_the_lease(node: ToldNode, diary: Diary, start: Start) -> None:
-    started = start(diary.command(-1), "--term-grace", "1000", lease=KILLED)
+    journal.wait_for("term")
     started.process.process.send_signal(signal.SIGTERM)
     assert started.exit_code(node) == 128 + signal.SIGKILL
-    assert diary.last().at < node.ends_at
 
 
-def test_told_to_end_while_waiting(node: ToldNode) -> None:
+def test_the_grace_never_goes_beyond_the_lease(node: ScriptedNode, journal: Journal, start: Start) -> None:
+    started = start(journal.command(-1), "--term-grace", "1000", lease=KILLED)
+    started.process.process.send_signal(signal.SIGTERM)
+    assert started.exit_code(node) == 128 + signal.SIGKILL
+    assert journal.last().at < node.ends_at
+
+
+def test_told_to_end_while_waiting(node: ScriptedNode) -> None:
     process = Process("lock", "run", "x", *node.at, "--", "true")
     node.accept()
-    node.say("waiting", "'b'")
+    node.send("waiting", "'b'")
     process.process.send_signal(signal.SIGINT)
-    assert node.hear() == ["release"]
+    assert node.receive() == ["release"]
     node.done()
     assert process.wait() == 128 + signal.SIGINT
 
 
-def test_ctrl_z_stops_neither(node: ToldNode, diary: Diary, start: Start) -> None:
-    started = start(diary.command(-1), lease=KILLED)
+def test_ctrl_z_stops_neither(node: ScriptedNode, journal: Journal, start: Start) -> None:
+    started = start(journal.command(-1), lease=KILLED)
     started.process.process.send_signal(signal.SIGTSTP)
     assert started.exit_code(node) == 128 + signal.SIGKILL
-    assert diary.last().at < node.ends_at
+    assert journal.last().at < node.ends_at
 
 
 #: The shell is our child, and what keeps the diary is the shell's.
 NESTED = ["sh", "-c", '"$@" & wait', "sh"]
 
 
-def test_killed_we_take_everything_with_us(node: ToldNode, diary: Diary, start: Start) -> None:
-    started = start([*NESTED, *diary.command(-1)])
+def test_killed_we_take_everything_with_us(node: ScriptedNode, journal: Journal, start: Start) -> None:
+    started = start([*NESTED, *journal.command(-1)])
     assert started.process.end(signal.SIGKILL) == -signal.SIGKILL
     wait_until_gone(started.command)
-    assert node.hear() is None
+    assert node.receive() is None
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="the kernel of Linux does it")
-def test_killed_together_with_the_guard_the_command_still_goes(node: ToldNode, diary: Diary, start: Start) -> None:
-    started = start(diary.command(-1))
+def test_killed_together_with_the_guard_the_command_still_goes(
+    node: ScriptedNode, journal: Journal, start: Start
+) -> None:
+    started = start(journal.command(-1))
     ours = started.process.process.pid
     children = Path(f"/proc/{ours}/task/{ours}/children").read_text().split()
     (guard,) = (int(pid) for pid in children if int(pid) != started.command)
@@ -282,30 +286,30 @@ def test_killed_together_with_the_guard_the_command_still_goes(node: ToldNode, d
     wait_until_gone(started.command)
 
 
-def test_stopped_we_do_not_let_it_outlive_the_lease(node: ToldNode, diary: Diary, start: Start) -> None:
-    started = start([*NESTED, *diary.command(-1)], lease=KILLED)
+def test_stopped_we_do_not_let_it_outlive_the_lease(node: ScriptedNode, journal: Journal, start: Start) -> None:
+    started = start([*NESTED, *journal.command(-1)], lease=KILLED)
     started.process.process.send_signal(signal.SIGSTOP)
     wait_until_gone(started.command)
-    assert diary.last().at < node.ends_at
+    assert journal.last().at < node.ends_at
     started.process.process.send_signal(signal.SIGCONT)
     assert started.exit_code(node) == 128 + signal.SIGKILL
     assert "was at risk" in started.process.errors
 
 
-def test_what_it_leaves_running_ends_with_it(node: ToldNode, diary: Diary, start: Start, folder: Path) -> None:
-    fifo = folder / "fifo"
+def test_what_it_leaves_running_ends_with_it(node: ScriptedNode, journal: Journal, start: Start, workdir: Path) -> None:
+    fifo = workdir / "fifo"
     os.mkfifo(fifo)
-    started = start(["sh", "-c", f'"$@" & cat {fifo}; exit 6', "sh", *diary.command(-1)])
+    started = start(["sh", "-c", f'"$@" & cat {fifo}; exit 6', "sh", *journal.command(-1)])
     fifo.write_text("")
-    assert node.hear() == ["release"]
+    assert node.receive() == ["release"]
     wait_until_gone(started.command)
     node.done()
     assert started.process.wait() == 6
 
 
-def test_a_log_whose_reader_is_gone_ends_nobody(node: ToldNode, diary: Diary) -> None:
+def test_a_log_whose_reader_is_gone_ends_nobody(node: ScriptedNode, journal: Journal) -> None:
     process = subprocess.Popen(
-        [sys.executable, "-m", "coord.cli", "run-if-leader", *node.at, "--", *diary.command(0)],
+        [sys.executable, "-m", "coord.cli", "run-if-leader", *node.at, "--", *journal.command(0)],
         stdin=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
         env=environment(),
@@ -317,18 +321,18 @@ def test_a_log_whose_reader_is_gone_ends_nobody(node: ToldNode, diary: Diary) ->
         node.accept()
         node.grant()
         node.lease(*LONG)
-        diary.wait_for("alive", 10)
+        journal.wait_for("alive", 10)
         process.send_signal(signal.SIGTERM)
-        assert node.hear() == ["release"]
+        assert node.receive() == ["release"]
         node.done()
         assert process.wait(MAX_WAIT) == 0
     finally:
         process.kill()
         process.wait()
-    assert diary.last().what == "term"
+    assert journal.last().what == "term"
 
 
-def test_a_log_that_nobody_reads_keeps_nobody_alive(node: ToldNode, diary: Diary) -> None:
+def test_a_log_that_nobody_reads_keeps_nobody_alive(node: ScriptedNode, journal: Journal) -> None:
     read, write = os.pipe()
     os.set_blocking(write, False)
     try:
@@ -337,7 +341,7 @@ def test_a_log_that_nobody_reads_keeps_nobody_alive(node: ToldNode, diary: Diary
     except BlockingIOError:
         os.set_blocking(write, True)
     process = subprocess.Popen(
-        [sys.executable, "-m", "coord.cli", "run-if-leader", *node.at, "--", *diary.command(-1)],
+        [sys.executable, "-m", "coord.cli", "run-if-leader", *node.at, "--", *journal.command(-1)],
         stdin=subprocess.DEVNULL,
         stderr=write,
         env=environment(),
@@ -347,8 +351,8 @@ def test_a_log_that_nobody_reads_keeps_nobody_alive(node: ToldNode, diary: Diary
         node.accept()
         node.grant()
         node.lease(*KILLED)
-        assert node.hear() == ["release"]
-        assert diary.last().at < node.ends_at
+        assert node.receive() == ["release"]
+        assert journal.last().at < node.ends_at
         process.send_signal(signal.SIGTERM)
         node.done()
         assert process.wait(MAX_WAIT) == 0
@@ -359,7 +363,7 @@ def test_a_log_that_nobody_reads_keeps_nobody_alive(node: ToldNode, diary: Diary
         os.close(write)
 
 
-def test_a_node_that_does_not_answer_in_time(node: ToldNode) -> None:
+def test_a_node_that_does_not_answer_in_time(node: ScriptedNode) -> None:
     process = Process("lock", "run", "x", *node.at, "--timeout", "0", "--", "true")
     node.accept()
     assert process.wait() == 5
@@ -367,14 +371,14 @@ def test_a_node_that_does_not_answer_in_time(node: ToldNode) -> None:
 
 
 @pytest.mark.parametrize("item", [["held"], ["held", "x", "y"], ["lease", 1], ["news"], "text", 7, [], [[]]])
-def test_nonsense_about_a_hold(node: ToldNode, item: object) -> None:
+def test_nonsense_about_a_hold(node: ScriptedNode, item: object) -> None:
     def answer() -> None:
         node.accept()
-        node.say_raw(item)
+        node.send_raw(item)
 
     with ThreadPoolExecutor(1) as pool:
         answered = pool.submit(answer)
-        assert "unknown format" in complaint(1, "lock", "run", "x", *node.at, "--", "true")
+        assert "unknown format" in error_line(1, "lock", "run", "x", *node.at, "--", "true")
         answered.result(MAX_WAIT)
 
 
@@ -403,31 +407,31 @@ def test_pauses_grow_until_it_goes_well() -> None:
     assert pauses.next() == 1.0
 
 
-def test_what_is_relied_on_outlives_the_process(folder: Path) -> None:
+def test_what_is_relied_on_outlives_the_process(workdir: Path) -> None:
     nothing, now = (0.0, 0.0), clock()
-    assert promised(str(folder)) == nothing
-    promises = Promises(str(folder))
-    assert promised(str(folder)) == nothing
+    assert promised(str(workdir)) == nothing
+    promises = Promises(str(workdir))
+    assert promised(str(workdir)) == nothing
     promises.write(now + 200.0, now + 100.0)
-    assert promised(str(folder)) == pytest.approx((now + 200.0, now + 100.0))
+    assert promised(str(workdir)) == pytest.approx((now + 200.0, now + 100.0))
     promises.write(now + 200.0, now - 1.0)
-    assert promised(str(folder)) == pytest.approx((now + 200.0, 0.0))
+    assert promised(str(workdir)) == pytest.approx((now + 200.0, 0.0))
     # No lease is as long, so this is none.
     promises.write(now + 1000.0, 0.0)
-    assert promised(str(folder)) == nothing
+    assert promised(str(workdir)) == nothing
     promises.write(now - 1.0, 0.0)
-    assert promised(str(folder)) == nothing
+    assert promised(str(workdir)) == nothing
     promises.write(now + 200.0, now + 100.0)
     promises.close()
     # What a process after that promises takes nothing back.
-    Promises(str(folder)).write(0.0, now + 150.0)
-    assert promised(str(folder)) == pytest.approx((now + 200.0, now + 150.0))
-    path = folder / "control.leases"
+    Promises(str(workdir)).write(0.0, now + 150.0)
+    assert promised(str(workdir)) == pytest.approx((now + 200.0, now + 150.0))
+    path = workdir / "control.leases"
     path.write_text("another-boot " + path.read_text().partition(" ")[2])
-    assert promised(str(folder)) == nothing
+    assert promised(str(workdir)) == nothing
     for text in ("", "x", "a b c", "\0" * 128, "- nan nan"):
         path.write_text(text)
-        assert promised(str(folder)) == nothing
+        assert promised(str(workdir)) == nothing
 
 
 def test_the_help_says_what_is_linux_alone() -> None:

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from cli.harness import NAMES, Process, StartNode, Trio, complaint, parsed
-from cli.holding import CRASH, Diary, Ear, ears, is_gone, wait_until_gone
+from cli.harness import NAMES, Process, StartNode, Trio, error_line, parsed
+from cli.holding import CRASH, Journal, LeaseProxy, is_gone, lease_proxies, wait_until_gone
 from support.waiting import until
 
 #: Short leases, yet with some time from SIGTERM to SIGKILL, and from that to the end, for a busy machine.
@@ -21,8 +21,8 @@ Supervise = Callable[..., Process]
 
 
 @pytest.fixture
-def diary(folder: Path) -> Diary:
-    return Diary(folder / "diary")
+def journal(workdir: Path) -> Journal:
+    return Journal(workdir / "journal")
 
 
 @pytest.fixture
@@ -48,13 +48,13 @@ def wait_for_candidates(election: str, waiting: int, *at: str) -> None:
     until(lambda: seen(election, *at)["waiting"] == waiting, f"{waiting} candidates wait")
 
 
-def check_never_two_at_a_time(diary: Diary) -> None:
+def check_never_two_at_a_time(journal: Journal) -> None:
     """Each command has begun after the last sign of life of the one before, with a greater token."""
-    notes = diary.notes()
-    order = list(dict.fromkeys(note.pid for note in notes))
+    records = journal.records()
+    order = list(dict.fromkeys(record.pid for record in records))
     for before, after in itertools.pairwise(order):
-        last = [note for note in notes if note.pid == before][-1]
-        first = next(note for note in notes if note.pid == after)
+        last = [record for record in records if record.pid == before][-1]
+        first = next(record for record in records if record.pid == after)
         assert last.at < first.at, "two ran at a time"
         assert last.token < first.token
 
@@ -63,8 +63,8 @@ def check_never_two_at_a_time(diary: Diary) -> None:
 
 
 @pytest.fixture(scope="module")
-def at(shared_folder: Path) -> Iterator[tuple[str, str]]:
-    directory = str(shared_folder / "data")
+def at(shared_workdir: Path) -> Iterator[tuple[str, str]]:
+    directory = str(shared_workdir / "data")
     node = Process("node", "--data-dir", directory)
     node.wait_for(" runs: ")
     yield "--data-dir", directory
@@ -72,20 +72,20 @@ def at(shared_folder: Path) -> Iterator[tuple[str, str]]:
     assert node.errors == ""
 
 
-def test_one_of_two_runs_it_and_then_the_other(at: tuple[str, str], diary: Diary, supervise: Supervise) -> None:
-    first = supervise(*at, "--value", "me", "--", *diary.command(0))
-    begun = diary.wait_for("start")
-    second = supervise(*at, "--", *diary.command(0))
+def test_one_of_two_runs_it_and_then_the_other(at: tuple[str, str], journal: Journal, supervise: Supervise) -> None:
+    first = supervise(*at, "--value", "me", "--", *journal.command(0))
+    begun = journal.wait_for("start")
+    second = supervise(*at, "--", *journal.command(0))
     wait_for_candidates("leader", 1, *at)
     assert first.end() == 0
-    ended = diary.last(begun.pid)
+    ended = journal.last(begun.pid)
     assert ended.what == "term"
-    then = diary.wait_for("start", 2)
+    then = journal.wait_for("start", 2)
     # Given back, not lost: there is nothing to wait for.
     assert seen("leader", *at)["delayed_s"] == 0.0
     assert seen("leader", *at)["holders"][0]["token"] == then.token
     assert second.end() == 0
-    check_never_two_at_a_time(diary)
+    check_never_two_at_a_time(journal)
     assert f"coord: elected in 'leader' with token {begun.token}: running " in first.errors
     assert "coord: waiting for election 'leader', currently led by 'node'" in second.errors
     assert seen("leader", *at)["holders"] == []
@@ -103,12 +103,12 @@ def test_once(at: tuple[str, str], supervise: Supervise) -> None:
 
 
 def test_a_command_that_crashes_is_run_again_after_pauses_that_grow(
-    at: tuple[str, str], diary: Diary, supervise: Supervise
+    at: tuple[str, str], journal: Journal, supervise: Supervise
 ) -> None:
-    process = supervise(*at, "--election", "crash", "--", *diary.command(CRASH))
-    diary.wait_for("start", 3)
+    process = supervise(*at, "--election", "crash", "--", *journal.command(CRASH))
+    journal.wait_for("start", 3)
     assert process.end() == 0
-    first, second, third = (note for note in diary.notes() if note.what == "start")
+    first, second, third = (record for record in journal.records() if record.what == "start")
     assert second.at - first.at >= 1.0
     assert third.at - second.at >= 2.0
     assert first.token < second.token < third.token
@@ -116,73 +116,73 @@ def test_a_command_that_crashes_is_run_again_after_pauses_that_grow(
     assert seen("crash", *at)["holders"] == []
 
 
-def test_told_to_end_while_it_waits(at: tuple[str, str], diary: Diary, supervise: Supervise) -> None:
-    first = supervise(*at, "--election", "wait", "--", *diary.command(0))
-    diary.wait_for("start")
-    second = supervise(*at, "--election", "wait", "--", *diary.command(0))
+def test_told_to_end_while_it_waits(at: tuple[str, str], journal: Journal, supervise: Supervise) -> None:
+    first = supervise(*at, "--election", "wait", "--", *journal.command(0))
+    journal.wait_for("start")
+    second = supervise(*at, "--election", "wait", "--", *journal.command(0))
     wait_for_candidates("wait", 1, *at)
     assert second.end(signal.SIGINT) == 0
     assert seen("wait", *at)["waiting"] == 0
     assert first.end() == 0
 
 
-def test_killed_we_take_the_command_with_us(at: tuple[str, str], diary: Diary, supervise: Supervise) -> None:
-    process = supervise(*at, "--election", "killed", "--", *diary.command(-1))
-    pid = diary.wait_for("start").pid
+def test_killed_we_take_the_command_with_us(at: tuple[str, str], journal: Journal, supervise: Supervise) -> None:
+    process = supervise(*at, "--election", "killed", "--", *journal.command(-1))
+    pid = journal.wait_for("start").pid
     process.end(signal.SIGKILL)
     wait_until_gone(pid)
 
 
-def test_without_a_node_it_says_so(folder: Path) -> None:
-    assert "no node is listening" in complaint(1, "run-if-leader", "-d", str(folder / "x"), "--", "true")
+def test_without_a_node_it_says_so(workdir: Path) -> None:
+    assert "no node is listening" in error_line(1, "run-if-leader", "-d", str(workdir / "x"), "--", "true")
 
 
 @pytest.mark.parametrize("option", [("--election", "x" * 250), ("--election", ""), ("--value", "x" * 5000)])
 def test_what_cannot_be(at: tuple[str, str], option: tuple[str, str]) -> None:
-    complaint(2, "run-if-leader", *at, *option, "--", "true")
+    error_line(2, "run-if-leader", *at, *option, "--", "true")
 
 
 def test_a_node_that_comes_back_is_found_again(
-    folder: Path, start_node: StartNode, diary: Diary, supervise: Supervise
+    workdir: Path, start_node: StartNode, journal: Journal, supervise: Supervise
 ) -> None:
-    at = ("--data-dir", str(folder / "data"))
+    at = ("--data-dir", str(workdir / "data"))
     node = start_node(*at, COORD_OPTIONS=SHORT)
-    process = supervise(*at, "--", *diary.command(0))
-    diary.wait_for("start")
+    process = supervise(*at, "--", *journal.command(0))
+    journal.wait_for("start")
     assert node.end() == 0
-    assert diary.last().what == "term"
+    assert journal.last().what == "term"
     start_node(*at, COORD_OPTIONS=SHORT)
-    diary.wait_for("start", 2)
+    journal.wait_for("start", 2)
     assert process.end() == 0
-    check_never_two_at_a_time(diary)
+    check_never_two_at_a_time(journal)
 
 
 # With three.
 
 
 @pytest.fixture(scope="module")
-def trio(shared_folder: Path, start_shared_node: StartNode) -> Trio:
-    made = Trio(shared_folder, start_shared_node, SHORT)
+def trio(shared_workdir: Path, start_shared_node: StartNode) -> Trio:
+    made = Trio(shared_workdir, start_shared_node, SHORT)
     made.start(*NAMES)
     return made
 
 
 @pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGKILL])
 def test_another_host_takes_over_after_the_command_of_the_first_has_ended(
-    folder: Path, trio: Trio, diary: Diary, supervise: Supervise, number: int
+    workdir: Path, trio: Trio, journal: Journal, supervise: Supervise, number: int
 ) -> None:
     election = f"signal {number}"
-    with ears(folder, trio.path("a"), trio.path("b")) as (ear, other_ear):
-        first = supervise(*ear.at, "--election", election, "--", *diary.command(-1))
-        begun = diary.wait_for("start")
-        second = supervise(*other_ear.at, "--election", election, "--", *diary.command(0))
+    with lease_proxies(workdir, trio.path("a"), trio.path("b")) as (proxy, other_proxy):
+        first = supervise(*proxy.at, "--election", election, "--", *journal.command(-1))
+        begun = journal.wait_for("start")
+        second = supervise(*other_proxy.at, "--election", election, "--", *journal.command(0))
         wait_for_candidates(election, 1, *trio.at("b"))
         trio.nodes["a"].process.send_signal(number)
-        then = diary.wait_for("start", 2)
-        check_in_time(ear, diary, begun.pid)
-        assert ear.ends_at < then.at
+        then = journal.wait_for("start", 2)
+        check_in_time(proxy, journal, begun.pid)
+        assert proxy.ends_at < then.at
         assert is_gone(begun.pid)
-        check_never_two_at_a_time(diary)
+        check_never_two_at_a_time(journal)
 
         def owners() -> list[str]:
             return [holder["owner"] for holder in seen(election, *trio.at("c"))["holders"]]
@@ -192,10 +192,10 @@ def test_another_host_takes_over_after_the_command_of_the_first_has_ended(
         assert second.end() == 0
         assert first.end() == 0
         assert "was not renewed in time" in first.errors or "was lost" in first.errors or "closed" in first.errors
-    check_never_two_at_a_time(diary)
+    check_never_two_at_a_time(journal)
 
 
-def check_in_time(ear: Ear, diary: Diary, pid: int) -> None:
+def check_in_time(proxy: LeaseProxy, journal: Journal, pid: int) -> None:
     """Told to end when the lease became short, dead before it was over."""
-    (term,) = (note for note in diary.notes() if note.what == "term" and note.pid == pid)
-    assert ear.jeopardy_at <= term.at <= diary.last(pid).at < ear.ends_at
+    (term,) = (record for record in journal.records() if record.what == "term" and record.pid == pid)
+    assert proxy.jeopardy_at <= term.at <= journal.last(pid).at < proxy.ends_at

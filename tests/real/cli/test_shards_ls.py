@@ -3,14 +3,14 @@
 import threading
 
 import coord
-from cli.harness import complaint, output, parsed, run
+from cli.harness import error_line, output, parsed, run
 from coord.security.keys import generate
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
 
-def test_it_lists_sets_and_items_while_an_item_moves(folder):
-    at, may_return, tokens = ("-d", str(folder / "d")), threading.Event(), {}
+def test_it_lists_sets_and_items_while_an_item_moves(workdir):
+    at, may_return, tokens = ("-d", str(workdir / "d")), threading.Event(), {}
 
     def work(shard):
         tokens[shard.item] = shard.token
@@ -18,7 +18,7 @@ def test_it_lists_sets_and_items_while_an_item_moves(folder):
         may_return.wait(MAX_WAIT)
 
     def open_as(name):
-        return coord.open(data_dir=folder / "d", process=name, registry=None, mode="thread")
+        return coord.open(data_dir=workdir / "d", process=name, registry=None, mode="thread")
 
     with open_as("a") as a, open_as("b") as b:
         try:
@@ -39,7 +39,7 @@ def test_it_lists_sets_and_items_while_an_item_moves(folder):
             assert sorted(line[-1] for line in output("shards", "ls", "mail", *at).splitlines()[1:]) == ["-", "b"]
             assert output("shards", "ls", "mail-2", *at).splitlines()[1].split()[:2] == ["tenants/x\\x1b", "a"]
             for name in ("mai", "foreign", "mail/workers", ""):
-                assert "There is no shard set" in complaint(1, "shards", "ls", name, *at)
+                assert "There is no shard set" in error_line(1, "shards", "ls", name, *at)
         finally:
             may_return.set()
         until(lambda: parsed("shards", "ls", *at)[0]["owners"] == {"a": 1, "b": 1}, "the item has moved")
@@ -52,14 +52,14 @@ def test_it_lists_sets_and_items_while_an_item_moves(folder):
     ]
 
 
-def test_the_documented_permissions_are_enough(folder):
-    address, allowed = next(free_addresses()), folder / "allowed"
-    member, client = (generate(str(folder / name)) for name in ("member.key", "client.key"))
+def test_the_documented_permissions_are_enough(workdir):
+    address, allowed = next(free_addresses()), workdir / "allowed"
+    member, client = (generate(str(workdir / name)) for name in ("member.key", "client.key"))
     allowed.write_text(f"member a {member}\nclient * {client} read=coord/shards/ read=shard: read=tenants/\n")
     allowed.chmod(0o644)
-    keys = coord.Keys.load(folder / "member.key", allowed)
-    at = "--endpoints", address, "--key", str(folder / "client.key"), "--allowed", str(allowed)
-    with coord.Node("a", bind=address, peers={"a": address}, data_dir=folder / "d", keys=keys, registry=None) as node:
+    keys = coord.Keys.load(workdir / "member.key", allowed)
+    at = "--endpoints", address, "--key", str(workdir / "client.key"), "--allowed", str(allowed)
+    with coord.Node("a", bind=address, peers={"a": address}, data_dir=workdir / "d", keys=keys, registry=None) as node:
         node.config["tenants/1"] = True
         shards = node.shards("sync", prefix="tenants/")
         shards.on_assigned(lambda shard: shard.stopping.wait())

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import coord
-from cli.harness import QUICK, Process, StartNode, Trio, complaint, output, parsed, run
+from cli.harness import QUICK, Process, StartNode, Trio, error_line, output, parsed, run
 from cli.test_recover import token_of, wait_for_leader
 from coord.backup.new_group import INDEX_GAP, derive_initial_state, next_epoch
 from coord.backup.restore import plan_restore
@@ -191,7 +191,7 @@ def test_no_damage_passes(tmp_path: Path) -> None:
         path.write_bytes(whole[:length])
         with pytest.raises(CommandError, match=r"is damaged|is not a coord backup"), open_file(str(path)):
             pytest.fail(f"only {length} bytes, and nobody noticed")
-    assert "is damaged" in complaint(FAILED, "snapshot", "inspect", str(path))
+    assert "is damaged" in error_line(FAILED, "snapshot", "inspect", str(path))
 
 
 def test_a_file_of_another_version_is_not_called_damaged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -199,7 +199,7 @@ def test_a_file_of_another_version_is_not_called_damaged(tmp_path: Path, monkeyp
     with monkeypatch.context() as patched:
         patched.setattr(snapshot, "FORMAT_VERSION", 2)
         saved_file(path)
-    said = complaint(FAILED, "snapshot", "inspect", str(path))
+    said = error_line(FAILED, "snapshot", "inspect", str(path))
     assert said.endswith(
         "has format version 2, but this release supports only version 1. The file is not damaged. "
         "Use the release that wrote it, or "
@@ -226,19 +226,19 @@ def test_a_file_is_there_whole_or_not_at_all(tmp_path: Path) -> None:
 
 def test_files_that_are_none(tmp_path: Path) -> None:
     (tmp_path / "text").write_text("not at all a snapshot, but long enough to be one\n")
-    assert "the magic number is wrong" in complaint(FAILED, "snapshot", "inspect", str(tmp_path / "text"))
-    assert "No such file" in complaint(FAILED, "snapshot", "inspect", str(tmp_path / "none"))
-    assert "Is a directory" in complaint(FAILED, "snapshot", "inspect", str(tmp_path))
-    said = complaint(USAGE, "snapshot", "save", str(tmp_path / "no" / "where"), "-d", str(tmp_path))
+    assert "the magic number is wrong" in error_line(FAILED, "snapshot", "inspect", str(tmp_path / "text"))
+    assert "No such file" in error_line(FAILED, "snapshot", "inspect", str(tmp_path / "none"))
+    assert "Is a directory" in error_line(FAILED, "snapshot", "inspect", str(tmp_path))
+    said = error_line(USAGE, "snapshot", "save", str(tmp_path / "no" / "where"), "-d", str(tmp_path))
     assert "there is no directory" in said
-    said = complaint(USAGE, "snapshot", "save", str(tmp_path / "x"), "-d", str(tmp_path))
+    said = error_line(USAGE, "snapshot", "save", str(tmp_path / "x"), "-d", str(tmp_path))
     assert "contains no member's data" in said
 
 
 # Which group made of a file a member belongs to.
 
 
-def notes(path: Path, group: str = "g", digest: str = "d") -> RestoreHistory:
+def restore_history(path: Path, group: str = "g", digest: str = "d") -> RestoreHistory:
     return RestoreHistory.read(str(path), {"snapshot": digest, "group": group, "peers": PEERS}, required=True)
 
 
@@ -246,8 +246,8 @@ def test_attempts_agree_on_hosts_that_do_the_same(tmp_path: Path) -> None:
     """On one host for all members, or on three with a copy of the file each: the numbers are equal."""
     for rounds, attempt in enumerate((1, 2, 3)):
         for name in PEERS:
-            together = notes(tmp_path / "together")
-            apart = notes(tmp_path / f"apart-{name}")
+            together = restore_history(tmp_path / "together")
+            apart = restore_history(tmp_path / f"apart-{name}")
             assert together.attempt_for(name) == apart.attempt_for(name) == attempt, (rounds, name)
             together.add(attempt, name, 100 + attempt, required=True)
             apart.add(attempt, name, 100 + attempt, required=True)
@@ -256,16 +256,16 @@ def test_attempts_agree_on_hosts_that_do_the_same(tmp_path: Path) -> None:
 def test_a_group_of_other_members_is_another_attempt(tmp_path: Path) -> None:
     """Its tokens must be above those of the first as well."""
     path = tmp_path / "notes"
-    notes(path).add(1, "a", 500, required=True)
-    assert notes(path).attempt_for("b") == 1
-    assert notes(path, group="h").attempt_for("b") == 2
-    assert notes(path, digest="other").attempt_for("a") == 1
-    notes(path, group="h").add(2, "b", 400, required=True)
+    restore_history(path).add(1, "a", 500, required=True)
+    assert restore_history(path).attempt_for("b") == 1
+    assert restore_history(path, group="h").attempt_for("b") == 2
+    assert restore_history(path, digest="other").attempt_for("a") == 1
+    restore_history(path, group="h").add(2, "b", 400, required=True)
     # The first is not the newest any more: who comes late to it has to say so.
-    assert notes(path).attempt_for("b") == 3
+    assert restore_history(path).attempt_for("b") == 3
     # A clock that was set back since does not bring lower tokens.
-    assert [notes(path).least_epoch(attempt) for attempt in (1, 2, 3)] == [0, 501, 501]
-    assert notes(path, digest="other").least_epoch(3) == 0
+    assert [restore_history(path).least_epoch(attempt) for attempt in (1, 2, 3)] == [0, 501, 501]
+    assert restore_history(path, digest="other").least_epoch(3) == 0
 
 
 @pytest.mark.parametrize("content", ["{", "[1]", '[{"attempt": 1}]', '{"a": 1}', "null"])
@@ -273,7 +273,7 @@ def test_notes_that_cannot_be_read(tmp_path: Path, content: str) -> None:
     path = tmp_path / "notes"
     path.write_text(content)
     with pytest.raises(CommandError, match=r"cannot be used: .* or pass --attempt \(1 if this backup was never"):
-        notes(path)
+        restore_history(path)
     # Whoever says the attempt needs no notes.
     assert RestoreHistory.read(str(path), {"snapshot": "d"}, required=False).attempt_for("a") == 1
 
@@ -300,8 +300,8 @@ def test_two_restores_of_one_file_take_turns(tmp_path: Path) -> None:
 # With real members.
 
 
-def test_save_and_restore_a_group_of_one(folder: Path) -> None:
-    directory, saved = str(folder / "data"), str(folder / "saved")
+def test_save_and_restore_a_group_of_one(workdir: Path) -> None:
+    directory, saved = str(workdir / "data"), str(workdir / "saved")
 
     def token(node: Node) -> int:
         with node.lock("job") as hold:
@@ -317,7 +317,7 @@ def test_save_and_restore_a_group_of_one(folder: Path) -> None:
         tokens = [token(node)]
 
     # Of the directory of one that does not run: nothing of it changes, and it runs on afterwards.
-    stopped = str(folder / "stopped")
+    stopped = str(workdir / "stopped")
     said = output("snapshot", "save", stopped, "-d", directory)
     assert said.endswith("from member node (stopped)\n")
     assert parsed("snapshot", "inspect", stopped)["index"] > index
@@ -327,18 +327,18 @@ def test_save_and_restore_a_group_of_one(folder: Path) -> None:
 
     # Again and again from one file, within the same minute: tokens only ever grow, and never meet.
     for name in ("first", "second", "third"):
-        peers = {"n": f"ipc://{folder}/{name}.sock"}
-        output("snapshot", "restore", saved, "-d", str(folder / name), "--name", "n", "--peers", f"n={peers['n']}")
-        with Node("n", bind=peers["n"], peers=peers, data_dir=folder / name, group="one", registry=None) as node:
+        peers = {"n": f"ipc://{workdir}/{name}.sock"}
+        output("snapshot", "restore", saved, "-d", str(workdir / name), "--name", "n", "--peers", f"n={peers['n']}")
+        with Node("n", bind=peers["n"], peers=peers, data_dir=workdir / name, group="one", registry=None) as node:
             assert node.config["k"] == "v"
             tokens += [token(node) for _ in range(3)]
     assert tokens == sorted(set(tokens)), tokens
     assert [row["attempt"] for row in json.loads(Path(saved + HISTORY_SUFFIX).read_text())] == [1, 2, 3]
 
 
-def test_a_new_group_of_three(folder: Path, start_node: StartNode) -> None:
+def test_a_new_group_of_three(workdir: Path, start_node: StartNode) -> None:
     """Saved while they run, restored for each, and started: one group, which knows nobody of the old one."""
-    old = Trio(folder, start_node, QUICK)
+    old = Trio(workdir, start_node, QUICK)
     old.start("a", "b", "c")
     wait_for_leader(*old.at("a"))
     for number in range(20):
@@ -346,14 +346,14 @@ def test_a_new_group_of_three(folder: Path, start_node: StartNode) -> None:
     before = token_of("job", *old.at("b"))
     holder = Process("lock", "run", "kept", *old.at("b"), "--", "sleep", "600")
     until(lambda: parsed("lock", "ls", "kept", *old.at("b")), "the lock is held")
-    saved = str(folder / "saved")
+    saved = str(workdir / "saved")
     output("snapshot", "save", saved, *old.at("c"))
     newest = int(output("put", "after", "the file was written", *old.at("a")))
     for name in ("a", "b"):
         old.nodes[name].end(9)
     holder.end()
 
-    new = Trio(folder, start_node, QUICK, data="new")
+    new = Trio(workdir, start_node, QUICK, data="new")
     rows = [
         parsed("snapshot", "restore", saved, "-d", new.path(name), "--name", name, "--peers", new.peers)
         for name in ("a", "b", "c")
@@ -378,24 +378,24 @@ def test_a_new_group_of_three(folder: Path, start_node: StartNode) -> None:
     assert token_of("kept", *new.at("a")) > before
     # Who followed the old group is told that it has missed something, not kept waiting.
     for revision in (5, newest, newest + 1000):
-        said = complaint(FAILED, "watch", "--from-revision", str(revision), *new.at("b"))
+        said = error_line(FAILED, "watch", "--from-revision", str(revision), *new.at("b"))
         assert "are no longer available" in said
     groups = {json.loads(output("status", "-o", "json", *new.at(name)))["cluster_id"] for name in ("a", "b", "c")}
     assert len(groups) == 1
     assert groups.pop() != parsed("snapshot", "inspect", saved)["cluster_id"]
 
 
-def test_whoever_leads_first_gives_its_own_epoch(folder: Path) -> None:
+def test_whoever_leads_first_gives_its_own_epoch(workdir: Path) -> None:
     """Members made in different minutes differ in one entry that is not committed; nothing of that is left over."""
-    saved = str(folder / "saved")
+    saved = str(workdir / "saved")
     saved_file(Path(saved))
-    peers = ",".join(f"{name}=ipc://{folder}/{name}.sock" for name in PEERS)
+    peers = ",".join(f"{name}=ipc://{workdir}/{name}.sock" for name in PEERS)
     terms, epochs = {}, {}
     for minute, name in enumerate(PEERS):
         with pytest.MonkeyPatch.context() as patched:
             patched.setattr("coord.backup.new_group.founding_epoch", lambda minute=minute: 1_000_000 + minute)
-            output("snapshot", "restore", saved, "-d", str(folder / name), "--name", name, "--peers", peers)
-        stopped = open_stopped(str(folder / name), mint=lambda: 77)
+            output("snapshot", "restore", saved, "-d", str(workdir / name), "--name", name, "--peers", peers)
+        stopped = open_stopped(str(workdir / name), mint=lambda: 77)
         [batch] = stopped.batches
         [payload] = batch.payloads()
         _, epochs[name] = command_checks.decode(payload)
@@ -409,28 +409,28 @@ def test_whoever_leads_first_gives_its_own_epoch(folder: Path) -> None:
     assert list(epochs.values()) == [1_000_001, 1_000_002, 1_000_003]
 
 
-def test_what_restore_refuses(folder: Path) -> None:
-    saved, directory = str(folder / "saved"), str(folder / "data")
+def test_what_restore_refuses(workdir: Path) -> None:
+    saved, directory = str(workdir / "saved"), str(workdir / "data")
     saved_file(Path(saved))
     peers = ",".join(f"{name}={address}" for name, address in PEERS.items())
     arguments = ("snapshot", "restore", saved, "-d", directory)
-    assert "does not name this member, 'x'" in complaint(USAGE, *arguments, "--name", "x", "--peers", peers)
-    twice = complaint(USAGE, *arguments, "--name", "a", "--peers", "a=ipc:///a,b=ipc:///a,c=ipc:///c")
+    assert "does not name this member, 'x'" in error_line(USAGE, *arguments, "--name", "x", "--peers", peers)
+    twice = error_line(USAGE, *arguments, "--name", "a", "--peers", "a=ipc:///a,b=ipc:///a,c=ipc:///c")
     assert "to more than one member" in twice
-    assert "--peers: 'a' is not NAME=ADDRESS" in complaint(USAGE, *arguments, "--name", "a", "--peers", "a")
+    assert "--peers: 'a' is not NAME=ADDRESS" in error_line(USAGE, *arguments, "--name", "a", "--peers", "a")
     for attempt in ("0", "100"):
-        said = complaint(USAGE, *arguments, "--name", "a", "--peers", peers, "--attempt", attempt)
+        said = error_line(USAGE, *arguments, "--name", "a", "--peers", peers, "--attempt", attempt)
         assert "--attempt must be between 1 and 99" in said
     assert not os.path.exists(directory)
     os.mkdir(directory)
     Path(directory, "precious").write_text("not yours")
-    said = complaint(USAGE, *arguments, "--name", "a", "--peers", peers)
+    said = error_line(USAGE, *arguments, "--name", "a", "--peers", peers)
     assert "is not empty: it contains 'precious'. Nothing was changed" in said
     assert os.listdir(directory) == ["precious"]
     os.unlink(f"{directory}/precious")
     assert not os.path.exists(saved + HISTORY_SUFFIX), "what was refused counts as an attempt"
     output(*arguments, "--name", "a", "--peers", peers)
-    said = complaint(USAGE, *arguments, "--name", "a", "--peers", peers)
+    said = error_line(USAGE, *arguments, "--name", "a", "--peers", peers)
     assert "already contains a member's data. Nothing was changed" in said
     assert [row["attempt"] for row in json.loads(Path(saved + HISTORY_SUFFIX).read_text())] == [1]
     other = parsed(
@@ -442,13 +442,13 @@ def test_what_restore_refuses(folder: Path) -> None:
     assert again["epoch"] > other["epoch"]
 
 
-def test_a_quorum_is_asked_unless_told_otherwise(folder: Path, start_node: StartNode) -> None:
-    group = Trio(folder, start_node, QUICK)
+def test_a_quorum_is_asked_unless_told_otherwise(workdir: Path, start_node: StartNode) -> None:
+    group = Trio(workdir, start_node, QUICK)
     group.start("a", "b")
     wait_for_leader(*group.at("a"))
     output("put", "k", "v", *group.at("a"))
     group.nodes["b"].end(9)
-    saved = str(folder / "saved")
+    saved = str(workdir / "saved")
     until(lambda: run("leader", *group.at("a")).returncode == NO_QUORUM, "it has noticed")
     code = run("snapshot", "save", saved, "--timeout", "0.2", *group.at("a")).returncode
     assert code == NO_QUORUM
@@ -457,9 +457,9 @@ def test_a_quorum_is_asked_unless_told_otherwise(folder: Path, start_node: Start
     assert parsed("snapshot", "inspect", saved)["keys"] == 1
 
 
-def test_a_large_state_passes_while_others_write(folder: Path) -> None:
+def test_a_large_state_passes_while_others_write(workdir: Path) -> None:
     """Many frames, values as large as they may be; and the file is of one moment."""
-    directory, saved = str(folder / "data"), str(folder / "saved")
+    directory, saved = str(workdir / "data"), str(workdir / "saved")
     options = coord.Options(max_value_bytes=900_000, max_transaction_bytes=1_000_000)
     over = threading.Event()
 

@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import NAMES, QUICK, Process, StartNode, Trio, alike, output, run
+from cli.harness import NAMES, QUICK, Process, StartNode, Trio, normalized, output, run
 from cli.terminal import COLOUR, CTRL_C, StartTerminal
 from support.pausing import stand_still
 
 
 @pytest.fixture(scope="module")
-def shared(shared_folder: Path, start_shared_node: StartNode) -> Trio:
+def shared(shared_workdir: Path, start_shared_node: StartNode) -> Trio:
     # Whether a member lives is known after a whole election timeout.
-    return Trio(shared_folder, start_shared_node, QUICK)
+    return Trio(shared_workdir, start_shared_node, QUICK)
 
 
 @pytest.fixture
@@ -66,14 +66,14 @@ def test_it_is_drawn_in_place_and_outlives_the_leader(trio: Trio, terminal: Star
     assert watch.shown.rindex("\x1b[?25h") > watch.shown.rindex("\x1b[?25l")
 
 
-def test_the_only_one_asked_may_go_and_come_back(folder: Path, terminal: StartTerminal) -> None:
-    at = ("-d", str(folder / "data"))
-    with coord.Node(data_dir=folder / "data", registry=None):
+def test_the_only_one_asked_may_go_and_come_back(workdir: Path, terminal: StartTerminal) -> None:
+    at = ("-d", str(workdir / "data"))
+    with coord.Node(data_dir=workdir / "data", registry=None):
         watch = terminal("status", "-w", "--interval", "0.1", *at)
         watch.wait_for(lambda lines: row_of(lines, "node")[2] == "1")
     # What was known last still stands there.
     watch.wait_for(lambda lines: "(retrying)" in str(lines) and row_of(lines, "node")[1] == "leader")
-    with coord.Node(data_dir=folder / "data", registry=None):
+    with coord.Node(data_dir=workdir / "data", registry=None):
         watch.wait_for(lambda lines: "(retrying)" not in str(lines) and row_of(lines, "node")[2] == "2")
 
 
@@ -103,10 +103,10 @@ def test_one_that_is_gone_does_not_hide_the_others(trio: Trio) -> None:
 
 
 @pytest.fixture(scope="module")
-def at(shared_folder: Path) -> Iterator[tuple[str, str]]:
+def at(shared_workdir: Path) -> Iterator[tuple[str, str]]:
     """The arguments that name a member of this process."""
-    with coord.Node(data_dir=shared_folder / "alone", registry=None):
-        yield "-d", str(shared_folder / "alone")
+    with coord.Node(data_dir=shared_workdir / "alone", registry=None):
+        yield "-d", str(shared_workdir / "alone")
 
 
 def test_without_a_terminal_each_table_is_printed(at: tuple[str, str]) -> None:
@@ -115,7 +115,7 @@ def test_without_a_terminal_each_table_is_printed(at: tuple[str, str]) -> None:
     assert watch.end(signal.SIGINT) == 0
     assert watch.errors == ""
     assert "\x1b" not in "".join(watch.lines)
-    assert watch.lines[3] == "" and alike("\n".join(watch.lines[:3])) == alike("\n".join(watch.lines[4:7]))
+    assert watch.lines[3] == "" and normalized("\n".join(watch.lines[:3])) == normalized("\n".join(watch.lines[4:7]))
 
 
 @pytest.mark.parametrize(
@@ -127,4 +127,4 @@ def test_colours_are_for_terminals_that_want_them(
     shown = terminal("status", *at, **more)
     assert shown.wait() == 0
     assert bool(COLOUR.search(shown.shown)) == coloured
-    assert alike("\n".join(line.rstrip() for line in shown.screen())) == alike(output("status", *at))
+    assert normalized("\n".join(line.rstrip() for line in shown.screen())) == normalized(output("status", *at))

@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 
 import coord
-from cli.harness import complaint, run
+from cli.harness import error_line, run
 from coord.member.inbox import Inbox
 from coord.storage import offline
 from support.waiting import until
@@ -43,16 +43,16 @@ def files_of(directory: Path) -> dict:
 
 
 @pytest.fixture
-def directory(folder: Path) -> Path:
-    with start(folder / "d") as node:
+def directory(workdir: Path) -> Path:
+    with start(workdir / "d") as node:
         node.config["k"] = "v"
-    return folder / "d"
+    return workdir / "d"
 
 
-def test_a_crashed_member_gives_the_same_answers_as_before_the_crash(folder: Path) -> None:
+def test_a_crashed_member_gives_the_same_answers_as_before_the_crash(workdir: Path) -> None:
     commands = [("get", "last"), ("get", "n", "--json"), ("ls",), ("ls", "--values"), ("once", "ls"), ("session", "ls")]
     commands += [(*command, "-o", "json") for command in commands] + [("members",)]
-    with start(folder / "d") as node:
+    with start(workdir / "d") as node:
         node.once("report", key="monday")(lambda: None)()
         node.config.put("n", {"bytes": b"\xff", "list": [1, None]})
         node.config.put("ephemeral", 1, ephemeral=True)
@@ -60,38 +60,38 @@ def test_a_crashed_member_gives_the_same_answers_as_before_the_crash(folder: Pat
         with node.lock("held") as hold:
             token = hold.token
             node.config["last"] = "acknowledged"
-            image = crash_image(folder / "d")
-            expected = [run(*command, "-d", str(folder / "d")).stdout for command in commands]
+            image = crash_image(workdir / "d")
+            expected = [run(*command, "-d", str(workdir / "d")).stdout for command in commands]
     assert expected[0] == "acknowledged\n"
     assert [stale(*command, "-d", image) for command in commands] == expected
     (lock,) = json.loads(stale("lock", "ls", "-d", image, "-o", "json"))
     assert (lock["name"], lock["holders"][0]["token"]) == ("held", token)
     assert 0 < json.loads(stale("get", "expiring", "-d", image, "-o", "json"))["expires"] <= 3600
     assert json.loads(stale("members", "-d", image, "-o", "json"))[0]["alive"] is False
-    assert stale("ls", "e", "-d", str(folder / "d")) == "expiring\n", "a clean stop deletes ephemeral keys"
+    assert stale("ls", "e", "-d", str(workdir / "d")) == "expiring\n", "a clean stop deletes ephemeral keys"
 
 
-def test_a_backup_of_a_crashed_single_member_has_the_last_write(folder: Path) -> None:
-    with start(folder / "d") as node:
+def test_a_backup_of_a_crashed_single_member_has_the_last_write(workdir: Path) -> None:
+    with start(workdir / "d") as node:
         revision = node.config.put("last", 1)
-        image = crash_image(folder / "d")
-    saved = run("snapshot", "save", str(folder / "backup"), "-d", image, "-o", "json")
+        image = crash_image(workdir / "d")
+    saved = run("snapshot", "save", str(workdir / "backup"), "-d", image, "-o", "json")
     assert json.loads(saved.stdout)["index"] >= revision
 
 
-def test_a_write_without_a_majority_is_left_out(folder: Path) -> None:
-    peers = {name: f"ipc://{folder}/{name}.sock" for name in "ab"}
+def test_a_write_without_a_majority_is_left_out(workdir: Path) -> None:
+    peers = {name: f"ipc://{workdir}/{name}.sock" for name in "ab"}
     with (
-        start(folder / "a", "a", bind=peers["a"], peers=peers) as a,
-        start(folder / "b", "b", bind=peers["b"], peers=peers) as b,
+        start(workdir / "a", "a", bind=peers["a"], peers=peers) as a,
+        start(workdir / "b", "b", bind=peers["b"], peers=peers) as b,
     ):
         a.config.put("k", "committed", timeout=60.0)
         b.config.put("other", 1, timeout=60.0)
         leader = a if a.cluster.leader() == "a" else b
         with mock.patch.object(Inbox, "receive"):  # both members drop all messages
             leader.config.put_async("k", "uncommitted")
-            until(lambda: any(b"uncommitted" in log.read_bytes() for log in folder.glob(f"{leader.name}/wal-*")))
-            image = crash_image(folder / leader.name)
+            until(lambda: any(b"uncommitted" in log.read_bytes() for log in workdir.glob(f"{leader.name}/wal-*")))
+            image = crash_image(workdir / leader.name)
     done = run("get", "k", "-d", image)
     assert done.stdout == "committed\n" and "ignored because they may be uncommitted" in done.stderr
 
@@ -114,21 +114,21 @@ def test_exit_codes_are_those_of_a_running_member(directory: Path) -> None:
     "command", ["get k --linearizable", "watch", "status", "leader", "put k w", "delete k", "register get k", "txn ls"]
 )
 def test_commands_that_need_a_running_member_still_fail(directory: Path, command: str) -> None:
-    assert "no node is listening" in complaint(1, *command.split(), "-d", str(directory))
+    assert "no node is listening" in error_line(1, *command.split(), "-d", str(directory))
 
 
-def test_a_directory_without_a_group_is_an_error(folder: Path) -> None:
-    peers = {name: f"ipc://{folder}/{name}.sock" for name in "abc"}
-    start(folder / "unfounded", bind=peers["a"], peers=peers).start().stop()
-    for path in (folder, folder / "absent", folder / "unfounded"):
-        assert "no node is listening" in complaint(1, "ls", "-d", str(path))
-    assert not (folder / "absent").exists()
+def test_a_directory_without_a_group_is_an_error(workdir: Path) -> None:
+    peers = {name: f"ipc://{workdir}/{name}.sock" for name in "abc"}
+    start(workdir / "unfounded", bind=peers["a"], peers=peers).start().stop()
+    for path in (workdir, workdir / "absent", workdir / "unfounded"):
+        assert "no node is listening" in error_line(1, "ls", "-d", str(path))
+    assert not (workdir / "absent").exists()
 
 
 def test_damaged_data_is_an_error(directory: Path) -> None:
     for segment in directory.glob("wal-*"):
         segment.write_bytes(b"garbage" * 100)
-    assert "is damaged" in complaint(1, "ls", "-d", str(directory))
+    assert "is damaged" in error_line(1, "ls", "-d", str(directory))
 
 
 def test_nothing_is_written(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:

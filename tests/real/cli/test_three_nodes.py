@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import NAMES, QUICK, Process, StartNode, Trio, complaint, output, parsed, run
+from cli.harness import NAMES, QUICK, Process, StartNode, Trio, error_line, output, parsed, run
 from support.pausing import stand_still
 from support.waiting import until
 
 
 @pytest.fixture(scope="module")
-def shared(shared_folder: Path, start_shared_node: StartNode) -> Trio:
-    return Trio(shared_folder, start_shared_node)
+def shared(shared_workdir: Path, start_shared_node: StartNode) -> Trio:
+    return Trio(shared_workdir, start_shared_node)
 
 
 @pytest.fixture
@@ -80,7 +80,7 @@ def test_leadership_is_handed_over(trio: Trio) -> None:
     leader = trio.leader()
     follower, _ = trio.without(leader)
     before = history(trio, leader)
-    text = complaint(4, "transfer", *trio.at(follower))
+    text = error_line(4, "transfer", *trio.at(follower))
     assert text == (
         f"coord: {follower!r} is not the leader, so it cannot transfer leadership. Run this command on {leader!r}."
     )
@@ -105,9 +105,9 @@ def test_leadership_is_handed_over(trio: Trio) -> None:
     assert trio.leader(*trio.without(follower)) != follower
 
 
-def test_without_a_quorum_and_back(folder: Path, start_node: StartNode) -> None:
+def test_without_a_quorum_and_back(workdir: Path, start_node: StartNode) -> None:
     # Who comes back waits for a whole election timeout.
-    trio = Trio(folder, start_node, QUICK)
+    trio = Trio(workdir, start_node, QUICK)
     trio.start(*NAMES)
     leader = trio.leader()
     output("put", "k", "kept", *trio.at(leader))
@@ -117,10 +117,10 @@ def test_without_a_quorum_and_back(folder: Path, start_node: StartNode) -> None:
         assert trio.nodes[name].end(signal.SIGKILL) == -signal.SIGKILL
     until(lambda: trio.status(survivor)["leader"] is None, "it knows that there is no leader")
 
-    assert "has no known leader" in complaint(3, "get", "k", "--linearizable", "--timeout", "0.2", *trio.at(survivor))
-    assert "the request had no effect" in complaint(3, "put", "k", "lost", "--timeout", "0.2", *trio.at(survivor))
-    assert "does not know of a leader" in complaint(3, "leader", *trio.at(survivor))
-    assert "It does not know of a leader" in complaint(4, "transfer", *trio.at(survivor))
+    assert "has no known leader" in error_line(3, "get", "k", "--linearizable", "--timeout", "0.2", *trio.at(survivor))
+    assert "the request had no effect" in error_line(3, "put", "k", "lost", "--timeout", "0.2", *trio.at(survivor))
+    assert "does not know of a leader" in error_line(3, "leader", *trio.at(survivor))
+    assert "It does not know of a leader" in error_line(4, "transfer", *trio.at(survivor))
     assert "quorum NO" in output("status", *trio.at(survivor))
     # Its own copy is there to read all the same.
     assert output("get", "k", *trio.at(survivor)) == "kept\n"
@@ -132,10 +132,10 @@ def test_without_a_quorum_and_back(folder: Path, start_node: StartNode) -> None:
     assert output("get", "k", "--linearizable", *trio.at(leader)) == "kept\n"
 
 
-def test_nodes_of_two_groups_are_not_compared(folder: Path) -> None:
+def test_nodes_of_two_groups_are_not_compared(workdir: Path) -> None:
     with (
-        coord.Node(data_dir=folder / "one", group="one", registry=None),
-        coord.Node(data_dir=folder / "two", group="two", registry=None),
+        coord.Node(data_dir=workdir / "one", group="one", registry=None),
+        coord.Node(data_dir=workdir / "two", group="two", registry=None),
     ):
-        both = ("-d", str(folder / "one"), "-d", str(folder / "two"))
-        assert complaint(2, "status", *both) == "coord: The nodes are in different groups: one, two"
+        both = ("-d", str(workdir / "one"), "-d", str(workdir / "two"))
+        assert error_line(2, "status", *both) == "coord: The nodes are in different groups: one, two"

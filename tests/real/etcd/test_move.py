@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 
 import coord
-from cli.harness import complaint, run, run_process
+from cli.harness import error_line, run, run_process
 from coord.cli import move_target
 from coord.control.client import ControlClient
 from coord.etcd import kv
@@ -342,6 +342,6 @@ def test_registers_stay_behind_only_if_that_is_said(old):
 
 
 def test_wrong_usage(old):
-    assert "--to" in complaint(2, "move", *old.at)
-    assert "Invalid etcd address" in complaint(2, "move", "--to", "nothing", *old.at)
+    assert "--to" in error_line(2, "move", *old.at)
+    assert "Invalid etcd address" in error_line(2, "move", "--to", "nothing", *old.at)
     assert old.is_open()

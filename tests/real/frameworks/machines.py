@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from frameworks.server import Server, environment
-from support.pages import blocks, read, typed
+from support.pages import blocks, read, run_shell
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT
 
@@ -49,9 +49,9 @@ class Machines:
         addresses = free_addresses()
         self._folder, self._running = folder, running
         self._ports = {port: next(addresses).rpartition(":")[2] for port in ("7400", "9464")}
-        typed(KEY, folder)
+        run_shell(KEY, folder)
         assert PAGE.count("$(tail -n 1 orders.key)") == 2
-        self._secret = typed("tail -n 1 orders.key", folder).strip()
+        self._secret = run_shell("tail -n 1 orders.key", folder).strip()
 
     def start(self, number: int, command: list[str], variables: dict[str, str]) -> Server:
         """Start a machine's server. A machine that has run before keeps its data."""

@@ -15,7 +15,7 @@ import pytest
 
 from frameworks.machines import MODULE, PAGE, SAVE, UNIT, Machines, unit_command, unit_setting, unit_variables
 from frameworks.server import Server
-from support.pages import blocks, typed
+from support.pages import blocks, run_shell
 from support.waiting import MAX_WAIT, until
 
 yaml = pytest.importorskip("yaml")
@@ -55,7 +55,7 @@ def test_three_hosts_with_systemd(machines: Machines, folder: Path) -> None:
             ready += b"READY=1" in systemd.recv(4096)
     assert unit_setting("StateDirectory") == "orders"
     save = SAVE.replace("sudo /opt/orders/.venv/bin/", "").replace("/var/lib/orders", str(folder / "1" / "state"))
-    assert "confirmed by a quorum" in typed(save, folder)
+    assert "confirmed by a quorum" in run_shell(save, folder)
     check_group(servers)
 
 

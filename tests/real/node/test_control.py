@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import complaint, output
-from cli.holding import Asker
+from cli.harness import error_line, output
+from cli.holding import HoldClient
 from coord.control import operations
 from coord.control.client import ControlClient
 from coord.control.errors import CommandError
@@ -120,11 +120,11 @@ def crowded() -> Iterator[None]:
 @pytest.mark.usefixtures("crowded")
 def test_an_application_with_many_connections_takes_commands(directory: str) -> None:
     data_dir = f"{directory}/data"
-    with coord.Node(data_dir=data_dir, registry=None) as node, Asker(address_in(data_dir)) as asker:
-        asker.hear("held")
-        asker.hear("lease")
+    with coord.Node(data_dir=data_dir, registry=None) as node, HoldClient(address_in(data_dir)) as asker:
+        asker.expect("held")
+        asker.expect("lease")
         send_frame(asker.socket, ["release"])
-        asker.hear("done")
+        asker.expect("done")
         node.config["k"] = 1
         with ControlClient(address_in(data_dir)) as client:
             watching = client.stream("watch", prefix="", from_revision=None, initial=True)
@@ -138,7 +138,7 @@ def test_a_member_whose_disk_failed_takes_no_commands(directory: str) -> None:
         loop = node._caller.running_loop()
         loop.post(lambda: loop.engine.fail(coord.StorageError("the disk failed")))
         until(lambda: not Path(data_dir, SOCKET).exists(), "the end of its socket")
-        assert "no node is listening" in complaint(1, "leader", "-d", data_dir)
+        assert "no node is listening" in error_line(1, "leader", "-d", data_dir)
 
 
 def test_stop_answers_or_closes_requests_in_flight(directory: str) -> None:
@@ -174,9 +174,9 @@ def test_the_lease_of_a_supervised_program_outlasts_a_stop(directory: str, delay
     """The program ignores the request to exit. `stop` does not wait for it, and its lock is not granted early."""
     data_dir, options = f"{directory}/data", coord.Options(**QUICK)
     node = coord.Node(data_dir=data_dir, options=options, registry=None).start()
-    with Asker(address_in(data_dir), lock_delay=delay) as asker:
-        asker.hear("held")
-        asker.hear("lease")
+    with HoldClient(address_in(data_dir), lock_delay=delay) as asker:
+        asker.expect("held")
+        asker.expect("lease")
         node.stop(timeout=0.1)
         until(lambda: coord_threads() == [], "the end of its threads")
         # The last notification reports the loss. A request to exit may precede it.

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from cli.harness import Process, output, parsed, run
-from cli.holding import Diary, Ear, is_gone
+from cli.holding import Journal, LeaseProxy, is_gone
 from coord.system.clock import clock
 from opening.harness import SMALL, ManyProcesses
 from support.waiting import MAX_WAIT, until
@@ -83,7 +83,7 @@ def test_a_forked_child_keeps_nothing_of_it(host: ManyProcesses) -> None:
 def test_what_a_program_holds_when_the_member_moves(host: ManyProcesses, directory: Path, number: int) -> None:
     """It is ended first, or has all the time it was told of: nobody else is granted the lock before."""
     host.start(2)
-    ear, diary = Ear(directory, str(host.data)), Diary(directory / "diary")
+    ear, diary = LeaseProxy(directory, str(host.data)), Journal(directory / "diary")
     holder = Process("lock", "run", "x", *ear.at, "--", *diary.command(0))
     try:
         pid = diary.wait_for("start").pid

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import coord
-from support.pages import blocks, read, shell_variables, typed
+from support.pages import blocks, read, run_shell, shell_variables
 from support.ports import free_port
 from support.waiting import until
 
@@ -56,8 +56,8 @@ class Worker:
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
 def test_the_documented_procedure_keeps_the_data(directory: Path) -> None:
     (code,), (add,), port = blocks(SECTION), blocks(SECTION, "sh"), free_port()
-    typed(blocks(PAGE, "sh")[0], directory)
-    secret = typed("tail -n 1 orders.key", directory).strip()
+    run_shell(blocks(PAGE, "sh")[0], directory)
+    secret = run_shell("tail -n 1 orders.key", directory).strip()
 
     def local(text: str) -> str:
         text = text.replace("10.0.0.", "127.0.0.").replace(":7400", f":{port}")
@@ -79,7 +79,7 @@ def test_the_documented_procedure_keeps_the_data(directory: Path) -> None:
         assert second.evaluate('here.config.get("kept", linearizable=True, timeout=60)') == "yes"
         assert b.evaluate("here.health().ready()")
 
-        typed(local(add), directory / "node")
+        run_shell(local(add), directory / "node")
         until(lambda: b.evaluate("sum(member.voter for member in here.cluster.members())") == "3", "three voters")
         for worker in first, second:
             worker.process.communicate(timeout=60)
@@ -95,7 +95,7 @@ class Machines:
         self.directory, self._running = directory, running
         self._peers = {name: f"tcp://127.0.0.1:{free_port()}" for name in ("node", "b", "c")}
         self._listed = {"peers": self._peers} if listing == "peers" else {"seeds": [*self._peers.values()], "expect": 2}
-        typed("coord keygen key", directory)
+        run_shell("coord keygen key", directory)
         with coord.open(data_dir=directory / "node", registry=None) as old:
             old.config["kept"] = "yes"
         self.others = [self.open(name) for name in "bc"]
@@ -110,7 +110,7 @@ class Machines:
     def doctor(self, name: str, *more: str) -> dict[str, Any]:
         """Return the finding about a second group; an empty one if there is none."""
         command = f"coord doctor --data-dir {name} --key key --seconds 0.1 -o json {' '.join(more)} || test $? = 1"
-        findings = json.loads(typed(command, self.directory))["findings"]
+        findings = json.loads(run_shell(command, self.directory))["findings"]
         return next((finding for finding in findings if finding["check"] == "group"), {})
 
 

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 import coord
-from cli.holding import Asker
+from cli.holding import HoldClient
 from coord.control.listener import address_in
 from coord.machine import command_checks, commands
 from coord.member.clients.dead_owners import CLIENTS, DeadOwners
@@ -100,9 +100,9 @@ def test_what_its_programs_rely_on_is_kept_until_their_lease_is_over(short_folde
     with ExitStack() as stack:
         neighbours = Neighbours(short_folder, stack, replace(OPTIONS, session_ttl=6.0))
         child = neighbours.start("Node", ttl=6.0)
-        program = stack.enter_context(Asker(address_in(str(short_folder / "a")), name="nightly", lock_delay=0))
-        program.hear("held")
-        program.hear("lease")
+        program = stack.enter_context(HoldClient(address_in(str(short_folder / "a")), name="nightly", lock_delay=0))
+        program.expect("held")
+        program.expect("lease")
         child.kill()
         child.communicate()
         program.end()

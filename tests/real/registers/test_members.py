@@ -11,7 +11,7 @@ from prometheus_client import CollectorRegistry
 
 import coord
 import coord.aio
-from cli.harness import complaint, output, parsed
+from cli.harness import error_line, output, parsed
 from coord.member.clients import register_calls
 from coord.paxos.operations import INCREMENT, SET
 from support.ports import free_addresses
@@ -82,16 +82,16 @@ def test_commands_backups_and_recovery(tmp_path):
     registry, at, file = CollectorRegistry(), ("-d", str(tmp_path / "d")), str(tmp_path / "saved")
     with coord.Node(data_dir=at[1], registry=registry) as node:
         assert output("register", "set", "n", "7", "--json", *at) == "1\n"
-        assert "version 1" in complaint(1, "register", "set", "n", "x", "--if-version", "0", *at)
+        assert "version 1" in error_line(1, "register", "set", "n", "x", "--if-version", "0", *at)
         assert parsed("register", "get", "n", *at) == {"name": "n", "value": 7, "version": 1}
         node.decide("job", "mine")
         assert (output("register", "ls", *at), output("register", "ls", "--decisions", *at)) == ("n\n", "job\n")
         node.decide("mistake", 1)
         assert parsed("register", "forget", "mistake", *at) == {"name": "mistake", "forgotten": True}
-        assert "Decision 'mistake' does not exist" in complaint(1, "register", "forget", "mistake", *at)
+        assert "Decision 'mistake' does not exist" in error_line(1, "register", "forget", "mistake", *at)
         assert registry.get_sample_value("coord_registers", {"group": "coord", "node": "node"}) == 2
-        assert "--without-registers" in complaint(1, "snapshot", "save", file, *at)
-    assert "--without-registers" in complaint(1, "snapshot", "save", file, *at)
+        assert "--without-registers" in error_line(1, "snapshot", "save", file, *at)
+    assert "--without-registers" in error_line(1, "snapshot", "save", file, *at)
     output("snapshot", "save", file, "--without-registers", *at)
     assert "registers and decisions are kept" in output("recover", "--force-new-cluster", "--yes-i-know", "coord", *at)
     with coord.Node(data_dir=at[1], registry=None) as node:

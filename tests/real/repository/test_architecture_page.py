@@ -50,9 +50,9 @@ def test_every_step_is_taken(called: set[CodeType]) -> None:
         for name, code in named.items():
             until(partial(called.__contains__, code), name)
 
-    with tempfile.TemporaryDirectory(prefix="coord") as folder:
+    with tempfile.TemporaryDirectory(prefix="coord") as workdir:
         # Profiling slows every call, so use timeouts that are long enough to keep the hold.
-        group = Group(folder, durable=True, election_timeout=(2.0, 3.0), session_ttl=10.0)
+        group = Group(workdir, durable=True, election_timeout=(2.0, 3.0), session_ttl=10.0)
         try:
             group.start()
             follower, other = group.followers()

@@ -54,11 +54,11 @@ def test_a_quick_run_of_coord_alone(tmp_path: Path) -> None:
     assert found["systems"]["coord"]["lane"] == "D"
     assert found["failures"] == []
     for workload in ("put-16", "paced"):
-        figures = found["workloads"][workload]["systems"]["coord"]
-        assert figures["calls"] > 0 and figures["value"] > 0
-        assert 0 < figures["seconds"]["p50"] <= figures["seconds"]["p99"] <= figures["seconds"]["max"]
+        measurements = found["workloads"][workload]["systems"]["coord"]
+        assert measurements["calls"] > 0 and measurements["value"] > 0
+        assert 0 < measurements["seconds"]["p50"] <= measurements["seconds"]["p99"] <= measurements["seconds"]["max"]
         # Every write was synced by somebody, and group commit is what makes it less than once for each.
-        assert 0 < figures["syncs"] <= 1.5
+        assert 0 < measurements["syncs"] <= 1.5
     assert found["floors"]["fdatasync of 512 bytes"]["p50"] > 0
     assert files[1].read_text().startswith("<svg")
     assert left_behind(tmp_path) == []

@@ -91,7 +91,7 @@ GENERATED = {"api", "api-asyncio"}
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
+def workdir() -> Iterator[Path]:
     """Yield a temporary directory whose path is short enough for Unix sockets."""
     with tempfile.TemporaryDirectory(prefix="coord") as path:
         yield Path(path)
@@ -105,10 +105,10 @@ def test_no_page_has_code_that_nobody_runs() -> None:
 
 
 @pytest.mark.parametrize("page", PRINTS)
-def test_it_runs(page: str, folder: Path) -> None:
+def test_it_runs(page: str, workdir: Path) -> None:
     # Pydantic is optional, so its recipe has a separate test.
     code = [block for block in blocks(read(page)) if "from pydantic" not in block]
-    assert output("\n".join(code), folder) == PRINTS[page]
+    assert output("\n".join(code), workdir) == PRINTS[page]
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -127,10 +127,10 @@ AWAIT_CHECKPOINT = """
 """
 
 
-def test_the_code_for_shards(folder: Path) -> None:
+def test_the_code_for_shards(workdir: Path) -> None:
     first, tenants, checkpoint = blocks(read("shards"))
     polling = "import threading\npolled = threading.Event()\n" + first.replace("print(", "polled.set(), (") + POLL_ONCE
-    printed = output(polling + tenants + checkpoint + AWAIT_CHECKPOINT, folder)
+    printed = output(polling + tenants + checkpoint + AWAIT_CHECKPOINT, workdir)
     assert printed == "True\n{'tenants/acme': 'node'}\nTrue\nTrue\n"
 
 
@@ -151,32 +151,32 @@ asyncio.run(serve())
 """
 
 
-def test_the_code_for_asyncio(folder: Path) -> None:
+def test_the_code_for_asyncio(workdir: Path) -> None:
     plain, lifespan, shards = blocks(read("asyncio"))
-    assert output(shards, folder) == "{0: 'node'}\n1\n"
-    assert output(plain, folder) == "postgres://10.0.0.5/orders\nTrue\nscheduler leader\nput db/url\n"
-    assert output(SERVE.format(code=lifespan.replace("/var/lib/app/coord", str(folder / "d"))), folder) == "1\n2\n"
+    assert output(shards, workdir) == "{0: 'node'}\n1\n"
+    assert output(plain, workdir) == "postgres://10.0.0.5/orders\nTrue\nscheduler leader\nput db/url\n"
+    assert output(SERVE.format(code=lifespan.replace("/var/lib/app/coord", str(workdir / "d"))), workdir) == "1\n2\n"
 
 
 # ---------------------------------------------------------------------------------------------------------------------
 # processes.md
 
 
-def test_the_node_of_three_and_the_client_are_accepted(folder: Path) -> None:
+def test_the_node_of_three_and_the_client_are_accepted(workdir: Path) -> None:
     """The constructors validate the settings. Nothing is started, because the ports and paths are only examples."""
     _, _, node, client = blocks(read("processes"))
     made = client.replace("coord.connect(", "coord.Client(")
-    assert output(f"import coord\n{node}{made}print(node, client)", folder) == (
+    assert output(f"import coord\n{node}{made}print(node, client)", workdir) == (
         "coord.Node('a', group='orders') coord.Client('worker-17', group='orders')\n"
     )
 
 
-def test_the_pool_and_the_arguments_for_three_hosts(folder: Path) -> None:
+def test_the_pool_and_the_arguments_for_three_hosts(workdir: Path) -> None:
     pool, three, _, _ = blocks(read("processes"))
-    assert output(pool, folder) == "leader ['client', 'client', 'client', 'client', 'client', 'client'] 6\n"
+    assert output(pool, workdir) == "leader ['client', 'client', 'client', 'client', 'client', 'client'] 6\n"
     # The addresses are only examples, so check that a node accepts the arguments without starting it.
     made = three.replace("coord.open(", "coord.Node(")
-    assert output(f"import coord\nkeys = coord.Keys('11' * 32)\n{made}print(handle)", folder).startswith("coord.Node(")
+    assert output(f"import coord\nkeys = coord.Keys('11' * 32)\n{made}print(handle)", workdir).startswith("coord.Node(")
 
 
 def test_the_figures_of_processes_are_the_real_ones() -> None:
@@ -208,31 +208,31 @@ OWN = "cleaned/{os.getpid()}"
 
 
 @pytest.fixture
-def examples(folder: Path) -> list[str]:
-    """Return the code blocks of integrations.md, and save the first, which the others import, in `folder`.
+def examples(workdir: Path) -> list[str]:
+    """Return the code blocks of integrations.md, and save the first, which the others import, in `workdir`.
 
     hosts/test_example_apps.py tests the blocks that quote an example."""
     found = [block for block in blocks(read("integrations")) if not block.startswith("# examples/")]
-    (folder / "coordination.py").write_text(found[0].replace("/var/lib/app/coord", str(folder / "data")))
+    (workdir / "coordination.py").write_text(found[0].replace("/var/lib/app/coord", str(workdir / "data")))
     return found
 
 
-def test_the_module_of_a_server_that_forks(folder: Path, examples: list[str]) -> None:
-    (folder / "main.py").write_text(FORKING)
-    assert run("main.py", folder=folder) == "[0, 0, 0] 3\n"
-    assert not [name for name in os.listdir(folder / "data") if "attach" in name]
+def test_the_module_of_a_server_that_forks(workdir: Path, examples: list[str]) -> None:
+    (workdir / "main.py").write_text(FORKING)
+    assert run("main.py", folder=workdir) == "[0, 0, 0] 3\n"
+    assert not [name for name in os.listdir(workdir / "data") if "attach" in name]
 
 
-def test_a_job_is_done_once_by_many_schedulers(folder: Path, examples: list[str]) -> None:
+def test_a_job_is_done_once_by_many_schedulers(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("apscheduler")
     code = examples[2].replace("%Y-%m-%d", "%H:%M:%S").replace("minutes=1", "seconds=0.2")
     code = code.replace('here.config["reports/last"] = key', 'print("sent", key, flush=True)')
     assert "seconds=0.2" in code and "print" in code and "%S" in code
-    (folder / "jobs.py").write_text(f"import threading\n{code}\nthreading.Event().wait()\n")
-    printed = folder / "printed"
+    (workdir / "jobs.py").write_text(f"import threading\n{code}\nthreading.Event().wait()\n")
+    printed = workdir / "printed"
     with printed.open("w") as stream:
         schedulers = [
-            subprocess.Popen([sys.executable, "jobs.py"], cwd=folder, env=environment(), stdout=stream)
+            subprocess.Popen([sys.executable, "jobs.py"], cwd=workdir, env=environment(), stdout=stream)
             for _ in range(3)
         ]
         try:
@@ -245,14 +245,14 @@ def test_a_job_is_done_once_by_many_schedulers(folder: Path, examples: list[str]
     assert len(set(lines)) == len(lines), lines
 
 
-def test_a_job_runs_in_one_of_many_schedulers(folder: Path, examples: list[str]) -> None:
+def test_a_job_runs_in_one_of_many_schedulers(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("apscheduler")
     code = examples[3].replace('"cleaned"', f'f"{OWN}"').replace("seconds=0.2", "seconds=0.1")
     assert OWN in code
-    (folder / "jobs.py").write_text(f"import os, threading\n{code}\nthreading.Event().wait()\n")
-    schedulers = [subprocess.Popen([sys.executable, "jobs.py"], cwd=folder, env=environment()) for _ in range(3)]
+    (workdir / "jobs.py").write_text(f"import os, threading\n{code}\nthreading.Event().wait()\n")
+    schedulers = [subprocess.Popen([sys.executable, "jobs.py"], cwd=workdir, env=environment()) for _ in range(3)]
     try:
-        with coord.open(data_dir=folder / "data", registry=None) as here:
+        with coord.open(data_dir=workdir / "data", registry=None) as here:
             jobs = here.config
             until(lambda: any(times >= 5 for times in jobs.values("cleaned/")), "somebody does it")
             ((first, _),) = jobs.items("cleaned/")
@@ -299,30 +299,30 @@ with coord.testing.Group(virtual=True) as group:
 """
 
 
-def test_unavailable_becomes_http_503(folder: Path, examples: list[str]) -> None:
+def test_unavailable_becomes_http_503(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("flask")
     assert issubclass(coord.Unavailable, OSError) and issubclass(coord.OutcomeUnknown, OSError)
-    (folder / "web.py").write_text(examples[4])
-    (folder / "main.py").write_text(WITHOUT_QUORUM)
-    assert run("main.py", folder=folder) == "200 {'flags/beta': True}\n503 5\n"
+    (workdir / "web.py").write_text(examples[4])
+    (workdir / "main.py").write_text(WITHOUT_QUORUM)
+    assert run("main.py", folder=workdir) == "200 {'flags/beta': True}\n503 5\n"
 
 
-def test_the_fixture_for_many_processes(folder: Path, examples: list[str]) -> None:
+def test_the_fixture_for_many_processes(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("xdist")
     assert len(examples) == 6
     made = examples[5].replace(
         "def make_database():\n", "def make_database():\n    print('', file=open('made', 'a'))\n"
     )
     assert made != examples[5]
-    (folder / "conftest.py").write_text(made)
+    (workdir / "conftest.py").write_text(made)
     tests = [
         f"def test_{number}(database):\n    assert database == 'postgres://localhost/test'\n" for number in range(8)
     ]
-    (folder / "test_it.py").write_text("\n".join(tests))
+    (workdir / "test_it.py").write_text("\n".join(tests))
     # Other plugins would only take their time to start, in each of three processes.
     arguments = ("-m", "pytest", "-p", "xdist.plugin", "-n", "2", "-p", "no:cacheprovider")
-    assert "8 passed" in run(*arguments, folder=folder, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
-    assert (folder / "made").read_text() == "\n"
+    assert "8 passed" in run(*arguments, folder=workdir, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    assert (workdir / "made").read_text() == "\n"
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -330,10 +330,10 @@ def test_the_fixture_for_many_processes(folder: Path, examples: list[str]) -> No
 
 
 def test_keys_are_made_and_used_as_written(
-    folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    workdir: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Nothing is started: the addresses and the directory are the reader's."""
-    monkeypatch.chdir(folder)
+    monkeypatch.chdir(workdir)
     text = read("security")
     assert "coord keygen orders.key" in text
     public = {}
@@ -347,7 +347,7 @@ def test_keys_are_made_and_used_as_written(
     assert repr(found["node"]) == "coord.Node('a', group='coord')"
     (listed,) = blocks(text, "text")
     lines = [re.sub(r"\S+…", public[re.split(r"[\s-]+", line)[1]], line) for line in listed.splitlines()[1:]]
-    (folder / "allowed").write_text("\n".join(lines))
+    (workdir / "allowed").write_text("\n".join(lines))
     exec(compile(each, "docs/operations/security.md", "exec"), found)
     keys = found["keys"]
     assert isinstance(keys, coord.Keys)
@@ -471,24 +471,24 @@ def test_the_commands_to_type_exist_and_take_these_arguments(page: str) -> None:
                 build_parser().parse_args(words)
 
 
-def test_the_file_with_settings_of_a_member_is_one(folder: Path) -> None:
+def test_the_file_with_settings_of_a_member_is_one(workdir: Path) -> None:
     pytest.importorskip("tomllib")  # Python 3.10 has none
     (text,) = blocks(read("cli"), "toml")
-    (folder / "member.toml").write_text(text)
+    (workdir / "member.toml").write_text(text)
     parser = argparse.ArgumentParser()
     add_arguments(parser)
-    found = settings_of(parser.parse_args(["--config", str(folder / "member.toml"), "--group", "flag"]), {})
+    found = settings_of(parser.parse_args(["--config", str(workdir / "member.toml"), "--group", "flag"]), {})
     assert (found.name, found.group, found.options.election_timeout) == ("a", "flag", (1.0, 2.0))
 
 
-def test_every_file_of_a_data_directory_is_explained(folder: Path) -> None:
+def test_every_file_of_a_data_directory_is_explained(workdir: Path) -> None:
     section = read("recovery").partition("## Contents of a data directory")[2]
     told = {name.rstrip("…") for row in re.findall(r"^\| (`.+?) \|", section, re.MULTILINE) for name in row.split("`")}
-    with coord.open(data_dir=folder / "d", registry=None, options=coord.Options(snapshot_entries=1)) as here:
+    with coord.open(data_dir=workdir / "d", registry=None, options=coord.Options(snapshot_entries=1)) as here:
         for number in range(5):
             here.config["k"] = number
-        until(lambda: any("snapshot-" in name for name in os.listdir(folder / "d")), "a snapshot is made")
-        found = [name.removesuffix(".lock") for name in os.listdir(folder / "d")]
+        until(lambda: any("snapshot-" in name for name in os.listdir(workdir / "d")), "a snapshot is made")
+        found = [name.removesuffix(".lock") for name in os.listdir(workdir / "d")]
     names = {re.sub(r"^(wal-|snapshot-|alive-).*", r"\1", name) for name in found}
     assert {"identity", "attach.sock", "snapshot-"} <= names <= told
 
@@ -519,6 +519,6 @@ def test_what_helps_performance_is_there() -> None:
 
 
 def test_the_comparison_has_no_figures_of_its_own() -> None:
-    figures = re.findall(r"\b\d[\d.,]*(?:x| ms| s)\b", re.sub(r"https://\S+", "", read("comparison")))
-    assert len(figures) == 5
-    assert [figure for figure in figures if figure not in read("performance")] == []
+    measurements = re.findall(r"\b\d[\d.,]*(?:x| ms| s)\b", re.sub(r"https://\S+", "", read("comparison")))
+    assert len(measurements) == 5
+    assert [figure for figure in measurements if figure not in read("performance")] == []

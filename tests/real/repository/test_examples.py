@@ -11,12 +11,12 @@ import pytest
 
 import coord
 from support.checkout import ROOT
-from support.pages import complaints
+from support.pages import without_load_warnings
 from support.waiting import LONG_WAIT
 
 EXAMPLES = ROOT / "examples"
 #: What each must have come to say, in this order.
-SAYS = {
+EXPECTED = {
     "test_with_coord": ["4 passed"],
     "config_map": ["db/url is postgres://10.0.0.5/orders", "'max': 10}", "jobs/done is 3", "refused:", "new-checkout"],
     "three_members": ["leads; a wrote through it", "is killed", "with two of three members", "'still here'"],
@@ -95,10 +95,10 @@ SAYS = {
 
 
 def test_every_example_is_looked_at() -> None:
-    assert {path.stem for path in EXAMPLES.glob("*.py")} == SAYS.keys()
+    assert {path.stem for path in EXAMPLES.glob("*.py")} == EXPECTED.keys()
 
 
-@pytest.mark.parametrize("name", SAYS)
+@pytest.mark.parametrize("name", EXPECTED)
 def test_an_example(name: str, tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(Path(coord.__file__).parent.parent), "PYTHONWARNINGS": "error"}
     done = subprocess.run(
@@ -110,9 +110,11 @@ def test_an_example(name: str, tmp_path: Path) -> None:
         timeout=LONG_WAIT,
         check=False,
     )
-    assert done.returncode == 0 and not complaints(done.stderr), f"{name} ended with {done.returncode}:\n{done.stderr}"
+    assert done.returncode == 0 and not without_load_warnings(done.stderr), (
+        f"{name} ended with {done.returncode}:\n{done.stderr}"
+    )
     position = 0
-    for text in SAYS[name]:
+    for text in EXPECTED[name]:
         position = done.stdout.find(text, position)
         assert position >= 0, f"{text!r} is missing, or too early, in: {done.stdout}"
     assert list(tmp_path.iterdir()) == []

@@ -15,15 +15,15 @@ from support.checkout import search_path
 
 
 def run(
-    script: str, *arguments: object, flags: tuple[str, ...] = (), path: str | None = None, folder: Path | None = None
+    script: str, *arguments: object, flags: tuple[str, ...] = (), path: str | None = None, workdir: Path | None = None
 ) -> str:
-    """Run a script in a process of its own, and in `folder`; returns what it printed, its last error included."""
+    """Run a script in a process of its own, and in `workdir`; returns what it printed, its last error included."""
     done = subprocess.run(
         [sys.executable, *flags, "-c", script, *map(str, arguments)],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         env={**os.environ, "PYTHONPATH": path or search_path()},
-        cwd=folder,
+        cwd=workdir,
         text=True,
         check=False,
     )
@@ -68,9 +68,9 @@ def test_a_time_zone_is_loaded_only_for_a_schedule_that_needs_it() -> None:
     assert run(NO_ZONES).split() == ["False", "True"]
 
 
-def installed(folder: Path) -> Path:
+def installed(workdir: Path) -> Path:
     """A copy of the package that a test may change."""
-    return Path(shutil.copytree(Path(coord.__file__).parent, folder / "site" / "coord"))
+    return Path(shutil.copytree(Path(coord.__file__).parent, workdir / "site" / "coord"))
 
 
 UNREADABLE = """
@@ -94,7 +94,7 @@ except coord.ConfigurationError as error:
 def test_a_daemon_works_after_it_loses_access_to_the_package(tmp_path: Path) -> None:
     """Dropping privileges has the same effect on imports as removing the files, and needs no root."""
     site = installed(tmp_path).parent
-    warning, result, error = run(UNREADABLE, site, path=str(site), folder=tmp_path).splitlines()
+    warning, result, error = run(UNREADABLE, site, path=str(site), workdir=tmp_path).splitlines()
     assert warning.startswith("WARNING") and "without metrics" in warning
     assert result == "done 1"
     assert "Import coord.metrics.http" in error
@@ -117,7 +117,7 @@ def test_the_etcd_backend_is_not_loaded_from_another_release(tmp_path: Path) -> 
     pytest.importorskip("urllib3")
     package = installed(tmp_path)
     for release, message in (("99.0.dev1", "release 99.0.dev1 is installed now"), ("", "can no longer read")):
-        last_line = run(REPLACED, package, release, path=str(package.parent), folder=tmp_path).splitlines()[-1]
+        last_line = run(REPLACED, package, release, path=str(package.parent), workdir=tmp_path).splitlines()[-1]
         assert last_line.startswith("ImportError") and message in last_line
 
 

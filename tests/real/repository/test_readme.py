@@ -12,7 +12,7 @@ import pytest
 
 import coord
 from coord.cli.commands import build_parser
-from support.pages import PAGES, ROOT, blocks, complaints, read, shell_variables
+from support.pages import PAGES, ROOT, blocks, read, shell_variables, without_load_warnings
 from support.waiting import until
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
@@ -65,7 +65,9 @@ def test_the_first_code_in_two_terminals(tmp_path: Path) -> None:
         assert len(set(together)) == len(together)
         for log in logs:
             # The interpreter writes its prompts to stderr.
-            assert not complaints(re.sub(r"(?:>>>|\.\.\.) ", "", log.with_suffix(".err").read_text())).strip()
+            assert not without_load_warnings(
+                re.sub(r"(?:>>>|\.\.\.) ", "", log.with_suffix(".err").read_text())
+            ).strip()
         assert not leads(logs[1])
         first.kill()
         until(lambda: leads(logs[1]), "the second process leads")
@@ -86,9 +88,9 @@ def test_every_page_has_a_line_in_the_table() -> None:
 
 def test_the_figures_are_those_of_the_page_that_has_them_all() -> None:
     section = README.partition("## Performance")[2].partition("\n## ")[0]
-    figures = re.findall(r"\b\d[\d.,]*(?:/s| ms| s)", section)
-    assert len(figures) == 8
-    assert [figure for figure in figures if figure not in read("performance")] == []
+    measurements = re.findall(r"\b\d[\d.,]*(?:/s| ms| s)", section)
+    assert len(measurements) == 8
+    assert [figure for figure in measurements if figure not in read("performance")] == []
 
 
 def test_the_limits_are_the_defaults() -> None:

@@ -14,7 +14,7 @@ HOOKS = "from support.retries import pytest_configure, pytest_runtest_makereport
 TEST = """
 from pathlib import Path
 
-from {judge} import never
+from {checker} import never
 
 def test_it():
     tries = Path(__file__).with_suffix(".tries")
@@ -61,9 +61,9 @@ class Suite:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
 
-    def fails(self, name: str, times: int, judge: str = "noise") -> None:
+    def fails(self, name: str, times: int, checker: str = "noise") -> None:
         """A test that does, so often."""
-        self.write(name, TEST.format(failures=times, judge=judge))
+        self.write(name, TEST.format(failures=times, checker=checker))
 
     def run(self, *arguments: str) -> tuple[int, dict[str, int], str]:
         """Its exit code, how often each test was tried, by its file, and what it said."""
@@ -101,7 +101,7 @@ def test_one_that_fails_again_fails(suite: Suite) -> None:
 def test_a_finding_and_a_pure_test_get_none(suite: Suite) -> None:
     """Then the run has failed, so nothing else that failed is tried again either."""
     suite.fails("real/test_flaky.py", times=1)
-    suite.fails("real/test_finding.py", times=1, judge="support.safety")
+    suite.fails("real/test_finding.py", times=1, checker="support.safety")
     suite.fails("pure/test_pure.py", times=1)
     for other in ("real/test_finding.py", "pure/test_pure.py"):
         code, tries, said = suite.run("tests/real/test_flaky.py", f"tests/{other}")

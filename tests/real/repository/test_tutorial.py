@@ -28,7 +28,7 @@ class Reader:
     """Somebody with a terminal, who types what the page says."""
 
     def __init__(self, home: Path) -> None:
-        self.folder = home / "coord-tutorial"
+        self.workdir = home / "coord-tutorial"
         (home / ".venv" / "bin").mkdir(parents=True)
         (home / ".venv" / "bin" / "activate").touch()
         self._shell = subprocess.Popen(
@@ -58,7 +58,7 @@ class Reader:
         """The words of each line of a file, once there are as many lines."""
 
         def look() -> list[list[str]]:
-            path = self.folder / name
+            path = self.workdir / name
             return [line.split() for line in path.read_text().splitlines()] if path.exists() else []
 
         until(lambda: len(look()) >= lines, f"{lines} lines in {name}")
@@ -91,11 +91,11 @@ def test_a_reader_who_follows_it_gets_there(reader: Reader) -> None:
     page = PAGE
     for written, free in zip(WRITTEN, free_addresses(), strict=False):
         page = page.replace(written, free)
-    install, folder, *commands = blocks(page, "sh")
+    install, workdir, *commands = blocks(page, "sh")
     assert install.endswith(".venv/bin/pip install .\n")
-    reader.types(folder)
+    reader.types(workdir)
     for code in blocks(page):
-        (reader.folder / code.split()[1]).write_text(code)
+        (reader.workdir / code.split()[1]).write_text(code)
     start, look, list_runs, kill, look_again, end, start_machines, power_off, power_on, end_machines = commands
 
     reader.types(start)

@@ -19,7 +19,9 @@ from sqlalchemy import orm
 
 import coord
 import coord.aio
-from cli.harness import complaint, output, parsed
+from cli.harness import error_line
+from cli.harness import output
+from cli.harness import parsed
 from coord.testing.participants import HookedParticipant
 from coord.transactions.participants.adapt import adapt
 from support.waiting import MAX_WAIT, until
@@ -56,7 +58,7 @@ def test_a_client_waits_for_a_held_key(database, tmp_path, key, mode):
         with here.lock("job") as hold:
             id = leave_in_doubt(here, database, key, hold)
         assert here.lock("job").describe().transactions == (id,)
-        refusal = complaint(5, "lock", "run", "job", "--timeout", "0", "-d", str(tmp_path / "d"), "--", "true")
+        refusal = error_line(5, "lock", "run", "job", "--timeout", "0", "-d", str(tmp_path / "d"), "--", "true")
         assert f"blocked until transaction {id} is finished" in refusal
         with pytest.raises(coord.Unavailable, match=id):
             here.config.put(key, 1, timeout=2.0)
@@ -87,8 +89,8 @@ def test_what_an_operator_sees_and_does(database, tmp_path):
         assert [(one["id"], one["state"]) for one in parsed("txn", "ls", *at)] == [(id, "intent")]
         assert "one@" in output("txn", "ls", *at)
         assert "keys: a\\x1bkey" in output("txn", "show", id, *at)
-        assert "not a valid transaction ID" in complaint(2, "txn", "show", "7", *at)
-        assert "waits for one@" in complaint(1, "txn", "resolve", id, *at)
+        assert "not a valid transaction ID" in error_line(2, "txn", "show", "7", *at)
+        assert "waits for one@" in error_line(1, "txn", "resolve", id, *at)
         assert output("txn", "resolve", id, "--outcome", "committed", *at) == f"{id}: committed\n"
         assert here.config["a\x1bkey"] == "decided"
         assert output("txn", "show", id, *at) == f"{id}: committed\n"

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import complaint, output, parsed
+from cli.harness import error_line, output, parsed
 from cli.harness import run as command
 from cli.test_snapshot import saved_file
 from commits.databases import Database
@@ -125,7 +125,7 @@ def test_an_operator_settles_a_branch_that_was_decided_after_the_backup(director
         worker.transactions.register("one", connect=database.connect)
         [found] = until(lambda: parsed("txn", "ls", *group.at), "the report")
         assert (found["id"], found["state"]) == (tx.id, "in doubt")
-        assert "pass --outcome" in complaint(1, "txn", "resolve", tx.id, *group.at)
+        assert "pass --outcome" in error_line(1, "txn", "resolve", tx.id, *group.at)
         assert worker.transactions.resolve(tx.id).state == "in doubt"
         with pytest.raises(coord.Conflict):
             worker.transactions.resolve(tx.id, outcome=outcome, finished=["misspelled"])
@@ -153,7 +153,7 @@ def test_an_intent_in_the_backup_is_not_aborted_for_lack_of_a_row(directory, dat
             assert node.transactions.resolve(id).state == "intent"
             assert run(database.open(), "SELECT id FROM coord_decisions") == ["identity"]
             assert [one["id"] for one in parsed("txn", "ls", *group.at)] == [id]
-            assert "restored from a backup" in complaint(1, "txn", "resolve", id, *group.at)
+            assert "restored from a backup" in error_line(1, "txn", "resolve", id, *group.at)
             output("txn", "resolve", id, "--outcome", "committed", *group.at)
         assert until(lambda: node.config.get(key), "the key") == "decided"
 

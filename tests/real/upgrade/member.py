@@ -1,6 +1,6 @@
 """A member in a process of its own, of the present release or the next (`upgrade.release`): which, its path says.
 
-As `processes.member`, and it tells which versions are spoken.
+As `processes.member`, and it tells which versions are advertised.
 """
 
 from __future__ import annotations
@@ -40,16 +40,16 @@ class Served(member.Served):
 
     def _versions(self, core: Any) -> dict[str, Any]:
         _, committed = core.history.at(core.commit)
-        spoken = {name: record.protocol for name, record in committed.members.items()}
-        return {"own": version.NEWEST, "in_force": committed.protocol, "spoken": spoken}
+        advertised = {name: record.protocol for name, record in committed.members.items()}
+        return {"own": version.NEWEST, "cluster": committed.protocol, "advertised": advertised}
 
     def put_reversed(self, key: str, value: str) -> list[Any]:
         """Use what the next release has, once it may be used, to set `key` to `value`; the reply."""
-        if not version.active("put_reversed", self.versions()["in_force"]):
+        if not version.active("put_reversed", self.versions()["cluster"]):
             raise coord.ConfigurationError("not before all members know it")
         return list(self._node._caller.propose(_maker(), (key, encode_value(value)[::-1]), 30.0))
 
-    def slip(self, key: str, value: str) -> list[Any]:
+    def put_reversed_unchecked(self, key: str, value: str) -> list[Any]:
         """Use it at once, as a release with a bug might."""
         return list(self._node._caller.propose(_maker(), (key, encode_value(value)[::-1]), 30.0))
 

@@ -76,13 +76,13 @@ def until(what: str, condition: Callable[[], bool], group: Group) -> None:
         time.sleep(0.02)
 
 
-def spoken(group: Group, name: str, version: int) -> Callable[[], bool]:
+def advertises(group: Group, name: str, version: int) -> Callable[[], bool]:
     """Whether the group has written down that this member speaks up to `version`."""
-    return lambda: bool(group.leader().call("versions")["spoken"][name] == version)
+    return lambda: bool(group.leader().call("versions")["advertised"][name] == version)
 
 
-def in_force(group: Group) -> set[int]:
-    return {member.call("versions")["in_force"] for member in group.alive}
+def cluster_versions(group: Group) -> set[int]:
+    return {member.call("versions")["cluster"] for member in group.alive}
 
 
 def check_end(group: Group, history: History) -> None:
@@ -100,19 +100,19 @@ def test_a_rolling_upgrade_under_load(group: Group, next_release: Path) -> None:
     with Workload(group, history, 1) as load:
         load.wait(WRITES)
         for name in order:
-            assert in_force(group) == {NEWEST}
+            assert cluster_versions(group) == {NEWEST}
             install(group[name], next_release)
             # Serving at every step, whatever stands in the middle of the upgrade.
             load.wait(history.acknowledged + WRITES)
-            until(f"{name} is known to speak {NEXT}", spoken(group, name, NEXT), group)
+            until(f"{name} is known to speak {NEXT}", advertises(group, name, NEXT), group)
             if name != last:
                 load.wait(history.acknowledged + WRITES)
-                assert in_force(group) == {NEWEST}, "in force before all members speak it"
+                assert cluster_versions(group) == {NEWEST}, "in force before all members speak it"
                 for member in group.alive:
                     if member.call("versions")["own"] == NEXT:
                         with pytest.raises(coord.ConfigurationError, match="not before"):
                             member.call("put_reversed", key="new/early", value="x")
-        until("the version rises", lambda: in_force(group) == {NEXT}, group)
+        until("the version rises", lambda: cluster_versions(group) == {NEXT}, group)
         for member in group.alive:
             assert member.call("put_reversed", key=f"new/{member.name}", value=f"by {member.name}")[0] == 0
         load.wait(history.acknowledged + WRITES)
@@ -127,21 +127,21 @@ def test_it_can_be_undone_until_the_last_member(group: Group, next_release: Path
     with Workload(group, history, 2) as load:
         for name in "ab":
             install(group[name], next_release)
-            until(f"{name} is known to speak {NEXT}", spoken(group, name, NEXT), group)
+            until(f"{name} is known to speak {NEXT}", advertises(group, name, NEXT), group)
         install(group["a"], None)
-        until("a is known to speak less", spoken(group, "a", NEWEST), group)
+        until("a is known to speak less", advertises(group, "a", NEWEST), group)
         load.wait(history.acknowledged + WRITES)
         install(group["c"], next_release)
-        until("c is known to speak more", spoken(group, "c", NEXT), group)
+        until("c is known to speak more", advertises(group, "c", NEXT), group)
         load.wait(history.acknowledged + WRITES)
-        assert in_force(group) == {NEWEST}, "in force, though one member went back"
+        assert cluster_versions(group) == {NEWEST}, "in force, though one member went back"
         install(group["b"], None)
         install(group["c"], None)
         for name in "bc":
-            until(f"{name} is known to speak less", spoken(group, name, NEWEST), group)
+            until(f"{name} is known to speak less", advertises(group, name, NEWEST), group)
         load.wait(history.acknowledged + WRITES)
     load.check()
-    assert in_force(group) == {NEWEST}
+    assert cluster_versions(group) == {NEWEST}
     check_end(group, history)
 
 
@@ -150,24 +150,24 @@ def test_a_command_that_comes_too_early_is_none_to_all_members_alike(group: Grou
     install(group["a"], next_release)
     install(group["b"], next_release)
     for name in "ab":
-        until(f"{name} is known to speak {NEXT}", spoken(group, name, NEXT), group)
-    status, reason = group["a"].call("slip", key="new/slip", value="x")
+        until(f"{name} is known to speak {NEXT}", advertises(group, name, NEXT), group)
+    status, reason = group["a"].call("put_reversed_unchecked", key="new/early", value="x")
     assert (status, reason) == (BAD_COMMAND, f"no operation has the number {OPERATION}")
     check_states(group.settled())
-    assert [member.call("entry", key="new/slip") for member in group.alive] == [None, None, None]
+    assert [member.call("entry", key="new/early") for member in group.alive] == [None, None, None]
     install(group["c"], next_release)
-    until("the version rises", lambda: in_force(group) == {NEXT}, group)
-    assert group["a"].call("slip", key="new/slip", value="x")[0] == OK
+    until("the version rises", lambda: cluster_versions(group) == {NEXT}, group)
+    assert group["a"].call("put_reversed_unchecked", key="new/early", value="x")[0] == OK
     group["b"].kill()
     group["b"].start()
-    assert group["b"].call("slip", key="new/slip", value="y")[0] == OK, "a start forgot the version"
+    assert group["b"].call("put_reversed_unchecked", key="new/early", value="y")[0] == OK, "a start forgot the version"
     check_states(group.settled())
 
 
 def upgrade(group: Group, next_release: Path) -> None:
     for member in group.alive:
         install(member, next_release)
-    until("the version rises", lambda: in_force(group) == {NEXT}, group)
+    until("the version rises", lambda: cluster_versions(group) == {NEXT}, group)
 
 
 def test_after_it_the_older_release_is_refused_by_name(group: Group, next_release: Path) -> None:
@@ -182,7 +182,7 @@ def test_after_it_the_older_release_is_refused_by_name(group: Group, next_releas
     use(group["a"], next_release)
     group["a"].start()
     group["a"].call("put", key="k", value=2)
-    assert in_force(group) == {NEXT}
+    assert cluster_versions(group) == {NEXT}
     check_states(group.settled())
 
 
@@ -205,4 +205,4 @@ def test_one_that_has_not_heard_of_it_is_told_by_the_others(group: Group, next_r
         group["c"].call("put", key="k", value=1, timeout=6.0)
     assert group["c"].call("status")["leader"] is None
     group["a"].call("put", key="k", value=2)
-    assert {group[name].call("versions")["in_force"] for name in "ab"} == {NEXT}
+    assert {group[name].call("versions")["cluster"] for name in "ab"} == {NEXT}

@@ -27,15 +27,9 @@ from coord.etcd.gateway import Gateway, Json
 from coord.etcd.layout import Layout, from_etcd, record_of, session_of
 from coord.etcd.lock_state import EXCLUSIVE, TAKEN, ClaimKey, LockClaim, LockState
 from coord.machine.cluster_clock import NANOSECONDS
-from coord.machine.lock_table import Delay
-from coord.machine.lock_table import HoldRecord
-from coord.machine.lock_table import Waiting
-from coord.machine.records import DELETE
-from coord.machine.records import KeyChange
-from coord.machine.records import KeyRecord
-from coord.machine.records import PUT
-from coord.remote.subscriptions import KeyMirror
-from coord.remote.subscriptions import WatchSink
+from coord.machine.lock_table import Delay, HoldRecord, Waiting
+from coord.machine.records import DELETE, PUT, KeyChange, KeyRecord
+from coord.remote.subscriptions import KeyMirror, WatchSink
 from coord.system.threads import copy_error
 from coord.wire.owner_names import shown
 

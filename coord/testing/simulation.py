@@ -250,7 +250,7 @@ class Simulation:
     def _arrived(self, target: str, source: str, frame: bytes) -> None:
         process = self.live_process(target)
         if self.trace is not None:
-            self._trace_frame(target, source, frame, nobody=process is None)
+            self._trace_frame(target, source, frame, no_process=process is None)
         if process is not None:
             process.receive(source, frame)
             delay = self.hardware.iteration_delay
@@ -372,14 +372,14 @@ class Simulation:
     def trace_command(self, process: SimProcess, command: Command) -> None:
         self.trace_event(process.name, f"   {describe_command(command)}")
 
-    def _trace_frame(self, target: str, source: str, frame: bytes, *, nobody: bool) -> None:
+    def _trace_frame(self, target: str, source: str, frame: bytes, *, no_process: bool) -> None:
         """Trace a frame as its recipient would decode it. If decoding fails, trace its size and the error."""
         reader = Identity(self.members[target], _header_number(frame, -16), _header_number(frame, -40))
         try:
             description = describe_message(decode(frame, reader).message)
         except BadFrame as error:
             description = f"{len(frame)} bytes ({error})"
-        self.trace_event(target, f"<- {source} {description}{' (no process)' if nobody else ''}")
+        self.trace_event(target, f"<- {source} {description}{' (no process)' if no_process else ''}")
 
 
 def _header_number(frame: bytes, place: int) -> int:

@@ -21,13 +21,7 @@ from coord.node import Node
 from coord.options import Options
 from coord.runtime.member import MemberBackend
 from coord.runtime.member_config import MemberConfig
-from coord.system.threads import Dispatcher
-from coord.system.threads import LoopFuture
-from coord.system.threads import Task
-from coord.system.threads import Waitable
-from coord.system.threads import Waiter
-from coord.system.threads import attempt
-from coord.system.threads import copy_error
+from coord.system.threads import Dispatcher, LoopFuture, Task, Waitable, Waiter, attempt, copy_error
 from coord.testing.hardware import Hardware
 from coord.testing.network import NetworkConditions, between
 from coord.testing.process import SimProcess, Watcher

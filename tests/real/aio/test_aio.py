@@ -51,12 +51,13 @@ def lose_session(etcd):
     return support.lose_session if etcd is None else revoke_lease
 
 
-def test_many_concurrent_writes(one) -> None:
+@pytest.mark.parametrize("count", [200, pytest.param(2000, marks=pytest.mark.slow)])
+def test_many_concurrent_writes(one, count: int) -> None:
     async def main() -> None:
         async with one() as node:
             config = node.config
-            results = await asyncio.gather(*(config.put(f"many/{number}", number) for number in range(2000)))
-            assert len(set(results)) == 2000
+            results = await asyncio.gather(*(config.put(f"many/{number}", number) for number in range(count)))
+            assert len(set(results)) == count
 
     run(main())
 

@@ -8,6 +8,9 @@ Markers:
 - `needs("feature")`: where the page lists the feature as unsupported, the test must raise `coord.Unsupported`.
 - `only_on(*names)`, `not_on(*names)`: for a difference that the page states. See `EntryPoint.matches` for the names.
 
+A test with the argument `size` scales its load with `size(count)`. That returns `count` on `single`, and a tenth on the
+other entry points. `connect` and `etcd` also have a slow case with the full load.
+
 On `fork`, a test runs in a child that is forked after its fixtures were created. A test with the fixture `fork` starts
 in the parent instead, and continues in the child when it calls `fork()`.
 """
@@ -67,13 +70,24 @@ def pytest_generate_tests(metafunc):
     default = {entry.name for entry in entries}
     if not metafunc.definition.get_closest_marker("smoke"):
         default = {next((name for name in names if name in default), None) for names in _KINDS}
-    metafunc.parametrize(
-        "entry",
-        [
-            pytest.param(entry, id=f"on={entry.name}", marks=() if entry.name in default else pytest.mark.slow)
-            for entry in entries
-        ],
-    )
+    cases = [(entry, f"on={entry.name}", () if entry.name in default else pytest.mark.slow) for entry in entries]
+    if "size" not in metafunc.fixturenames:
+        metafunc.parametrize("entry", [pytest.param(entry, id=label, marks=marks) for entry, label, marks in cases])
+        return
+    sized = []
+    for entry, label, marks in cases:
+        sized.append(pytest.param(entry, _full if entry.name == "single" else _tenth, id=label, marks=marks))
+        if entry.name in ("connect", "etcd"):
+            sized.append(pytest.param(entry, _full, id=f"{label}-full", marks=pytest.mark.slow))
+    metafunc.parametrize(("entry", "size"), sized)
+
+
+def _full(count):
+    return count
+
+
+def _tenth(count):
+    return count // 10
 
 
 def pytest_collection_modifyitems(items):

@@ -41,10 +41,6 @@ class EntryPoint:
         """Whether a member of a larger group starts and stops with the coordinator."""
         return self.backend in ("node", "process", "open", "helper", "fork")
 
-    def size(self, full: int) -> int:
-        """Return the size of a load: `full` on one entry point of each engine, and a tenth on the others."""
-        return full if self.name in ("single", "connect", "etcd") else full // 10
-
     def matches(self, *names: str) -> bool:
         """Whether one of `names` is this entry point or its backend. "aio" matches all that use asyncio."""
         return self.name in names or self.backend in names or (self.is_aio and "aio" in names)

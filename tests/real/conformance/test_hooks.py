@@ -91,8 +91,8 @@ def test_hooks_are_called_in_order_once_for_each_term(here, fork, name):
     assert calls.empty() and election.failures == 0
 
 
-def test_a_candidate_campaigns_again_after_each_loss(here, name, lose_session, entry):
-    election, losses = here.election(name, lock_delay=0), entry.size(20)
+def test_a_candidate_campaigns_again_after_each_loss(here, name, lose_session, size):
+    election, losses = here.election(name, lock_delay=0), size(20)
     terms = Terms(election)
     election.volunteer()
     for number in range(losses):

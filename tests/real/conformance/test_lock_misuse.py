@@ -188,7 +188,7 @@ def test_a_released_hold_cannot_be_used(here, name):
         assert successor.held() and here.lock(name).locked()
 
 
-def test_one_of_two_concurrent_releases_succeeds(here, name, entry):
+def test_one_of_two_concurrent_releases_succeeds(here, name, size):
     start = threading.Barrier(2, timeout=MAX_WAIT)
 
     def release(hold):
@@ -199,7 +199,7 @@ def test_one_of_two_concurrent_releases_succeeds(here, name, entry):
             return "not held"
         return "released"
 
-    for _ in range(entry.size(20)):
+    for _ in range(size(20)):
         assert sorted(in_threads(*[partial(release, take(here, name))] * 2)) == ["not held", "released"]
 
 

@@ -142,12 +142,12 @@ def test_a_block_may_end_on_another_thread(here, name):
     assert idle(here, name) and blocks.of_handle(lock) == []
 
 
-def test_many_threads_are_never_inside_together(here, name, entry):
+def test_many_threads_are_never_inside_together(here, name, size):
     inside, tokens = threading.Lock(), []
 
     def work():
         lock = here.lock(name)
-        for _ in range(entry.size(25)):
+        for _ in range(size(25)):
             with lock as hold:
                 assert inside.acquire(blocking=False), "two holders"
                 tokens.append(hold.token)
@@ -156,7 +156,7 @@ def test_many_threads_are_never_inside_together(here, name, entry):
                 assert valid
 
     in_threads(*[work] * 6)
-    assert len(tokens) == 6 * entry.size(25)
+    assert len(tokens) == 6 * size(25)
     assert tokens == sorted(set(tokens))
     assert idle(here, name)
 

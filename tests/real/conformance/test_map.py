@@ -204,8 +204,8 @@ def test_setdefault_and_pop(cfg):
         cfg.popitem()
 
 
-def test_pop_gives_each_value_to_one_caller(entry, cfg):
-    taken, count = [], entry.size(50)
+def test_pop_gives_each_value_to_one_caller(size, cfg):
+    taken, count = [], size(50)
 
     def work():
         while True:
@@ -224,8 +224,8 @@ def test_pop_gives_each_value_to_one_caller(entry, cfg):
     assert sorted(taken) == list(range(count))
 
 
-def test_update_loses_nothing(entry, cfg):
-    count = entry.size(25)
+def test_update_loses_nothing(size, cfg):
+    count = size(25)
 
     def work():
         for _ in range(count):
@@ -369,8 +369,8 @@ def test_the_age_of_plain_reads_is_bounded(cfg):
 
 
 @pytest.mark.not_on("aio")
-def test_futures(entry, cfg):
-    count = entry.size(3 * WINDOW)
+def test_futures(entry, cfg, size):
+    count = size(3 * WINDOW)
     puts = [cfg.put_async("k", number) for number in range(count)]
     revisions = [future.result(MAX_WAIT) for future in puts]
     assert revisions == sorted(set(revisions)), "in the order of the calls"
@@ -425,8 +425,8 @@ def test_a_callback_may_wait_for_anything(entry, cfg):
     assert is_newest(entry, cfg, results[0])
 
 
-def test_many_threads_share_one_map(entry, cfg):
-    failed, count = [], entry.size(50)
+def test_many_threads_share_one_map(size, cfg):
+    failed, count = [], size(50)
 
     def work(name):
         try:

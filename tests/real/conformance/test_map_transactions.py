@@ -115,7 +115,7 @@ def test_an_empty_transaction_changes_nothing(entry, cfg):
     assert is_newest(entry, cfg, before)
 
 
-def test_readers_never_see_half_a_transaction(entry, cfg):
+def test_readers_never_see_half_a_transaction(size, cfg):
     keys = [f"k{number}" for number in range(40)]
     stop = threading.Event()
     torn = []
@@ -130,7 +130,7 @@ def test_readers_never_see_half_a_transaction(entry, cfg):
 
     reader = threading.Thread(target=read)
     reader.start()
-    for number in range(entry.size(40)):
+    for number in range(size(40)):
         with cfg.transaction() as t:
             for key in keys:
                 t.put(key, number)

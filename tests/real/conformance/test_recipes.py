@@ -111,9 +111,9 @@ def test_a_forked_child_joins_under_its_own_name(here, fork):
     assert party.members(linearizable=True) == {parent: "value"}
 
 
-def test_a_coordinator_is_listed_until_its_last_handle_has_left(here, other, entry):
+def test_a_coordinator_is_listed_until_its_last_handle_has_left(here, other, size):
     def come_and_go(party):
-        for _ in range(entry.size(10)):
+        for _ in range(size(10)):
             with party:
                 assert here.name in party.members()
 
@@ -169,10 +169,10 @@ def test_a_waiter_passes_a_barrier_that_is_created_again_immediately(here, other
     assert not here.barrier("go").wait(timeout=0.01)
 
 
-def test_a_double_barrier_begins_and_ends_each_round_together(here, other, fork, entry):
+def test_a_double_barrier_begins_and_ends_each_round_together(here, other, fork, size):
     barriers = [coordinator.double_barrier("round", 4) for coordinator in (here, other) * 2]
     fork()
-    log, rounds = [], range(2 + entry.size(3))
+    log, rounds = [], range(2 + size(3))
 
     def work(barrier):
         for number in rounds:
@@ -225,8 +225,8 @@ def test_a_counter_has_augmented_assignments(here):
     assert isinstance(counter, coord.Counter) and counter.value == 4
 
 
-def test_concurrent_additions_are_all_counted(here, other, entry):
-    each = entry.size(15)
+def test_concurrent_additions_are_all_counted(here, other, size):
+    each = size(15)
 
     def work(coordinator):
         counter = coordinator.counter("n")

@@ -151,10 +151,10 @@ def test_a_revision_that_is_no_longer_kept_raises_compacted(entry, deployment, c
 
 
 @pytest.fixture
-def backlog(entry, monkeypatch):
+def backlog(size, monkeypatch):
     """The number of events that a watch keeps for its reader."""
-    monkeypatch.setattr("coord.engine.watches.BACKLOG", entry.size(BACKLOG))
-    return entry.size(BACKLOG)
+    monkeypatch.setattr("coord.engine.watches.BACKLOG", size(BACKLOG))
+    return size(BACKLOG)
 
 
 def test_a_reader_that_falls_behind_gets_compacted(cfg, backlog):
@@ -277,8 +277,8 @@ def test_a_watch_closed_by_its_callback_calls_it_no_more(cfg):
     assert seen == ["k0"]
 
 
-def test_a_slow_callback_costs_no_memory(entry, here):
-    cfg, gate, seen, count = here.config, threading.Event(), [], entry.size(500)
+def test_a_slow_callback_costs_no_memory(entry, here, size):
+    cfg, gate, seen, count = here.config, threading.Event(), [], size(500)
 
     def callback(event):
         seen.append(event.value)
@@ -340,9 +340,9 @@ def test_a_callback_that_falls_behind_is_logged(cfg, backlog, caplog):
         until(lambda: "events behind" in caplog.text, "the log record")
 
 
-def test_many_watches(entry, here, cfg):
+def test_many_watches(size, here, cfg):
     before = open_watches(here)
-    watches = [cfg.watch(f"k{number}/") for number in range(entry.size(200))]
+    watches = [cfg.watch(f"k{number}/") for number in range(size(200))]
     for number in range(len(watches)):
         cfg[f"k{number}/x"] = number
     assert [next(watch).value for watch in watches] == list(range(len(watches)))

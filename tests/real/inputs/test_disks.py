@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -140,8 +141,7 @@ def test_two_with_one_name(nodes: Nodes) -> None:
         member.config.put("k", 1, timeout=MAX_WAIT)
     address = next(free_addresses())
     second = nodes.make("c", bind=address, data_dir=nodes.directory / "second").start()
-    with pytest.raises(coord.IdentityError, match=r"refused by its group: . knows 'c' as .* stop this process"):
-        second.config.put("k", "second", timeout=MAX_WAIT / 4)
+    assert re.search(r"refused by its group: . knows 'c' as .* stop this process", refused(second))
     # The original member is not refused.
     assert members[2]._caller.running_loop().engine.refusals.reason == ""
     for member in members:

@@ -160,7 +160,7 @@ class ClientHealth(Health):
         return f"{leader} leads" if leader else "this client knows of no leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
-        report: dict[str, Any] = json.loads(self._view().ask("report", timeout=_PATIENCE).value)
+        report: dict[str, Any] = json.loads(self._view().query("report", timeout=_PATIENCE).value)
         return report
 
 
@@ -174,7 +174,7 @@ class ElasticHostHealth(ClientHealth):
         try:
             self._started()
             view = self._view()
-            if view.local_member() == self._member() and (reason := view.ask("readiness", timeout=_PATIENCE).value):
+            if view.local_member() == self._member() and (reason := view.query("readiness", timeout=_PATIENCE).value):
                 return str(reason)
         except CoordError as error:
             return str(error)

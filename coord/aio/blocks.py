@@ -21,7 +21,7 @@ from coord.system.event_loops import Interruption, running_event_loop
 _DELEGATING = ("__aenter__", "__aexit__", "enter_async_context")
 
 
-class Block:
+class AsyncLockBlock:
     """An open `async with` block of a lock. The task that entered the block is cancelled if the lock is lost."""
 
     def __init__(self, handle: object, coordinator: Caller, hold: Hold, caller: FrameType) -> None:
@@ -60,10 +60,10 @@ class Block:
         return frame is not None
 
 
-class OpenBlocks(list[Block]):
+class OpenBlocks(list[AsyncLockBlock]):
     """The open blocks of one lock, on all handles of a coordinator, oldest first."""
 
-    def enclosing(self) -> list[Block]:
+    def enclosing(self) -> list[AsyncLockBlock]:
         """Return the blocks that enclose the current code and still hold the lock."""
         return [block for block in self[:] if not end_of(block.hold) and block.encloses_caller()]
 
@@ -77,7 +77,7 @@ def of_lock(caller: Caller, name: str) -> OpenBlocks:
     return _open.setdefault((caller, name), OpenBlocks())
 
 
-def ending(blocks: list[Block], caller: FrameType) -> Block | None:
+def ending(blocks: list[AsyncLockBlock], caller: FrameType) -> AsyncLockBlock | None:
     """Return the block that ends when the frame `caller` awaits `__aexit__`, or None if the match is ambiguous."""
     candidates = [block for block in blocks if block.is_left_by(caller)] or blocks
     if len(candidates) == 1:

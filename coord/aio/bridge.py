@@ -50,7 +50,7 @@ class Bridge:
     @property
     def is_deferred(self) -> bool:
         """Whether the next call may block to start the coordinator, as happens with `lazy=True` or after a fork."""
-        return self.caller.waits or self.caller.pid != os.getpid()
+        return self.caller.start_pending or self.caller.pid != os.getpid()
 
     async def running_loop(self) -> Loop:
         """Return the coordinator's background loop like `Caller.running_loop`, without blocking the event loop."""
@@ -72,7 +72,7 @@ class Bridge:
         if loop is not None and loop is not self._loop:
             self._loop = loop
             loop.at_end.append(partial(_release_threads, weakref.ref(self)))
-        if not self.caller.waits and (loop is None or not loop.running):
+        if not self.caller.start_pending and (loop is None or not loop.running):
             self.release_threads()
 
     def release_threads(self) -> None:
@@ -97,12 +97,12 @@ class Bridge:
 
     async def request(self, function: Callable[..., T], timeout: float | None, pool: str = _CALLS) -> T:
         """Run `function(timeout=timeout)` on a pool thread. Waiting for a free thread counts towards the timeout."""
-        seconds, began = self.caller.default_timeout if timeout is None else timeout, clock()
+        seconds, started_at = self.caller.default_timeout if timeout is None else timeout, clock()
         if not isinstance(seconds, int | float) or not 0 <= seconds < float("inf"):
             return await self.call(function, timeout=timeout)
 
         def run() -> T:
-            queued = clock() - began
+            queued = clock() - started_at
             return function(timeout=timeout if queued < _QUEUED_SECONDS else max(0.0, seconds - queued))
 
         work = self.submit(run, pool)
@@ -162,7 +162,7 @@ class Bridge:
             cancellation.cancel()
             if undo is not None:
                 work.add_done_callback(lambda work: work.exception() or undo())
-                await wound_up(work)
+                await wait_for_withdrawal(work)
             raise
 
     async def run(self, steps: Steps) -> None:
@@ -171,7 +171,7 @@ class Bridge:
         try:
             step = next(steps)
             while True:
-                step = steps.send(await (self.call(step) if callable(step) else step.told.wait(step.seconds)))
+                step = steps.send(await (self.call(step) if callable(step) else step.waiter.wait(step.seconds)))
         except StopIteration:
             return
         finally:
@@ -200,7 +200,7 @@ def spawn(function: Callable[[], T], execute: Callable[[Callable[[], None]], Non
     return work
 
 
-async def wound_up(work: Future[Any]) -> None:
+async def wait_for_withdrawal(work: Future[Any]) -> None:
     """Give a cancelled call a moment to withdraw its attempt, because the task may use the same handle again."""
     waiter = TaskWaiter()
     work.add_done_callback(waiter.done)

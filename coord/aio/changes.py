@@ -8,7 +8,7 @@ from coord.machine.values import Value
 from coord.transactions.three_phase import ThreePhaseTransaction
 
 
-class Changes:
+class ConfigChanges:
     """Forwards changes to the synchronous transaction, which buffers them until the commit."""
 
     def __init__(self, sync: Transaction | ThreePhaseTransaction) -> None:

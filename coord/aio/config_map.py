@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import Any
 
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
-from coord.aio.changes import Changes
+from coord.aio.changes import ConfigChanges
 from coord.aio.watch import Watch
 from coord.api import config_map as maps
 from coord.api.watching import open_watch
@@ -207,9 +207,9 @@ class ConfigMap:
         if view is self._current_view and max_age is None and min_revision is None:
             if linearizable:
                 loop.check()
-                began = loop.clock()
+                started_at = loop.clock()
                 await bridge.run(steps.confirm_reads(bridge.caller, loop, timeout, TaskWaiter))
-                member_of(loop).freshness.confirm(began)
+                member_of(loop).freshness.confirm(started_at)
             return read(timeout=timeout)
         result = await bridge.request(
             partial(read, linearizable=linearizable, max_age=max_age, min_revision=min_revision), timeout
@@ -224,7 +224,7 @@ class ConfigMap:
         return maps.prepare_put(self._bridge.caller, key, value, ephemeral, ttl)
 
 
-class Transaction(Changes):
+class Transaction(ConfigChanges):
     """The async version of `coord.Transaction`. An `async with` block commits on exit, unless it raises an
     exception."""
 

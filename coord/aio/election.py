@@ -14,9 +14,9 @@ from inspect import isawaitable
 from types import TracebackType
 from typing import Any, TypeVar
 
-from coord.aio.bridge import Bridge, HasBridge, bridge_of, spawn, wound_up
+from coord.aio.bridge import Bridge, HasBridge, bridge_of, spawn, wait_for_withdrawal
 from coord.aio.callbacks import block_on
-from coord.aio.subscription import Feed, Subscription
+from coord.aio.subscription import AsyncFeed, Subscription
 from coord.api import election as elections
 from coord.api import leadership as leaderships
 from coord.api.callables import Decorated
@@ -147,11 +147,11 @@ class Observation(Subscription):
         #: by process id, because a forked child does not have the parent's thread.
         self._next: dict[int, Future[Leader | bool | None]] = {}
         if callback is None:
-            super().__init__(Feed(bridge, election.observe))
+            super().__init__(AsyncFeed(bridge, election.observe))
             weakref.finalize(self, self._feed.close).atexit = False
         else:
             queued = bridge.callbacks.queued(callback, "observe(callback=...)", conflate=True)
-            super().__init__(Feed(bridge, partial(election.observe, queued), queued.close))
+            super().__init__(AsyncFeed(bridge, partial(election.observe, queued), queued.close))
             self._feed.start()
 
     def __aiter__(self) -> Observation:
@@ -189,7 +189,7 @@ class Lead:
             self._left.set()
             campaign.cancel()
             if not isinstance(error, GeneratorExit):  # a coroutine that is being garbage-collected cannot await
-                await wound_up(self._served)
+                await wait_for_withdrawal(self._served)
             raise
         leadership: Leadership | Exception = elected.answer
         if isinstance(leadership, Exception):

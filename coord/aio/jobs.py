@@ -26,15 +26,16 @@ if TYPE_CHECKING:
     import asyncio
 
     from coord.api.hold import Hold
-    from coord.api.job_run import Run
+    from coord.api.job_run import JobInvocation
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-#: A placeholder thread id for `Run.move_to`. It lets `stop` wait for the run on any thread, even the event loop's.
+#: A placeholder thread id for `JobInvocation.move_to`. It lets `stop` wait for the run on any thread, even the event
+#: loop's.
 _NO_THREAD = 0
 #: The runs whose function is executing, and the task of each.
-_executing: dict[Run, weakref.ref[asyncio.Task[Any]]] = {}
+_executing: dict[JobInvocation, weakref.ref[asyncio.Task[Any]]] = {}
 
 
 class AsyncJob(Protocol[T_co]):
@@ -106,7 +107,7 @@ async def _run(
     return await execute(bridge, job, run, partial(function.call_async, arguments, keywords, key=run.key))
 
 
-async def execute(bridge: Bridge, job: JobSettings, run: Run, call: Callable[..., Awaitable[Any]]) -> JobRun:
+async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Callable[..., Awaitable[Any]]) -> JobRun:
     """Acquire the job's lock, and await `call(hold=...)` unless the job's records forbid the run."""
     task = weakref.ref(this_task())
     run.check_not_inside(task, job.timeout)
@@ -136,7 +137,7 @@ async def _current_key(bridge: Bridge, fn: Callable[[], Any]) -> Any:
     return check_result(await key if isawaitable(key) else key, "once(key=...)")
 
 
-async def _await_function(run: Run, hold: Hold, call: Callable[..., Awaitable[Any]]) -> Any:
+async def _await_function(run: JobInvocation, hold: Hold, call: Callable[..., Awaitable[Any]]) -> Any:
     """Await the job's function. If the hold is lost, cancel the function and raise LockLost."""
     interruption = Interruption(hold.lost)
     _executing[run] = weakref.ref(this_task())
@@ -152,7 +153,7 @@ async def _await_function(run: Run, hold: Hold, call: Callable[..., Awaitable[An
     return result
 
 
-async def _finish(run: Run, error: BaseException | None) -> None:
+async def _finish(run: JobInvocation, error: BaseException | None) -> None:
     """Await `run.finish`, which continues even if the task is cancelled or the event loop ends.
 
     It runs on a dedicated thread, because it retries as long as the hold lasts and would delay other calls in a pool.

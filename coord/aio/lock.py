@@ -91,7 +91,7 @@ class Lock:
         hold = await _acquire(self._bridge, self.sync, True, self.timeout, user, True)
         if hold is None:
             raise timed_out(self.sync)
-        self._blocks.append(blocks.Block(self, self._bridge.caller, hold, sys._getframe(1)))
+        self._blocks.append(blocks.AsyncLockBlock(self, self._bridge.caller, hold, sys._getframe(1)))
         return hold
 
     async def __aexit__(
@@ -158,7 +158,9 @@ async def _acquire(
         raise
 
 
-async def _leave(bridge: Bridge, siblings: blocks.OpenBlocks, block: blocks.Block, error: BaseException | None) -> None:
+async def _leave(
+    bridge: Bridge, siblings: blocks.OpenBlocks, block: blocks.AsyncLockBlock, error: BaseException | None
+) -> None:
     """Release the block's lock. Raises LockLost if the lock was lost, unless the block raised its own exception."""
     siblings.remove(block)
     interrupted = block.end(error)
@@ -186,7 +188,7 @@ def locked(
                     return None
                 raise timed_out(lock, function.label)
             siblings = blocks.of_lock(bridge.caller, lock.name)
-            block = blocks.Block(lock, bridge.caller, hold, sys._getframe())
+            block = blocks.AsyncLockBlock(lock, bridge.caller, hold, sys._getframe())
             siblings.append(block)
             try:
                 result = await function.call_async(arguments, keywords, hold=hold)

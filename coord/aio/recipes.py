@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from coord.aio.bridge import Bridge
-from coord.aio.subscription import Feed, Subscription
+from coord.aio.subscription import AsyncFeed, Subscription
 from coord.api.recipes import barrier, counter, party
 from coord.errors import CoordError, OutcomeUnknown
 
@@ -45,7 +45,7 @@ class Party:
     def watch(self, callback: Callable[[dict[str, Any]], object]) -> Subscription:
         """Call `callback(members)` now and after each change. Changes during a call are reported together."""
         queued = self._bridge.callbacks.queued(callback, "watch", conflate=True)
-        feed = Feed(self._bridge, partial(self.sync.watch, queued), queued.close)
+        feed = AsyncFeed(self._bridge, partial(self.sync.watch, queued), queued.close)
         feed.start()
         return Subscription(feed)
 

@@ -77,12 +77,12 @@ def schedule(
 
         async def run(*arguments: Any, due: datetime | None = None, **keywords: Any) -> JobRun:
             declared.check_call(arguments, keywords, due)
-            at, steps = await bridge.call(declared.run_by_hand, due)
+            at, steps = await bridge.call(declared.prepare_manual_run, due)
             invoke = partial(function.call_async, arguments, keywords, due=declared.timetable.moment(at))
             job = declared.job
             done = await bridge.query(steps.is_done)
             report = job.report(steps) if done else await execute(bridge, job, steps, invoke)
-            return await bridge.call(declared.report_by_hand, at, report)
+            return await bridge.call(declared.report_manual_run, at, report)
 
         async def call(*arguments: Any, **keywords: Any) -> Any:
             return (await run(*arguments, **keywords)).result

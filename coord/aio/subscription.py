@@ -25,7 +25,7 @@ C = TypeVar("C", bound=Closable)
 SubscriptionT = TypeVar("SubscriptionT", bound="Subscription")
 
 
-class Feed(Generic[C]):
+class AsyncFeed(Generic[C]):
     """Opens and closes a synchronous watch or observation. Opening may block, and `close` may be called before it."""
 
     def __init__(self, bridge: Bridge, open: Callable[[], C], on_close: Callable[[], None] | None = None) -> None:
@@ -84,7 +84,7 @@ class Subscription:
     subscription cannot be opened. Exiting the `async with` block closes the subscription.
     """
 
-    def __init__(self, feed: Feed[Any]) -> None:
+    def __init__(self, feed: AsyncFeed[Any]) -> None:
         self._feed = feed
 
     @property

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Generic, Literal, TypeVar
 
 from coord.aio.bridge import Bridge
-from coord.aio.changes import Changes
+from coord.aio.changes import ConfigChanges
 from coord.aio.resources import RecoveryConnections, check_out, wait_on
 from coord.errors import ConfigurationError, HeuristicMixed, OutcomeUnknown
 from coord.machine.values import Value
@@ -32,7 +32,7 @@ Self = TypeVar("Self")
 _log = Log("coord.transactions")
 
 
-class _OnThread(Changes, Generic[Sync]):
+class _OnThread(ConfigChanges, Generic[Sync]):
     def __init__(self, bridge: Bridge, sync: Sync) -> None:
         """Wrap a synchronous transaction. Applications should call `Coordinator.transaction` instead."""
         super().__init__(sync)

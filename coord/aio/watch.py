@@ -15,7 +15,7 @@ from typing import Any
 
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.aio.callbacks import Call, Pump
-from coord.aio.subscription import Feed, Subscription
+from coord.aio.subscription import AsyncFeed, Subscription
 from coord.engine import watches
 from coord.engine.watches import Event
 from coord.errors import ClosedError, CoordError
@@ -91,7 +91,7 @@ class _Delivery:
         on_end: Callable[[CoordError | None], object] | None,
     ) -> None:
         self._bridge, self._begin, self.callback, self._on_end = bridge, begin, callback, on_end
-        self.feed = Feed(bridge, self._open, self._wake_readers)
+        self.feed = AsyncFeed(bridge, self._open, self._wake_readers)
         self.readers: set[TaskWaiter] = set()
         self._pump = Pump(bridge.callbacks, self._take, "watch")
         self._watch: watches.Watch | None = None

@@ -16,7 +16,7 @@ from coord.system.scopes import Scope
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Block:
+class LockBlock:
     """One `with` block, from the start of its `__enter__` to its `__exit__`."""
 
     #: The object in the `with` statement: a `Lock` or a `Hold`.
@@ -32,13 +32,13 @@ class Block:
 #: The number of blocks in exit stacks that may wait for their `__exit__` after their holds were released.
 _RELEASED_MAX = 256
 #: An ordered set, oldest first.
-_open: dict[Block, None] = {}
-#: The holds of open `async with` blocks, each with its `Block.lock`, and a function that returns whether it is called
-#: on the block's event loop. `coord.aio.blocks` maintains it.
+_open: dict[LockBlock, None] = {}
+#: The holds of open `async with` blocks, each with its `LockBlock.lock`, and a function that returns whether it is
+#: called on the block's event loop. `coord.aio.blocks` maintains it.
 in_tasks: dict[Any, tuple[tuple[object, str], Callable[[], bool]]] = {}
 
 
-def add(block: Block, is_released: Callable[[Any], bool]) -> None:
+def add(block: LockBlock, is_released: Callable[[Any], bool]) -> None:
     """Register a block. `is_released` is a function that returns whether the application has released a lock."""
     if block.scope.is_in_exit_stack and len(_open) > _RELEASED_MAX:
         # After `ExitStack.pop_all()` and `release()`, the `__exit__` of a block may never come.
@@ -48,12 +48,12 @@ def add(block: Block, is_released: Callable[[Any], bool]) -> None:
     _open[block] = None
 
 
-def remove(block: Block) -> None:
+def remove(block: LockBlock) -> None:
     """Unregister a block. Idempotent."""
     _open.pop(block, None)
 
 
-def of_lock(lock: tuple[object, str]) -> list[Block]:
+def of_lock(lock: tuple[object, str]) -> list[LockBlock]:
     """Return the open blocks of a lock across all handles, excluding blocks inherited from a parent process."""
     return [block for block in _open.copy() if block.lock == lock and block.pid == os.getpid()]
 
@@ -63,12 +63,12 @@ def held_on_this_event_loop(lock: tuple[object, str]) -> list[Any]:
     return [hold for hold, (held, is_on_its_loop) in in_tasks.copy().items() if held == lock and is_on_its_loop()]
 
 
-def of_handle(handle: object) -> list[Block]:
+def of_handle(handle: object) -> list[LockBlock]:
     """Return the blocks of a handle that have acquired the lock."""
     return [block for block in _open.copy() if block.handle is handle and block.hold is not None]
 
 
-def ending(handle: object, caller: FrameType, acquired: bool) -> Block | None:
+def ending(handle: object, caller: FrameType, acquired: bool) -> LockBlock | None:
     """Return the block that ends when `caller` calls `handle.__exit__`, or None if there is no unambiguous match.
 
     acquired: the handle also has a hold from `acquire`, which the call may refer to.
@@ -85,7 +85,7 @@ def ending(handle: object, caller: FrameType, acquired: bool) -> Block | None:
     return innermost(managed or blocks)
 
 
-def innermost(blocks: list[Block]) -> Block | None:
+def innermost(blocks: list[LockBlock]) -> LockBlock | None:
     """Return the innermost block in `blocks` that encloses the current code, or None."""
     found = [block for block in blocks if block.scope.is_on_stack()] or [
         block for block in blocks if block.scope.is_current()

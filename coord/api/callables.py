@@ -56,9 +56,9 @@ class Decorated:
         self._name_parameters: list[str] | None = None
         if callable(name):
             check_sync(name, f"{decorator}(name=...)")
-            asked = _signature(name).parameters
-            if all(one.kind in _NAMED and one.name in self._shown.parameters for one in asked.values()):
-                self._name_parameters = list(asked)
+            name_parameters = _signature(name).parameters
+            if all(one.kind in _NAMED and one.name in self._shown.parameters for one in name_parameters.values()):
+                self._name_parameters = list(name_parameters)
         else:
             _warn_of_template(name, declared, decorator)
 

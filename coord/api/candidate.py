@@ -51,15 +51,15 @@ _EXIT_STATUS = 70
 #: Seconds that a candidate waits after a rejection, such as a full queue, before it campaigns again.
 _REFUSED_SECONDS = 1.0
 #: Seconds that `on_stuck="abort"` waits for its last message to reach the log.
-_LAST_WORDS_SECONDS = 1.0
+_LOG_FLUSH_SECONDS = 1.0
 #: The maximum duration of one wait in seconds, and the value that means no limit.
-_WAIT_SECONDS_MAX, FOR_EVER = 1e6, float("inf")
+_WAIT_SECONDS_MAX, FOREVER = 1e6, float("inf")
 
 #: Guards the `elections` of every `Caller`.
 registering = forks.ForkGuard()
 
 
-class Handle(Protocol):
+class ElectionHandle(Protocol):
     """The part of an `Election` that its `Candidate` uses."""
 
     name: str
@@ -77,7 +77,7 @@ class Candidate:
 
     def __init__(
         self,
-        handle: Handle,
+        handle: ElectionHandle,
         caller: Caller,
         *,
         value: bytes,
@@ -109,11 +109,11 @@ class Candidate:
         #: wait.
         self.condition = threading.Condition()
         #: The callback that the session calls when its lease changes.
-        self._watcher = partial(self._decide, self._lease_changed)
+        self._watcher = partial(self._run_locked, self._lease_changed)
         self.wanted = False
         self.term: Term | None = None
         #: The candidate is backing off before it campaigns again.
-        self._cooling = False
+        self._backing_off = False
         #: The group's latest rejection, and the error that stopped the member.
         self.refusal: CoordError | None = None
         self.error: CoordError | None = None
@@ -153,7 +153,7 @@ class Candidate:
         self._loop = loop
         # If the first hook crashes the process, the metrics must already know that this election needs a leader.
         loop.engine.counters.changed(urgent=True)
-        loop.post(partial(self._decide, self._advance))
+        loop.post(partial(self._run_locked, self._advance))
 
     def _leave_old_loop(self) -> bool:
         """Drop the state of the previous run after a restart. Return False if the last term's work is still running."""
@@ -161,12 +161,12 @@ class Candidate:
             if self.term is not None:
                 return False
             self.error = self.refusal = None
-            self._cooling, self._executors = False, {}
+            self._backing_off, self._executors = False, {}
             return True
 
     def wait_for(self, loop: Loop, condition: Callable[[], bool], seconds: float) -> bool:
         with self.condition:
-            loop.wait_for(self.condition, condition, None if seconds == FOR_EVER else min(seconds, _WAIT_SECONDS_MAX))
+            loop.wait_for(self.condition, condition, None if seconds == FOREVER else min(seconds, _WAIT_SECONDS_MAX))
             return condition()
 
     def await_answer(self, loop: Loop, seconds: float) -> None:
@@ -177,7 +177,7 @@ class Candidate:
             if term is None:
                 # No request has been sent yet. Keep waiting, unless the candidate is backing off or will never send
                 # one.
-                return self._cooling or not self.wanted or self.error is not None or None
+                return self._backing_off or not self.wanted or self.error is not None or None
             return term.elected or request_of(term.leadership).state == WAITING or None
 
         with suppress(Unavailable):
@@ -185,10 +185,10 @@ class Candidate:
 
     def give_up(self, reason: str, successor: str) -> bool:
         """Resign. Returns whether the work has stopped and the lock was released within `stop_timeout`."""
-        loop, term = self.renounce_all(reason, successor)
-        return loop is None or term is None or self._wait_out(loop, term, self._stop_timeout)
+        loop, term = self.begin_resignation(reason, successor)
+        return loop is None or term is None or self._wait_for_term_end(loop, term, self._stop_timeout)
 
-    def renounce_all(self, reason: str, successor: str) -> tuple[Loop | None, Term | None]:
+    def begin_resignation(self, reason: str, successor: str) -> tuple[Loop | None, Term | None]:
         """Resign without waiting for the leader's work to stop."""
         if os.getpid() != self._caller.pid:
             # Raises ForkedError: the candidate belongs to the parent.
@@ -203,20 +203,20 @@ class Candidate:
                 self._unregister()
             self.condition.notify_all()
         if loop is not None:
-            loop.post(partial(self._decide, self._withdraw, term, reason, successor))
+            loop.post(partial(self._run_locked, self._withdraw, term, reason, successor))
         return loop, term
 
-    def _wait_out(self, loop: Loop, term: Term, patience: float) -> bool:
+    def _wait_for_term_end(self, loop: Loop, term: Term, timeout: float) -> bool:
         """Block until the term has fully ended. Return False on timeout, or if the term's own work is the caller."""
         if self._is_called_by_work(term):
             return False
-        if self.wait_for(loop, lambda: self.term is not term, patience):
+        if self.wait_for(loop, lambda: self.term is not term, timeout):
             return True
         if not term.finished:
-            self._say_stuck(term, f"did not stop within {patience:g} s, so the lock is kept", loop.name)
+            self._log_stuck(term, f"did not stop within {timeout:g} s, so the lock is kept", loop.name)
         return False
 
-    def has_stopped(self, term: Term | None, patience: float, waited: float = 0.0) -> bool:
+    def has_stopped(self, term: Term | None, timeout: float, waited: float = 0.0) -> bool:
         """Wait until the work has stopped and the lock's release is in flight. Return False on timeout.
 
         waited: the seconds that the caller has already waited for other work, for the log.
@@ -227,9 +227,9 @@ class Candidate:
         if self._is_called_by_work(term) or loop.engine.failure is not None:
             # Do not wait if this thread is doing the work, or if the member has stopped and the lock is lost anyway.
             return term.finished
-        if self.wait_for(loop, lambda: term.finished, max(0.0, patience)):
+        if self.wait_for(loop, lambda: term.finished, max(0.0, timeout)):
             return True
-        self._say_stuck(term, f"did not stop within {waited + patience:g} s, so the lock is kept", loop.name)
+        self._log_stuck(term, f"did not stop within {waited + timeout:g} s, so the lock is kept", loop.name)
         return False
 
     def leave_body(self, loop: Loop, term: Term) -> None:
@@ -238,12 +238,12 @@ class Candidate:
             if term.body is None:
                 return
             term.body = None
-        loop.post(partial(self._decide, self._task_done, term))
+        loop.post(partial(self._run_locked, self._task_done, term))
 
-    def renounce_now(self, loop: Loop, term: Term) -> None:
+    def end_term_soon(self, loop: Loop, term: Term) -> None:
         """Mark the term as stopping immediately, so that `run` does not reuse it before the background loop ends it."""
         term.leadership.stopping.set()
-        loop.post(partial(self._decide, self._renounce, term))
+        loop.post(partial(self._run_locked, self._end_interrupted_term, term))
 
     def _is_called_by_work(self, term: Term) -> bool:
         """Return whether the caller would wait for itself if it waited for the work of `term`."""
@@ -252,13 +252,13 @@ class Candidate:
             return True
         return any(thread == threading.get_ident() or needs_caller(thread) for thread in self._working[:])
 
-    def _say_stuck(self, term: Term, what: str, member: str) -> None:
+    def _log_stuck(self, term: Term, what: str, member: str) -> None:
         frames, body = sys._current_frames(), term.body
         threads = self._working if body is None else [*self._working, body.thread.ident]
         stacks = ["".join(traceback.format_stack(frames[thread])) for thread in threads if thread in frames]
         _log.error("%s: the work of %s %r %s. Stack trace:\n%s", member, self._noun, self.name, what, "\n".join(stacks))
 
-    def _decide(self, act: Callable[..., None], *arguments: Any, patience: float = BRIEF_WAIT_SECONDS) -> None:
+    def _run_locked(self, act: Callable[..., None], *arguments: Any, timeout: float = BRIEF_WAIT_SECONDS) -> None:
         """Call `act` with the condition held. Runs on the loop's thread.
 
         If the condition is busy, retry later, because a signal handler may have interrupted its holder and be waiting
@@ -267,17 +267,17 @@ class Candidate:
         loop = self._loop
         if loop is None or (arguments and isinstance(arguments[0], Term) and arguments[0].inherited):
             return  # under gevent, the parent's loop and hooks continue in a forked child until they end
-        if self.condition.acquire(timeout=patience):
+        if self.condition.acquire(timeout=timeout):
             try:
                 act(*arguments)
             finally:
                 self.condition.release()
         elif loop.engine.failure is not None:
             # The loop has stopped and runs no more timers.
-            loop.dispatcher.run(partial(self._decide, act, *arguments, patience=-1))
+            loop.dispatcher.run(partial(self._run_locked, act, *arguments, timeout=-1))
         else:
             # Retries do not block, because several blocking retries would starve the loop.
-            loop.later(BRIEF_WAIT_SECONDS, partial(self._decide, act, *arguments, patience=0))
+            loop.later(BRIEF_WAIT_SECONDS, partial(self._run_locked, act, *arguments, timeout=0))
 
     # ----------------------------------------------------------------------------------------------------------------
     # On the loop's thread: campaigning.
@@ -289,20 +289,20 @@ class Candidate:
                 return
             if not self.wanted:
                 self._unregister()
-            elif not self._cooling and self.error is None:
-                self.term = self._stand()
+            elif not self._backing_off and self.error is None:
+                self.term = self._new_term()
             term = self.term
         if term is not None:
-            self._the_loop.engine.requests.acquire(request_of(term.leadership))
+            self._attached_loop.engine.requests.acquire(request_of(term.leadership))
 
-    def _stand(self) -> Term:
-        term, loop = Term(), self._the_loop
+    def _new_term(self) -> Term:
+        term, loop = Term(), self._attached_loop
         term.leadership = self._new_leadership(
             self._caller,
             loop,
             self.name,
-            partial(self._decide, self._answered, term),
-            partial(self._decide, self._over, term),
+            partial(self._run_locked, self._on_response, term),
+            partial(self._run_locked, self._expire, term),
             self._release,
             priority=self._handle.priority,
             delay=lock_delay(self._lock_delay, False, loop, self._ttl),
@@ -318,7 +318,7 @@ class Candidate:
         """Resign in response to a call of `Leadership.release`."""
         self.give_up(RESIGNED, "")
 
-    def _answered(self, term: Term, request: LockRequest) -> None:
+    def _on_response(self, term: Term, request: LockRequest) -> None:
         """Handle the response to the lock request, which was either granted or rejected."""
         if request.outcome != GRANTED:
             self._refused(term, request.error)
@@ -333,10 +333,10 @@ class Candidate:
         if withdrawn:
             self._abandon(term)
             return
-        replica = self._the_loop.engine
+        replica = self._attached_loop.engine
         replica.own.watchers.append(self._watcher)
-        said = self._the_loop.name, self._start_verb, self.name, request.token
-        _log.info("%s: %s %r, token %d", *said, election=self.name, token=request.token)
+        arguments = self._attached_loop.name, self._start_verb, self.name, request.token
+        _log.info("%s: %s %r, token %d", *arguments, election=self.name, token=request.token)
         self._begin_work(term)
         if request.lease is not None:
             self._lease_changed(request.lease, request.lease.state(replica.now))
@@ -346,7 +346,7 @@ class Candidate:
             self._run_hooks(term, "", self._call_elected)
 
     def _refused(self, term: Term, error: CoordError | None) -> None:
-        loop = self._the_loop
+        loop = self._attached_loop
         with self.condition:
             if term is not self.term:
                 return
@@ -358,7 +358,7 @@ class Candidate:
             _log.warning(
                 "%s: the campaign for election %r was refused and will be retried: %s", loop.name, self.name, error
             )
-            self._cool(_REFUSED_SECONDS)
+            self._back_off(_REFUSED_SECONDS)
         self._advance()
 
     def _withdraw(self, term: Term | None, reason: str, successor: str) -> None:
@@ -374,7 +374,7 @@ class Candidate:
 
     def _abandon(self, term: Term) -> None:
         """Drop a term that has not started, together with its request."""
-        self._the_loop.engine.requests.abandon(request_of(term.leadership))
+        self._attached_loop.engine.requests.abandon(request_of(term.leadership))
         retire(term.leadership)
         with self.condition:
             term.finished = True
@@ -383,12 +383,12 @@ class Candidate:
             self.condition.notify_all()
         self._advance()
 
-    def _cool(self, seconds: float) -> None:
-        self._cooling = True
-        self._the_loop.later(seconds, partial(self._decide, self._cooled))
+    def _back_off(self, seconds: float) -> None:
+        self._backing_off = True
+        self._attached_loop.later(seconds, partial(self._run_locked, self._end_backoff))
 
-    def _cooled(self) -> None:
-        self._cooling = False
+    def _end_backoff(self) -> None:
+        self._backing_off = False
         if isinstance(self.refusal, Moved):
             self.refusal = None  # the move may have been undone
         self._advance()
@@ -398,9 +398,9 @@ class Candidate:
         loop, seconds = self._loop, -1.0 if self._loop is None else BRIEF_WAIT_SECONDS
         lock = registering.lock
         if not lock.acquire(timeout=seconds):
-            # See `_decide`.
+            # See `_run_locked`.
             assert loop is not None
-            loop.later(BRIEF_WAIT_SECONDS, partial(self._decide, self._advance, patience=0))
+            loop.later(BRIEF_WAIT_SECONDS, partial(self._run_locked, self._advance, timeout=0))
             return
         try:
             elections = self._caller.elections
@@ -417,7 +417,7 @@ class Candidate:
             executor.close()
 
     @property
-    def _the_loop(self) -> Loop:
+    def _attached_loop(self) -> Loop:
         assert self._loop is not None, "not started"
         return self._loop
 
@@ -426,31 +426,33 @@ class Candidate:
 
     def _lease_changed(self, lease: Lease, state: str) -> None:
         term = self.term
-        if term is None or not term.elected or term.over or lease is not request_of(term.leadership).lease:
+        if term is None or not term.elected or term.expired or lease is not request_of(term.leadership).lease:
             return
         if state == LEASE_SUSPENDED:
-            self._over(term, SUSPENDED)
+            self._expire(term, SUSPENDED)
         elif state == JEOPARDY and self.jeopardy_hooks and not term.ending:
             self._run_hooks(term, " in jeopardy", self._call_jeopardy)
 
-    def _renounce(self, term: Term) -> None:
+    def _end_interrupted_term(self, term: Term) -> None:
         """End a term whose work has stopped because leadership was lost, or appeared to be lost."""
         if term is self.term:
             if term.leadership.held():
                 self._end_term(term, FAILED)
             else:
-                self._the_loop.engine.requests.end_if_run_out(request_of(term.leadership), self._the_loop.clock())
-                self._over(term, SUSPENDED)
+                self._attached_loop.engine.requests.end_if_run_out(
+                    request_of(term.leadership), self._attached_loop.clock()
+                )
+                self._expire(term, SUSPENDED)
 
-    def _over(self, term: Term, reason: str) -> None:
+    def _expire(self, term: Term, reason: str) -> None:
         """End a term whose lease has expired. Another candidate may lead from now on."""
-        if term.over or term.finished:
+        if term.expired or term.finished:
             return
-        term.over = True
+        term.expired = True
         lapse(term.leadership, SUSPENDED)
         self._end_term(term, reason)
         if not term.finished:
-            self._watch(term)
+            self._monitor_stop(term)
 
     def _end_term(self, term: Term, reason: str) -> None:
         """Signal the leader's work to stop. `_finish` runs once the work has stopped."""
@@ -479,18 +481,20 @@ class Candidate:
                 return
             term.finished = True
             self.condition.notify_all()
-        leadership, requests = term.leadership, self._the_loop.engine.requests
+        leadership, requests = term.leadership, self._attached_loop.engine.requests
         retire(leadership)
-        if term.over:
+        if term.expired:
             # If only the lease expired, the session may have recovered and still hold the lock.
             requests.abandon(request_of(leadership))
-            self._left(term)
+            self._on_released(term)
         else:
-            requests.release(request_of(leadership), lambda reply: self._decide(self._left, term), term.successor)
+            requests.release(
+                request_of(leadership), lambda reply: self._run_locked(self._on_released, term), term.successor
+            )
 
-    def _left(self, term: Term) -> None:
+    def _on_released(self, term: Term) -> None:
         """Clean up after the lock was released or lost, and campaign again if `wanted` is set."""
-        loop = self._the_loop
+        loop = self._attached_loop
         watchers = loop.engine.own.watchers
         if self._watcher in watchers:
             watchers.remove(self._watcher)
@@ -504,7 +508,7 @@ class Candidate:
                 self.error = loop.engine.failure
             self.condition.notify_all()
         if term.failed:
-            self._cool(loop.engine.options.session_ttl)
+            self._back_off(loop.engine.options.session_ttl)
         self._advance()
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -514,13 +518,13 @@ class Candidate:
         with self.condition:
             term.tasks += 1
             if order not in self._executors:
-                self._executors[order] = self._the_loop.executor(f"election {self.name}{order}")
+                self._executors[order] = self._attached_loop.executor(f"election {self.name}{order}")
             executor = self._executors[order]
         executor.run(partial(self._work, term, call))
 
     def _work(self, term: Term, call: Callable[[Term], None]) -> None:
         """Run `call` as one of the term's tasks. Runs on the hook thread."""
-        thread, working, loop = threading.get_ident(), self._working, self._the_loop
+        thread, working, loop = threading.get_ident(), self._working, self._attached_loop
         with self.condition:
             working.append(thread)
         try:
@@ -528,14 +532,14 @@ class Candidate:
         finally:
             with self.condition:
                 working.remove(thread)
-            loop.post(partial(self._decide, self._task_done, term))
+            loop.post(partial(self._run_locked, self._task_done, term))
 
     def _call_elected(self, term: Term) -> None:
         with self.condition:
             term.skipped = bool(term.ending) or term.leadership.stopping.is_set()
         if not term.skipped and not self._call_all(self.elected_hooks, term.leadership):
             term.failed = True
-            self._the_loop.post(partial(self._decide, self._end_term, term, FAILED))
+            self._attached_loop.post(partial(self._run_locked, self._end_term, term, FAILED))
 
     def _call_revoked(self, term: Term) -> None:
         if not term.skipped:
@@ -555,36 +559,36 @@ class Candidate:
                 raise
             except BaseException:
                 self._handle.failures += 1
-                self._the_loop.engine.counters.hook_failed()
-                _log.exception("%s: a hook of election %r raised an exception", self._the_loop.name, self.name)
+                self._attached_loop.engine.counters.hook_failed()
+                _log.exception("%s: a hook of election %r raised an exception", self._attached_loop.name, self.name)
                 return False
         return True
 
-    def _watch(self, term: Term) -> None:
+    def _monitor_stop(self, term: Term) -> None:
         """Check that the leader's work stops in time, now that another candidate may be elected."""
-        loop = self._the_loop
+        loop = self._attached_loop
         if loop.engine.failure is None:
-            loop.later(self._stop_timeout, partial(self._watch_apart, term, 0.0))
+            loop.later(self._stop_timeout, partial(self._monitor_on_thread, term, 0.0))
         elif (self._working or term.body) and not self._is_called_by_work(term):
             # The member is stopping and runs no more timers, so start waiting now on another thread.
-            self._watch_apart(term, self._stop_timeout)
+            self._monitor_on_thread(term, self._stop_timeout)
 
-    def _watch_apart(self, term: Term, patience: float) -> None:
+    def _monitor_on_thread(self, term: Term, timeout: float) -> None:
         """Wait for the work on a dedicated thread, because the hook thread may hang and the loop must not block."""
         if not term.finished:
-            executor = self._the_loop.executor(f"election {self.name} stopping")
-            executor.run(partial(self._watch_on, term, patience))
+            executor = self._attached_loop.executor(f"election {self.name} stopping")
+            executor.run(partial(self._wait_for_stop, term, timeout))
             executor.close()
 
-    def _watch_on(self, term: Term, patience: float) -> None:
-        if not self.wait_for(self._the_loop, lambda: term.finished, patience):
+    def _wait_for_stop(self, term: Term, timeout: float) -> None:
+        if not self.wait_for(self._attached_loop, lambda: term.finished, timeout):
             self._check_stopped(term)
 
     def _check_stopped(self, term: Term) -> None:
-        loop, on_stuck = self._the_loop, self._on_stuck
-        self._say_stuck(term, f"is still running {self._stop_timeout:g} s after the leadership was lost", loop.name)
+        loop, on_stuck = self._attached_loop, self._on_stuck
+        self._log_stuck(term, f"is still running {self._stop_timeout:g} s after the leadership was lost", loop.name)
         if on_stuck == "abort":
-            logs.flush(_LAST_WORDS_SECONDS)
+            logs.flush(_LOG_FLUSH_SECONDS)
             os._exit(_EXIT_STATUS)
         elif callable(on_stuck):
             loop.dispatcher.run(lambda: _call_stuck(on_stuck, term.leadership))

@@ -5,13 +5,13 @@ from __future__ import annotations
 from coord.errors import ConfigurationError
 from coord.system.strings import plain
 
-FOR_EVER = float("inf")
+FOREVER = float("inf")
 #: The maximum size of the name of a job, counter, party or barrier, in UTF-8 bytes.
 NAME_BYTES_MAX = 200
 
 
-def check_name(name: object, kind: str, most: int) -> str:
-    """Return `name` as a plain str. Raises TypeError or ConfigurationError unless it is 1 to `most` bytes of UTF-8."""
+def check_name(name: object, kind: str, max_bytes: int) -> str:
+    """Return `name` as a plain str. Raises TypeError or ConfigurationError if it is invalid, empty or too long."""
     if not isinstance(name, str):
         raise TypeError(f"the {kind} name must be a str, not {type(name).__name__}")
     name = plain(name)
@@ -21,8 +21,10 @@ def check_name(name: object, kind: str, most: int) -> str:
         raise ConfigurationError(
             f"The {kind} name is invalid Unicode. It contains a lone surrogate at index {error.start}."
         ) from error
-    if not 0 < length <= most:
-        raise ConfigurationError(f"The {kind} name has {length} bytes in UTF-8, but it must have 1 to {most} bytes.")
+    if not 0 < length <= max_bytes:
+        raise ConfigurationError(
+            f"The {kind} name has {length} bytes in UTF-8, but it must have 1 to {max_bytes} bytes."
+        )
     return name
 
 
@@ -39,7 +41,7 @@ def check_ttl(ttl: object) -> None:
         )
 
 
-def patience(timeout: object, default: float) -> float:
+def timeout_seconds(timeout: object, default: float) -> float:
     """Validate a timeout and return it in seconds: infinity for -1, and `default` for None."""
     if timeout is None:
         return default
@@ -48,4 +50,4 @@ def patience(timeout: object, default: float) -> float:
             f"timeout={timeout!r} is invalid. Pass a non-negative number of seconds, -1 to wait forever, or None for "
             "the default."
         )
-    return FOR_EVER if timeout == -1 else timeout
+    return FOREVER if timeout == -1 else timeout

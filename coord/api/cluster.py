@@ -9,7 +9,7 @@ import time
 from typing import TYPE_CHECKING
 
 from coord.api.config_map import ConfigMap
-from coord.calls.caller import Caller, HandleMaker, caller_of
+from coord.calls.caller import Caller, HasCaller, caller_of
 from coord.calls.status import LeaderChange
 from coord.errors import ConfigurationError
 from coord.machine.sessions import ending_key
@@ -28,7 +28,7 @@ _ENDING_SECONDS = 1200.0
 class Cluster:
     """A coordinator's handle on the group's membership and leader."""
 
-    def __init__(self, coordinator: HandleMaker | Caller) -> None:
+    def __init__(self, coordinator: HasCaller | Caller) -> None:
         self._caller = caller_of(coordinator)
 
     def members(self) -> list[Member]:

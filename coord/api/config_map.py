@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from coord.api.hold import give_up, requirement
 from coord.api.lock import Lock
 from coord.api.watching import watch_keys
-from coord.calls.caller import Caller, HandleMaker, caller_of
+from coord.calls.caller import Caller, HasCaller, caller_of
 from coord.calls.config_writes import (
     Entry,
     check_prefix,
@@ -49,13 +49,13 @@ _log = blocking_logger("coord.config")
 ABSENT = commands.ABSENT
 
 #: Callers of `update` queue on a lock. Its name is this prefix plus the end of the key, cut so that it always fits.
-_QUEUE, _QUEUE_LETTERS = "update:", 62
+_QUEUE, _QUEUE_KEY_LENGTH = "update:", 62
 #: Seconds after which a caller stops waiting in that queue and writes anyway, because the holder may be dead.
-_TURN_SECONDS = 1.0
+_QUEUE_WAIT_SECONDS = 1.0
 #: After a conflict, `update` queues immediately for that key for this many seconds. At most this many keys are tracked.
-_MODEST_SECONDS, _MODEST_KEYS = 10.0, 100
+_CONTESTED_SECONDS, _CONTESTED_KEYS_MAX = 10.0, 100
 #: The minimum timeout, in seconds, for reading the current entry after a conflict.
-_LOOK_SECONDS = 0.1
+_REREAD_SECONDS = 0.1
 
 
 class ConfigMap(MutableMapping[str, Any]):
@@ -72,7 +72,7 @@ class ConfigMap(MutableMapping[str, Any]):
     or `StorageError`.
     """
 
-    def __init__(self, coordinator: HandleMaker | Caller) -> None:
+    def __init__(self, coordinator: HasCaller | Caller) -> None:
         self._caller = caller_of(coordinator)
         #: Keys with a recent conflict, mapped to the time until which `update` queues for them immediately.
         self._contested: dict[str, float] = {}
@@ -158,8 +158,8 @@ class ConfigMap(MutableMapping[str, Any]):
         See `get` for `linearizable` and `timeout`.
         """
         found: list[tuple[str, Any]] = []
-        for piece in self._pieces(check_prefix(prefix), linearizable, timeout):
-            found += piece
+        for chunk in self._chunks(check_prefix(prefix), linearizable, timeout):
+            found += chunk
         return found
 
     def values(  # type: ignore[override]
@@ -171,8 +171,8 @@ class ConfigMap(MutableMapping[str, Any]):
     def snapshot(self) -> Mapping[str, Any]:
         """Return a read-only copy of the whole map at a single revision."""
         found: dict[str, Any] = {}
-        for piece in self._pieces("", False, None):
-            found.update(piece)
+        for chunk in self._chunks("", False, None):
+            found.update(chunk)
         return MappingProxyType(found)
 
     @property
@@ -261,11 +261,11 @@ class ConfigMap(MutableMapping[str, Any]):
         self._caller.require_time(timeout)
         loop = self._caller.running_loop()
         deadline = self._caller.deadline(loop, timeout)
-        queue = Lock(self._caller, _QUEUE + key[-_QUEUE_LETTERS:], fenced=True)
-        turn: Hold | None = None
+        queue = Lock(self._caller, _QUEUE + key[-_QUEUE_KEY_LENGTH:], fenced=True)
+        update_lock: Hold | None = None
         try:
             if loop.clock() < self._contested.get(key, 0.0):
-                turn = self._wait_for_turn(queue, deadline)
+                update_lock = self._acquire_update_lock(queue, deadline)
             entry = self.entry(key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
             while True:
                 value = check_result(fn(default if entry is None else entry.value), "update")
@@ -283,15 +283,15 @@ class ConfigMap(MutableMapping[str, Any]):
                     entry = self._entry_by(key, deadline)
                     if entry is not None and entry.revision == revision:
                         raise  # no other write came first: the key belongs to another session
-                if len(self._contested) >= _MODEST_KEYS:
+                if len(self._contested) >= _CONTESTED_KEYS_MAX:
                     self._contested.clear()
-                self._contested[key] = loop.clock() + _MODEST_SECONDS
-                if turn is None:
-                    turn = self._wait_for_turn(queue, deadline)
+                self._contested[key] = loop.clock() + _CONTESTED_SECONDS
+                if update_lock is None:
+                    update_lock = self._acquire_update_lock(queue, deadline)
                     entry = self._entry_by(key, deadline)
         finally:
-            if turn is not None:
-                give_up(turn)
+            if update_lock is not None:
+                give_up(update_lock)
 
     def transaction(self, *, timeout: float | None = None) -> Transaction:
         """Start a transaction, whose changes apply atomically at one revision: `with cfg.transaction() as t: ...`."""
@@ -368,7 +368,7 @@ class ConfigMap(MutableMapping[str, Any]):
 
     def delete_async(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> Future[bool]:
         """Start a `delete`, and return a future that resolves to True if the key existed."""
-        return self._caller.propose_async(commands.delete, delete_arguments(key, revision), timeout, self._was_there)
+        return self._caller.propose_async(commands.delete, delete_arguments(key, revision), timeout, self._existed)
 
     # -- watching
 
@@ -414,7 +414,7 @@ class ConfigMap(MutableMapping[str, Any]):
 
     # -- internal
 
-    def _pieces(self, prefix: str, linearizable: bool, timeout: float | None) -> Iterator[list[tuple[str, Any]]]:
+    def _chunks(self, prefix: str, linearizable: bool, timeout: float | None) -> Iterator[list[tuple[str, Any]]]:
         """Yield the keys with `prefix` and their values in chunks, all at one revision.
 
         Decoding a million keys takes seconds, so the GIL is yielded between chunks.
@@ -429,25 +429,25 @@ class ConfigMap(MutableMapping[str, Any]):
                 for start in range(0, len(records), STRIDE)
             )
         done = 0
-        for piece in encoded:
-            yield [(key, decode_value(value)) for key, value in piece]
-            done += len(piece)
+        for chunk in encoded:
+            yield [(key, decode_value(value)) for key, value in chunk]
+            done += len(chunk)
             if done >= STRIDE:
                 done = 0
                 yield_gil()
 
     def _entry_by(self, key: str, deadline: float) -> Entry | None:
         """Return the entry of `key` with a non-linearizable read that may block until `deadline`."""
-        return self.entry(key, timeout=max(_LOOK_SECONDS, deadline - self._caller.running_loop().clock()))
+        return self.entry(key, timeout=max(_REREAD_SECONDS, deadline - self._caller.running_loop().clock()))
 
-    def _wait_for_turn(self, queue: Lock, deadline: float) -> Hold | None:
+    def _acquire_update_lock(self, queue: Lock, deadline: float) -> Hold | None:
         """Wait for a limited time behind other callers that update the same key.
 
         The queue only reduces retries, and correctness depends on revisions alone. A caller therefore still writes if
         it cannot get the lock, for example because the holder is dead or the queue is full.
         """
         left = deadline - self._caller.running_loop().clock()
-        seconds = min(_TURN_SECONDS, left / 2)  # leaves time for the write
+        seconds = min(_QUEUE_WAIT_SECONDS, left / 2)  # leaves time for the write
         try:
             return queue.acquire(timeout=seconds) if seconds > 0 else None
         except CoordError as error:
@@ -464,7 +464,7 @@ class ConfigMap(MutableMapping[str, Any]):
     def _revision_in(self, reply: Any) -> int:
         return outcome(reply, self._caller.view.config)[1]
 
-    def _was_there(self, reply: Any) -> bool:
+    def _existed(self, reply: Any) -> bool:
         return bool(outcome(reply, self._caller.view.config)[2])
 
 
@@ -476,7 +476,7 @@ def prepare_put(
     Writing an ephemeral key keeps the coordinator running even if the application no longer references it.
     """
     if ephemeral:
-        caller.outlive()
+        caller.keep_running()
     return put_arguments(key, value, ephemeral, ttl)
 
 

@@ -15,7 +15,7 @@ from coord.api import once as jobs
 from coord.api import register as registers
 from coord.api import schedule as schedules
 from coord.api.backend import Backend
-from coord.api.checks import patience
+from coord.api.checks import timeout_seconds
 from coord.api.cluster import Cluster
 from coord.api.config_map import ConfigMap
 from coord.api.election import Election
@@ -175,7 +175,7 @@ class Coordinator:
 
         If the coordinator stopped because of an error, raises that error. Raises ClosedError if it was never started.
         """
-        loop, seconds = self._caller.running_loop(), patience(timeout, self.default_timeout)
+        loop, seconds = self._caller.running_loop(), timeout_seconds(timeout, self.default_timeout)
         if not loop.wait_stopped(None if seconds == float("inf") else seconds):
             return False
         with suppress(ClosedError):

@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 from coord.api.callables import Decorated
 from coord.api.candidate import (
     CLOSED,
-    FOR_EVER,
+    FOREVER,
     RESIGNED,
     Candidate,
     ElectedHook,
     RevokedHook,
     registering,
 )
-from coord.api.checks import check_name, check_number, check_ttl, patience
+from coord.api.checks import check_name, check_number, check_ttl, timeout_seconds
 from coord.api.election_term import Term
 from coord.api.hold import why_not_held
 from coord.api.leadership import Leader, Leadership, Observation, encode, read
@@ -44,7 +44,7 @@ from coord.system.scopes import Scope
 from coord.system.threads import copy_error
 
 if TYPE_CHECKING:
-    from coord.calls.caller import Caller, HandleMaker
+    from coord.calls.caller import Caller, HasCaller
     from coord.engine.loop import Loop
 
 _log = Log("coord.locks")
@@ -74,7 +74,7 @@ class Election:
 
     def __init__(
         self,
-        coordinator: HandleMaker | Caller,
+        coordinator: HasCaller | Caller,
         name: str,
         *,
         value: Any = None,
@@ -108,9 +108,9 @@ class Election:
         #: A thread is in `run` or `lead`.
         self._occupied = False
         #: The coordinator closed this candidate during shutdown. A restart reopens it.
-        self._halted = False
+        self._closed_by_stop = False
         #: The candidate campaigns again after each restart of the coordinator.
-        self._lasting = False
+        self._survives_restart = False
         self._caller.register(self)
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -159,7 +159,7 @@ class Election:
             self._check_open()
             candidate.volunteered = True
             if self._caller.loop is None:
-                self._make_lasting()
+                self._keep_across_restarts()
             if candidate.wanted:
                 return
             candidate.want()
@@ -177,12 +177,12 @@ class Election:
         """
         if to is not None:
             to = check_name(to, "member", OWNER_BYTES_MAX)
-        self._lasting = False
+        self._survives_restart = False
         return self._candidate.give_up(RESIGNED, to or "")
 
     def close(self) -> bool:
         """Resign permanently (see `resign`). Idempotent. A pending `run` call returns after its function has ended."""
-        self._closed, self._lasting = True, False
+        self._closed, self._survives_restart = True, False
         return self._candidate.give_up(CLOSED, "")
 
     def run(self, fn: Callable[..., T], *args: Any, **kwargs: Any) -> T | None:
@@ -198,7 +198,7 @@ class Election:
         check_sync(fn, "Election.run")
         loop = self._occupy()
         try:
-            while (term := self._await_term(loop, FOR_EVER)) is not None:
+            while (term := self._await_term(loop, FOREVER)) is not None:
                 again, result = self._serve(loop, term, fn, args, kwargs)
                 if not again:
                     return result
@@ -216,7 +216,7 @@ class Election:
 
         Raises LeadershipLost on exit if leadership was lost, unless the block raised its own exception.
         """
-        seconds = patience(timeout, self._caller.default_timeout)
+        seconds = timeout_seconds(timeout, self._caller.default_timeout)
         loop = self._occupy()
         try:
             term = self._await_term(loop, seconds)
@@ -270,7 +270,7 @@ class Election:
         return Observation(loop, self._caller.view, ELECTION + self.name, callback, self._caller)
 
     def __repr__(self) -> str:
-        closed = self._closed or self._halted
+        closed = self._closed or self._closed_by_stop
         idle = "campaigning" if self._candidate.wanted else "not campaigning"
         state = "leads" if self.is_leader else "closed" if closed else idle
         return f"<coord.Election {self.name!r} of {self._caller.name!r}, {state}>"
@@ -278,12 +278,12 @@ class Election:
     # ----------------------------------------------------------------------------------------------------------------
     # In callers' threads.
 
-    def _make_lasting(self) -> None:
-        self._lasting = True
+    def _keep_across_restarts(self) -> None:
+        self._survives_restart = True
         self._caller.register(self, keep=True)
 
     def _check_open(self) -> None:
-        if self._closed or self._halted:
+        if self._closed or self._closed_by_stop:
             raise ClosedError(f"This candidate for election {self.name!r} was closed. Create a new candidate.")
 
     def _occupy(self) -> Loop:
@@ -308,7 +308,7 @@ class Election:
             term = candidate.term
         if term is not None:
             candidate.leave_body(loop, term)
-        candidate.renounce_all(RESIGNED, "")
+        candidate.begin_resignation(RESIGNED, "")
 
     def _await_term(self, loop: Loop, seconds: float) -> Term | None:
         """Wait until this candidate is elected, and return its term. Return None on timeout or after a resignation.
@@ -362,10 +362,10 @@ class Election:
                     self._finish_body(loop, term)
                     raise
                 _log.warning("%s: the leader's function for election %r stopped with %r", loop.name, self.name, error)
-                self._candidate.renounce_now(loop, term)
+                self._candidate.end_term_soon(loop, term)
                 return True, None
             if self._ended_meanwhile(term):
-                self._candidate.renounce_now(loop, term)
+                self._candidate.end_term_soon(loop, term)
                 return True, None
             self._finish_body(loop, term)
             return False, result
@@ -385,22 +385,22 @@ class Election:
         """Resume campaigning after a fork or a restart.
 
         A candidate that campaigned or led in the parent also campaigns in a forked child, unless it was in `run` or
-        `lead`, because those calls belong to the parent. After a restart, a candidate campaigns only if `_lasting` is
-        set.
+        `lead`, because those calls belong to the parent. After a restart, a candidate campaigns only if
+        `_survives_restart` is set.
         """
         candidate = self._candidate
-        stands = candidate.wanted and not self._occupied if forked else self._lasting
+        campaigns = candidate.wanted and not self._occupied if forked else self._survives_restart
         if forked:
             candidate.forget_parent()
             self._occupied, self.failures = False, 0
-        candidate.wanted = self._halted = False
-        if stands:
+        candidate.wanted = self._closed_by_stop = False
+        if campaigns:
             candidate.want()
             self._caller.when_started(candidate.attach, f"election {self.name!r}")
 
     def _begin_close(self) -> Term | None:
-        self._halted = True
-        return self._candidate.renounce_all(CLOSED, "")[1]
+        self._closed_by_stop = True
+        return self._candidate.begin_resignation(CLOSED, "")[1]
 
 
 def check_stopping(stop_timeout: object, on_stuck: object) -> None:
@@ -476,11 +476,11 @@ def on_leader(caller: Caller, fn: Callable[..., T]) -> Callable[..., T]:
     """Implement `Coordinator.on_leader`. A coordinator's functions share one candidate, and are called in order."""
     check_sync(fn, "on_leader")
     with registering.lock:
-        handles = [handle for handle in caller.elections.get(ON_LEADER, ()) if isinstance(handle, _Shared)]
-    election = handles[0] if handles else _Shared(caller, ON_LEADER)
+        handles = [handle for handle in caller.elections.get(ON_LEADER, ()) if isinstance(handle, _OnLeaderElection)]
+    election = handles[0] if handles else _OnLeaderElection(caller, ON_LEADER)
     election.on_elected(fn)
     election.volunteer()
-    election._make_lasting()
+    election._keep_across_restarts()
     return fn
 
 
@@ -488,7 +488,7 @@ def on_leader(caller: Caller, fn: Callable[..., T]) -> Callable[..., T]:
 ON_LEADER = "leader"
 
 
-class _Shared(Election):
+class _OnLeaderElection(Election):
     """The candidate shared by all `on_leader` functions."""
 
 

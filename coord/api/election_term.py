@@ -18,7 +18,7 @@ class Term:
         #: The reason why the term has ended or is ending.
         self.ending = ""
         #: The lease has expired, so another candidate may lead.
-        self.over = False
+        self.expired = False
         #: The number of running or queued tasks, including hook calls and the body of `run` or `lead`.
         self.tasks = 0
         #: The scope of the body of `run` or `lead`, while it is running.

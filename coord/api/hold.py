@@ -17,8 +17,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from coord.api import blocks
-from coord.api.checks import FOR_EVER, check_ttl
-from coord.calls.caller import Caller, HandleMaker, caller_of
+from coord.api.checks import FOREVER, check_ttl
+from coord.calls.caller import Caller, HasCaller, caller_of
 from coord.engine.lease import TTL, HoldLease
 from coord.engine.lock_requests import OVER, LockRequest, refusal
 from coord.errors import (
@@ -46,7 +46,7 @@ _log = Log("coord.locks")
 RELEASED, LOST, GIVEN_UP = "released", "lost", "given up"
 
 #: The message for each loss reason that callbacks receive.
-_WHY = {
+_LOSS_MESSAGES = {
     "expired": "its session expired, because no renewal reached the group in time or the session was ended manually",
     "superseded": "another process started under this member's name and took over its session",
     "closed": "its member was stopped",
@@ -74,7 +74,7 @@ class Hold:
 
     def __init__(
         self,
-        coordinator: HandleMaker | Caller,
+        coordinator: HasCaller | Caller,
         loop: Loop,
         notify: Callable[[LockRequest], None],
         name: str,
@@ -90,7 +90,7 @@ class Hold:
             self._request.own_lease = HoldLease(ttl, loop.clock(), loop.engine.options)
             self._request.notify = partial(self._notify_with_ttl, notify)
         #: The due time of the current TTL timer. Timers that were set for another time do nothing.
-        self._look_at = FOR_EVER
+        self._timer_due = FOREVER
         #: How the hold ended. The first `setdefault` wins. A mutex could block the loop's thread if a signal handler
         #: interrupted the thread that holds it.
         self._end: dict[str, list[str]] = {}
@@ -156,8 +156,8 @@ class Hold:
         self._check_process()
         check_ttl(ttl)
         request, loop = self._request, self._loop
-        seconds = ttl or (FOR_EVER if request.own_lease is None else request.own_lease.ttl)
-        if seconds == FOR_EVER:
+        seconds = ttl or (FOREVER if request.own_lease is None else request.own_lease.ttl)
+        if seconds == FOREVER:
             raise ConfigurationError(
                 f"{self._kind} {self.name!r} has no ttl, so it lasts as long as its session. Pass a ttl to renew()."
             )
@@ -218,17 +218,17 @@ class Hold:
         waiter = self._loop.waiter()
         release = partial(self._loop.engine.requests.release, self._request)
         try:
-            stood = self.held()
-            if not self._has_now(RELEASED):
-                raise NotHeld(f"{self._kind} {self.name!r} cannot be released: {self._what_became_of_it()}")
+            was_held = self.held()
+            if not self._mark_ended(RELEASED):
+                raise NotHeld(f"{self._kind} {self.name!r} cannot be released: {self._explain_end()}")
             self._loop.post(partial(release, waiter.done))
             waiter.wait(self._caller.default_timeout)
         except NotHeld:
             raise
         except BaseException:
             # A KeyboardInterrupt may arrive before the release was posted. Posting it twice is safe.
-            self._has_now(RELEASED)
-            self._loop.post(partial(release, _nobody))
+            self._mark_ended(RELEASED)
+            self._loop.post(partial(release, _ignore_reply))
             raise
         answer = waiter.answer
         if answer is None:
@@ -239,7 +239,7 @@ class Hold:
             )
         if isinstance(answer, CoordError):
             raise copy_error(answer)
-        if answer[0] == replies.NOT_HELD and not stood:
+        if answer[0] == replies.NOT_HELD and not was_held:
             raise NotHeld(f"{self._kind} {self.name!r} was lost before it was released: its lease had run out")
 
     def downgrade(self) -> int:
@@ -254,10 +254,10 @@ class Hold:
                 f"lock {self.name!r} has permits={self._request.permits}. Only a lock with permits=1 can be shared."
             )
         if self._ended:
-            raise NotHeld(f"{self._kind} {self.name!r} cannot be downgraded: {self._what_became_of_it()}")
+            raise NotHeld(f"{self._kind} {self.name!r} cannot be downgraded: {self._explain_end()}")
         if self.shared:
             raise AlreadyHeld(f"{self._kind} {self.name!r} is already held in shared mode; nothing was changed")
-        answer = self._ask("downgrade", self._loop.engine.requests.downgrade)
+        answer = self._send("downgrade", self._loop.engine.requests.downgrade)
         if answer is None:
             raise OutcomeUnknown(
                 f"The downgrade of lock {self.name!r} timed out. The lock is still held, but its mode may be either "
@@ -270,7 +270,9 @@ class Hold:
 
     def __enter__(self) -> Hold:
         check_granted(self)
-        blocks.add(blocks.Block(self, (self._caller, self._request.name), Scope(sys._getframe(1)), self), is_released)
+        blocks.add(
+            blocks.LockBlock(self, (self._caller, self._request.name), Scope(sys._getframe(1)), self), is_released
+        )
         return self
 
     def __exit__(
@@ -290,7 +292,7 @@ class Hold:
 
     # -- internal
 
-    def _ask(self, what: str, begin: Callable[[LockRequest, Callable[[Any], None]], None]) -> Any:
+    def _send(self, what: str, begin: Callable[[LockRequest, Callable[[Any], None]], None]) -> Any:
         """Call `begin` with the request on the loop's thread, and return the reply, or None on timeout."""
         waiter = self._loop.waiter()
         self._loop.post(partial(begin, self._request, waiter.done))
@@ -311,13 +313,13 @@ class Hold:
     def _set_timer(self) -> None:
         """Set a timer that notifies the holder when the TTL expires. Runs on the loop's thread."""
         now, request = self._loop.clock(), self._request
-        if request.state != OVER and not self._ended and request.until < self._look_at:
-            self._look_at = min(request.until, now + _TIMER_SECONDS)
-            self._loop.later(max(BRIEF_WAIT_SECONDS, self._look_at - now), partial(self._look, self._look_at))
+        if request.state != OVER and not self._ended and request.until < self._timer_due:
+            self._timer_due = min(request.until, now + _TIMER_SECONDS)
+            self._loop.later(max(BRIEF_WAIT_SECONDS, self._timer_due - now), partial(self._on_timer, self._timer_due))
 
-    def _look(self, due: float) -> None:
-        if due == self._look_at:
-            self._look_at = FOR_EVER
+    def _on_timer(self, due: float) -> None:
+        if due == self._timer_due:
+            self._timer_due = FOREVER
             self._loop.engine.requests.end_if_run_out(self._request, self._loop.clock())
             self._set_timer()
 
@@ -326,11 +328,11 @@ class Hold:
         if self._ended:
             return
         self._reason = reason
-        if not self._has_now(LOST):
+        if not self._mark_ended(LOST):
             return
-        say = _log.info if reason in ("closed", "stopped") else _log.warning
-        said = self._loop.name, self._kind, self.name, _WHY.get(reason, reason)
-        say("%s: lost %s %r: %s", *said, lock=self.name, token=request.token, reason=reason)
+        log = _log.info if reason in ("closed", "stopped") else _log.warning
+        arguments = self._loop.name, self._kind, self.name, _LOSS_MESSAGES.get(reason, reason)
+        log("%s: lost %s %r: %s", *arguments, lock=self.name, token=request.token, reason=reason)
         self.lost.set()
         self._call_back()
 
@@ -338,7 +340,7 @@ class Hold:
         with suppress(IndexError):
             while True:
                 fn = self._callbacks.popleft()
-                self._loop.dispatcher.run(partial(_tell, fn, self._kind, self.name, self._reason))
+                self._loop.dispatcher.run(partial(_run_callback, fn, self._kind, self.name, self._reason))
 
     @property
     def _ended(self) -> str:
@@ -346,7 +348,7 @@ class Hold:
         end = self._end
         return end["how"][0] if end else ""
 
-    def _has_now(self, ended: str) -> bool:
+    def _mark_ended(self, ended: str) -> bool:
         """Record how this acquisition ended. Return False if it had already ended."""
         own = [ended]
         return self._end.setdefault("how", own) is own
@@ -368,17 +370,17 @@ class Hold:
             return self._lost_error(
                 f"{self._kind} {self.name!r} is held by process {self._pid}, not by its forked child {os.getpid()}"
             )
-        return self._lost_error(f"{self._kind} {self.name!r} is not held: {self._what_became_of_it()}")
+        return self._lost_error(f"{self._kind} {self.name!r} is not held: {self._explain_end()}")
 
-    def _what_became_of_it(self) -> str:
+    def _explain_end(self) -> str:
         if self._ended == LOST:
-            return f"it was lost, because {_WHY.get(self._reason, self._reason)}. Another process may hold it"
+            return f"it was lost, because {_LOSS_MESSAGES.get(self._reason, self._reason)}. Another process may hold it"
         if self._ended == RELEASED:
             return "it was already released"
         if self._ended == GIVEN_UP or self._request.lease is None:
             return "it was never granted, or was withdrawn"
         if self._loop.clock() >= self._request.until:
-            return f"{_WHY[TTL]}. Another process may hold it"
+            return f"{_LOSS_MESSAGES[TTL]}. Another process may hold it"
         return "its lease has run out, because the group did not acknowledge a renewal. Another process may hold it"
 
 
@@ -421,7 +423,7 @@ def requirement(hold: Hold) -> commands.Command:
 
 def give_up(hold: Hold) -> None:
     """Withdraw the request for an unused lock, or release the lock, in the background. Idempotent."""
-    hold._has_now(GIVEN_UP)
+    hold._mark_ended(GIVEN_UP)
     if hold._request.state != OVER:
         hold._loop.post(partial(hold._loop.engine.requests.abandon, hold._request))
 
@@ -433,7 +435,7 @@ def lapse(hold: Hold, reason: str) -> None:
 
 def retire(hold: Hold) -> None:
     """Mark `hold` as ended just before its lock is released."""
-    hold._has_now(RELEASED)
+    hold._mark_ended(RELEASED)
     hold.lost.set()
 
 
@@ -473,12 +475,12 @@ def leave(hold: Hold, error: BaseException | None) -> None:
         raise
 
 
-def _tell(fn: Callable[[str], object], kind: str, name: str, reason: str) -> None:
+def _run_callback(fn: Callable[[str], object], kind: str, name: str, reason: str) -> None:
     try:
         check_ignored(fn(reason), "on_lost")
     except Exception:
         _log.exception("the on_lost callback of %s %r raised an exception", kind, name)
 
 
-def _nobody(reply: object) -> None:
+def _ignore_reply(reply: object) -> None:
     """Ignore a reply that no caller is waiting for."""

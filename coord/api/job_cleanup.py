@@ -38,7 +38,7 @@ _NAMES_MAX = 10_000
 _has_run: WeakKeyDictionary[Jobs, set[str]] = WeakKeyDictionary()
 
 
-class _Listing(NamedTuple):
+class _JobEntries(NamedTuple):
     """The keys of one job, except the record of the period that is about to run."""
 
     #: The least recently written first.
@@ -123,7 +123,7 @@ def _only_host(caller: Caller) -> str | None:
     return host if host is not None and len(caller.status().members) == 1 else None
 
 
-def _list(caller: Caller, period: Period) -> _Listing:
+def _list(caller: Caller, period: Period) -> _JobEntries:
     # A client that has just started does not know the cluster time yet, but the answer about a lock includes it.
     cluster_time = caller.view.lock(LOCK + period.name).time
 
@@ -135,7 +135,7 @@ def _list(caller: Caller, period: Period) -> _Listing:
                 found[path] = entry_of(key, stored, cluster_time)
         return found
 
-    return _Listing(sorted(entries(RECORDS).values(), key=lambda entry: entry.revision), entries(RETRY_DELAYS))
+    return _JobEntries(sorted(entries(RECORDS).values(), key=lambda entry: entry.revision), entries(RETRY_DELAYS))
 
 
 def _delete(caller: Caller, entries: list[Entry]) -> None:

@@ -9,15 +9,15 @@ from typing import Any
 _KEYS_MAX = 2000
 
 
-class Seen(Enum):
+class KeyUse(Enum):
     """How a period key relates to the earlier results of the same key function."""
 
     #: The function has not returned the key before, as far as this process knows.
     NEW = "new"
     #: The function has returned no other key since it first returned this one.
-    STILL = "still"
+    UNCHANGED = "still"
     #: The function has returned the key before, and another one in between.
-    BACK = "back"
+    REUSED = "back"
 
 
 class KeyHistory:
@@ -29,27 +29,27 @@ class KeyHistory:
     def __init__(self) -> None:
         self._last: dict[str, str] = {}
         #: Maps the hash of each superseded (name, key) to whether its recurrence has been reported.
-        self._left: dict[int, bool] = {}
+        self._superseded: dict[int, bool] = {}
 
-    def observe(self, name: str, key: str) -> Seen:
+    def observe(self, name: str, key: str) -> KeyUse:
         """Record that the function has returned `key`."""
         last = self._last.get(name)
         if last != key:
             _remember(self._last, name, key)
             if last is not None:
-                _remember(self._left, hash((name, last)), False)
-        if hash((name, key)) in self._left:
-            return Seen.BACK
-        return Seen.STILL if last == key else Seen.NEW
+                _remember(self._superseded, hash((name, last)), False)
+        if hash((name, key)) in self._superseded:
+            return KeyUse.REUSED
+        return KeyUse.UNCHANGED if last == key else KeyUse.NEW
 
     def accept(self, name: str, key: str) -> None:
         """Treat `key` as a new period from now on."""
-        self._left.pop(hash((name, key)), None)
+        self._superseded.pop(hash((name, key)), None)
 
     def reject(self, name: str, key: str) -> bool:
         """Mark `key` as recurring. Return True if this recurrence has not been reported yet."""
-        reported = self._left.get(hash((name, key)), False)
-        _remember(self._left, hash((name, key)), True)
+        reported = self._superseded.get(hash((name, key)), False)
+        _remember(self._superseded, hash((name, key)), True)
         return not reported
 
 

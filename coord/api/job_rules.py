@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from coord.api.job_keys import Seen
+from coord.api.job_keys import KeyUse
 from coord.api.job_records import (
     DONE,
     FAILED,
@@ -73,7 +73,7 @@ class Update(NamedTuple):
     puts: list[Put]
 
 
-class Start(NamedTuple):
+class RunStart(NamedTuple):
     """The decision to start a run. The job may run once `update` is committed. Pass `record` to `end` afterwards."""
 
     record: dict[str, Any]
@@ -88,10 +88,10 @@ class Check(NamedTuple):
     #: only with the job's lock: a run in progress would overwrite it.
     renewal: Update | None = None
     #: The key has come back after a different one, so its record is not renewed.
-    came_back: bool = False
+    key_reused: bool = False
 
 
-class _Stored(NamedTuple):
+class _StoredRecord(NamedTuple):
     """The value and revision of a config key that is expected to contain a job record."""
 
     path: str
@@ -99,7 +99,7 @@ class _Stored(NamedTuple):
     revision: int
 
 
-def check(period: Period, read: Read, now: float, seen: Seen = Seen.NEW) -> Check:
+def check(period: Period, read: Read, now: float, key_use: KeyUse = KeyUse.NEW) -> Check:
     """Return whether the period is known to be done, and whether to renew its record. The job's lock is not required.
 
     A backfill from the command line, or a host whose clock is in another period, supersedes a period that is still in
@@ -115,17 +115,17 @@ def check(period: Period, read: Read, now: float, seen: Seen = Seen.NEW) -> Chec
     # A process that has just started does not know its earlier keys. One long absence may be due to a backfill between
     # two rare calls, but a second one in a row means that the key recurs.
     age, long = now - _last_change(record), _ABSENCE * period.ttl
-    was_absent = seen is Seen.NEW and age > long
+    was_absent = key_use is KeyUse.NEW and age > long
     # If the record was superseded far in the future, the key has come back only because a clock was corrected.
-    if (seen is Seen.BACK and age > -long) or (was_absent and record.get("was_absent")):
-        return Check(done and not _has_lapsed(period, record, now), came_back=True)
+    if (key_use is KeyUse.REUSED and age > -long) or (was_absent and record.get("was_absent")):
+        return Check(done and not _has_lapsed(period, record, now), key_reused=True)
     renewed = _touched(record, now) | {"was_absent": was_absent}
     update = Update({period.path: revision, NEWEST + period.name: newest_revision}, [Put(period.path, renewed)])
     _replace_newest(period, _read_newest(period, read, newest), update, now)
     return Check(done, update)
 
 
-def came_back_warning(period: Period) -> str:
+def key_reused_warning(period: Period) -> str:
     """Return the warning to log when a job reuses an earlier period key."""
     return (
         f"Job {period.name!r} was not run, because its period key {period.key!r} was reused after a different key. The "
@@ -141,20 +141,21 @@ def obstacle(period: Period, read: Read, record: dict[str, Any], host: str | Non
     """
     if record.get("state") == DONE:
         return DONE
-    if record.get("state") == FAILED and _is_resting(period, read, record, host, now):
+    if record.get("state") == FAILED and _is_in_retry_delay(period, read, record, host, now):
         return RESTING
     return GIVEN_UP if period.attempts is not None and _tries(record) >= period.attempts else None
 
 
-def begin(period: Period, read: Read, by: str, now: float, host: str | None = None) -> Start | str:
-    """Return a `Start` if the period may run, and otherwise the reason from `obstacle`. `by` is the coordinator's name.
+def begin(period: Period, read: Read, by: str, now: float, host: str | None = None) -> RunStart | str:
+    """Return a `RunStart` if the period may run, and otherwise the reason from `obstacle`. `by` is the coordinator's
+    name.
 
     The caller holds the job's lock, and the transaction must require that hold. After a conflict, call this again:
     renewals change records without the lock.
     """
     # After this read, plain reads also include everything that earlier holders of the lock wrote.
     previous, revision = _read_record(period, read, linearizable=True)
-    own = _Stored(period.path, previous, revision)
+    own = _StoredRecord(period.path, previous, revision)
     is_lapsed = not period.explicit and _is_written_on(host, previous) and _has_lapsed(period, previous, now)
     if is_lapsed and read(NEWEST + period.name, False)[0] != period.key:
         previous = {}
@@ -172,7 +173,7 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
             # Keys that recur supersede each other by renewals. A new run, such as a backfill, is not a sign of that.
             current = current._replace(value=current.value | {"was_absent": False})
         _replace_newest(period, current, update, now)
-    return Start(record, update)
+    return RunStart(record, update)
 
 
 def end(period: Period, read: Read, record: dict[str, Any], error: str | None, now: float) -> Update:
@@ -223,7 +224,7 @@ def _has_lapsed(period: Period, record: dict[str, Any], now: float) -> bool:
     return bool(record.get("was_absent")) and now - _last_change(record) >= keep
 
 
-def _is_resting(period: Period, read: Read, record: dict[str, Any], host: str | None, now: float) -> bool:
+def _is_in_retry_delay(period: Period, read: Read, record: dict[str, Any], host: str | None, now: float) -> bool:
     """Return whether a failed run is still in its retry delay.
 
     The delay ends when its key expires, regardless of wall clocks. That TTL pauses while no member is running, so the
@@ -260,16 +261,16 @@ def _read_record(period: Period, read: Read, *, linearizable: bool) -> tuple[dic
     return value if isinstance(value, dict) else {}, revision
 
 
-def _read_newest(period: Period, read: Read, newest: object) -> _Stored | None:
+def _read_newest(period: Period, read: Read, newest: object) -> _StoredRecord | None:
     """Return the record of the job's current period, `newest`. Return None if `newest` is `period` or has no record."""
     if not isinstance(newest, str) or newest == period.key:
         return None
     path = record_path(period.name, newest)
     value, revision = read(path, False)
-    return _Stored(path, value, revision) if revision else None
+    return _StoredRecord(path, value, revision) if revision else None
 
 
-def _history(before: _Stored) -> dict[str, Any]:
+def _history(before: _StoredRecord) -> dict[str, Any]:
     """Return the fields that a new run inherits from the previous run `before`, whose record is replaced or expires."""
     summary = summarize(before.path, before.value)
     if summary is None:
@@ -278,7 +279,7 @@ def _history(before: _Stored) -> dict[str, Any]:
     return {"last_success": summary.last_success or None, "failures": summary.failures + (summary.state == RUNNING)}
 
 
-def _replace_newest(period: Period, current: _Stored | None, update: Update, now: float) -> None:
+def _replace_newest(period: Period, current: _StoredRecord | None, update: Update, now: float) -> None:
     """Extend `update` so that `period` becomes the job's current period and the previous record, `current`, expires."""
     update.puts.append(Put(NEWEST + period.name, period.key))
     if current is not None:

@@ -17,7 +17,7 @@ from coord.api import job_rules
 from coord.api.config_map import ConfigMap
 from coord.api.hold import Hold, end_of, give_up
 from coord.api.job_cleanup import commit_start
-from coord.api.job_keys import KeyHistory, Seen
+from coord.api.job_keys import KeyHistory, KeyUse
 from coord.api.job_records import BUSY, DONE, FAILED, GIVEN_UP, LOCK, RAN, RUNNING
 from coord.api.lock import Lock, gate_notice
 from coord.errors import (
@@ -48,7 +48,7 @@ _DECLARED_MAX = 1000
 _TRANSIENT = (Unavailable, OutcomeUnknown, QueueFull, QuotaExceeded)
 
 
-class Run:
+class JobInvocation:
     """A single invocation of a job.
 
     The steps are `is_done`, acquiring the lock `lock_name`, `enter`, `begin`, the job's function, and `finish`. The
@@ -70,21 +70,21 @@ class Run:
         self.outcome = BUSY
         self._caller, self._pid = caller, os.getpid()
         self._period, self._history = period, history
-        self._seen = Seen.NEW if history is None else history.observe(period.name, period.key)
+        self._key_use = KeyUse.NEW if history is None else history.observe(period.name, period.key)
         self._config = ConfigMap(caller)
         #: The record that `begin` has committed.
         self._record: dict[str, Any] | None = None
         #: A cancelled task calls `finish` while `begin` may be in flight on another thread.
-        self._beginning = threading.Lock()
+        self._begin_lock = threading.Lock()
         #: The thread under which `stop` sees this run, from `enter` until `finish`.
         self._thread: int | None = None
-        self._began_at = 0.0
+        self._started_at = 0.0
         self._wall_clock: Callable[[], float] | None = None
 
     def is_done(self) -> bool:
         """Return whether the period is known to be done, without taking the lock. May renew its record."""
-        check = job_rules.check(self._period, self._read, self._now(), self._seen)
-        if self._history is not None and not check.came_back:
+        check = job_rules.check(self._period, self._read, self._now(), self._key_use)
+        if self._history is not None and not check.key_reused:
             self._history.accept(self._period.name, self.key)
         if check.done:
             self._renew(check)
@@ -139,7 +139,7 @@ class Run:
         """
         self._hold, self._owner, self._jobs = hold, owner, self._caller.jobs
         with self._jobs.condition:
-            if self._jobs.over:
+            if self._jobs.stopping:
                 raise ClosedError(f"Job {self._period.name!r} was not started, because the coordinator is stopping.")
             self._thread = threading.get_ident()
             self._jobs.threads.append(self._thread)
@@ -163,14 +163,14 @@ class Run:
 
     def begin(self) -> bool:
         """Record the start of the run. Return False if the function must not be called."""
-        with self._beginning:
+        with self._begin_lock:
             conflicted = None
             while True:
                 self._hold.check()
                 host = self._caller.view.local_member()
                 start = job_rules.begin(self._period, self._read, self._caller.name, self._now(), host)
                 if isinstance(start, str):
-                    self._renew(job_rules.check(self._period, self._read, self._now(), self._seen))
+                    self._renew(job_rules.check(self._period, self._read, self._now(), self._key_use))
                     self.outcome = start
                     return False
                 try:
@@ -180,7 +180,7 @@ class Run:
                         raise  # No other write came first, so a retry cannot help.
                     conflicted = start.update.revisions
                 else:
-                    self._record, self.outcome, self._began_at = start.record, RAN, clock()
+                    self._record, self.outcome, self._started_at = start.record, RAN, clock()
                     return True
 
     def finish(self, error: BaseException | None) -> None:
@@ -194,7 +194,7 @@ class Run:
             if error is None:
                 self._hold.check()
             return
-        with self._beginning:
+        with self._begin_lock:
             try:
                 if self._record is not None:
                     self._count_run(failed=error is not None)
@@ -217,8 +217,8 @@ class Run:
         return self._wall_clock()
 
     def _renew(self, check: job_rules.Check) -> None:
-        if check.came_back and (self._history is None or self._history.reject(self._period.name, self.key)):
-            _log.warning(job_rules.came_back_warning(self._period))
+        if check.key_reused and (self._history is None or self._history.reject(self._period.name, self.key)):
+            _log.warning(job_rules.key_reused_warning(self._period))
         if check.renewal is not None:
             try:
                 self._commit(check.renewal, None)
@@ -234,7 +234,7 @@ class Run:
         if failed:
             count(self._caller, FAILED)
         if (loop := self._caller.loop) is not None:
-            loop.engine.counters.job_ran(self.lock_name, clock() - self._began_at, failed=failed)
+            loop.engine.counters.job_ran(self.lock_name, clock() - self._started_at, failed=failed)
 
     def _record_success(self, record: dict[str, Any]) -> None:
         now = self._now()
@@ -288,7 +288,7 @@ class Run:
         entry = self._config.entry(path, linearizable=linearizable)
         if entry is None:
             return None, 0
-        self._show(path, entry.value)
+        self._report_record(path, entry.value)
         return entry.value, entry.revision
 
     def _commit(self, update: job_rules.Update, hold: Hold | None) -> None:
@@ -300,9 +300,9 @@ class Run:
             for put in update.puts:
                 transaction.put(put.key, put.value, ttl=put.ttl)
         for put in update.puts:
-            self._show(put.key, put.value)
+            self._report_record(put.key, put.value)
 
-    def _show(self, path: str, value: object) -> None:
+    def _report_record(self, path: str, value: object) -> None:
         loop = self._caller.loop
         if loop is not None and (listener := loop.engine.counters.record_listener) is not None:
             listener(path, value)

@@ -34,7 +34,7 @@ from coord.system.logs import Log
 from coord.system.threads import Bell, copy_error
 
 if TYPE_CHECKING:
-    from coord.calls.caller import Caller, HandleMaker
+    from coord.calls.caller import Caller, HasCaller
     from coord.engine.lock_requests import LockRequest
     from coord.engine.loop import Loop
     from coord.engine.view import GroupView, LeaderInfo
@@ -76,7 +76,7 @@ class Leadership(Hold):
 
     def __init__(
         self,
-        coordinator: HandleMaker | Caller,
+        coordinator: HasCaller | Caller,
         loop: Loop,
         election: str,
         notify: Callable[[LockRequest], None],
@@ -114,7 +114,7 @@ class Leadership(Hold):
             raise QuotaExceeded(f"the value has {len(data)} bytes (limit {LOCK_VALUE_BYTES_MAX}); nothing was changed")
         self.check()
         requests = self._loop.engine.requests
-        answer = self._ask("update", lambda request, done: requests.set_value(request, data, done))
+        answer = self._send("update", lambda request, done: requests.set_value(request, data, done))
         if answer is None:
             raise OutcomeUnknown(
                 f"The group did not confirm the new value of leadership {self.name!r} within "
@@ -140,10 +140,10 @@ class Leadership(Hold):
         super()._was_lost(request, reason)
         self._on_end(reason)
 
-    def _what_became_of_it(self) -> str:
+    def _explain_end(self) -> str:
         if self._reason == SUSPENDED:
             return "its lease ran out, because the group did not acknowledge a renewal. Another candidate may lead now"
-        return super()._what_became_of_it()
+        return super()._explain_end()
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -185,7 +185,7 @@ class Observation:
         #: No lock guards the attributes below. See `Bell`.
         self._bell = Bell()
         #: The latest unread update, and the last known leader without its age.
-        self._news: deque[LeaderInfo | None] = deque(maxlen=1)
+        self._updates: deque[LeaderInfo | None] = deque(maxlen=1)
         self._known: tuple[str, int, bytes] | str | None = _UNKNOWN
         #: A task that calls the callback is pending or running.
         self._notified = False
@@ -194,7 +194,7 @@ class Observation:
         self._error: CoordError | None = None
         self._closed = False
         #: None in a forked child, until it has attached.
-        self._feed: _Feed | None = None
+        self._feed: _LeaderFeed | None = None
         self._begin(loop, view)
         if caller is not None:
             caller.register(self)
@@ -206,14 +206,14 @@ class Observation:
         if self._callback is not None:
             raise TypeError("cannot iterate over an observation that has a callback")
         while True:
-            if not self._is_over_or_new():
+            if not self._has_update_or_ended():
                 # In a forked child, `running_loop` attaches or raises ForkedError.
                 loop = self._loop if self._caller is None else self._caller.running_loop()
-                loop.wait_for(self._bell, self._is_over_or_new, None)
+                loop.wait_for(self._bell, self._has_update_or_ended, None)
             if self._closed:
                 raise StopIteration
             with suppress(IndexError):  # another thread may have read it
-                return read(self._news.popleft())
+                return read(self._updates.popleft())
             if self._error is not None:
                 raise copy_error(self._error)
 
@@ -243,7 +243,7 @@ class Observation:
             return
         # Without a callback only its iterator needs this observation, so the feed does not keep it alive.
         find = weakref.ref(self) if self._callback is None else lambda: self
-        feed = _Feed(view, self._lock, find)
+        feed = _LeaderFeed(view, self._lock, find)
         self._loop, self._feed = loop, feed
         weakref.finalize(self, _end_feed, loop, feed).atexit = False
         loop.post(feed.begin)
@@ -262,15 +262,15 @@ class Observation:
             # Otherwise the callback would fork again in this child, and in each of its children.
             self._end(ForkedError("This observation cannot continue in a child process that its callback forked."))
             return
-        if self._notified or self._news:
+        if self._notified or self._updates:
             # The reader has not finished handling the last update, so report the current leader again.
-            self._news.clear()
+            self._updates.clear()
             self._known, self._notified, self._calling = _UNKNOWN, False, 0
         activity = "" if self._callback is None else f"the observer of {self._lock!r}"
         caller.when_started(lambda loop: self._begin(loop, caller.view), activity)
 
-    def _is_over_or_new(self) -> bool:
-        return bool(self._news) or self._closed or self._error is not None
+    def _has_update_or_ended(self) -> bool:
+        return bool(self._updates) or self._closed or self._error is not None
 
     def _put(self, sighting: LeaderInfo | None) -> None:
         """Queue an update if the leader has changed. Runs on the loop's thread."""
@@ -278,7 +278,7 @@ class Observation:
         if known == self._known or self._closed:
             return
         self._known = known
-        self._news.append(sighting)
+        self._updates.append(sighting)
         self._bell.ring()
         if self._callback is not None and not self._notified:
             self._notified = True
@@ -293,12 +293,12 @@ class Observation:
         assert self._callback is not None
         while not self._closed:
             try:
-                sighting = self._news.popleft()
+                sighting = self._updates.popleft()
             except IndexError:
                 # Later updates will schedule a new task. Check again for one that arrived just before the flag was
                 # cleared.
                 self._notified = False
-                if not self._news:
+                if not self._updates:
                     return
                 self._notified = True
                 continue
@@ -313,7 +313,7 @@ class Observation:
                 self._calling = 0
 
 
-class _Feed:
+class _LeaderFeed:
     """Forwards each leader change to an observation, on the loop's thread."""
 
     def __init__(self, view: GroupView, lock: str, find: Callable[[], Observation | None]) -> None:
@@ -321,17 +321,17 @@ class _Feed:
         self._lock = lock
         self._find = find
         self._unobserve: Callable[[], None] | None = None
-        self._over = False
+        self._closed = False
 
     def begin(self) -> None:
-        unobserve = self._view.observe(self._lock, self._news, self._ended)
+        unobserve = self._view.observe(self._lock, self._on_update, self._ended)
         self._unobserve = unobserve
-        if self._over:
+        if self._closed:
             # The first report has ended the feed, before there was an `unobserve` to call.
             unobserve()
 
     def end(self) -> None:
-        self._over = True
+        self._closed = True
         if self._unobserve is not None:
             self._unobserve()
 
@@ -339,7 +339,7 @@ class _Feed:
         """Stop forwarding updates in a forked child, where the parent's loop must not be used."""
         self._find = lambda: None
 
-    def _news(self, sighting: LeaderInfo | None) -> None:
+    def _on_update(self, sighting: LeaderInfo | None) -> None:
         observation = self._find()
         if observation is None:
             self.end()
@@ -353,7 +353,7 @@ class _Feed:
         self.end()
 
 
-def _end_feed(loop: Loop, feed: _Feed) -> None:
+def _end_feed(loop: Loop, feed: _LeaderFeed) -> None:
     if loop.running:
         loop.post(feed.end)
 

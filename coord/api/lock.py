@@ -19,11 +19,11 @@ from weakref import ref
 
 from coord.api import blocks
 from coord.api.callables import Decorated, Name
-from coord.api.checks import FOR_EVER, check_name, check_number, check_ttl, patience
+from coord.api.checks import FOREVER, check_name, check_number, check_ttl, timeout_seconds
 from coord.api.hold import GIVEN_UP, check_granted, end_of, give_up, is_released, lease_of, leave, request_of
 from coord.api.hold import Hold as Hold
-from coord.calls.caller import Caller, HandleMaker, caller_of
-from coord.calls.steps import Step, W, run
+from coord.calls.caller import Caller, HasCaller, caller_of
+from coord.calls.steps import W, WaitStep, run
 from coord.engine.lock_requests import GRANTED, REFUSED
 from coord.engine.view import HoldName, LockFacts
 from coord.errors import (
@@ -114,7 +114,7 @@ class Lock:
 
     def __init__(
         self,
-        coordinator: HandleMaker | Caller,
+        coordinator: HasCaller | Caller,
         name: str,
         *,
         shared: bool = False,
@@ -138,7 +138,7 @@ class Lock:
             raise ConfigurationError(f"shared=True and permits={permits} cannot be combined. Use only one of them.")
         check_delay(lock_delay)
         check_ttl(ttl)
-        patience(timeout, 0.0)
+        timeout_seconds(timeout, 0.0)
         self.name = name
         self.shared = bool(shared)
         self.permits = permits
@@ -187,7 +187,7 @@ class Lock:
     def release(self) -> None:
         """Release the lock held by this handle or by the caller's `with` block. See `Hold.release`."""
         self._caller.running_loop()
-        hold = self._used_here()
+        hold = self._current_hold()
         if hold is None or not request_of(hold).notified or end_of(hold) == GIVEN_UP:
             raise NotHeld(f"lock {self.name!r} cannot be released: this handle does not hold it")
         hold.release()
@@ -214,7 +214,7 @@ class Lock:
         return _describe(self._caller.view.lock(self.name), self, self._caller.view.pins(self.name))
 
     def __enter__(self) -> Hold:
-        block = blocks.Block(self, (self._caller, self.name), Scope(sys._getframe(1)))
+        block = blocks.LockBlock(self, (self._caller, self.name), Scope(sys._getframe(1)))
         hold = None
         try:
             acquisition = Acquisition(self, True, self.timeout, None, in_block=True)
@@ -256,20 +256,20 @@ class Lock:
                 leave(self._hold, error)
 
     def __repr__(self) -> str:
-        hold = self._used_here()
+        hold = self._current_hold()
         return f"<coord.Lock {self.name!r}, {'held' if hold is not None and hold.held() else 'not held'}>"
 
     # -- internal
 
     def _begin(self, blocking: bool, timeout: float | None) -> tuple[Loop, bool, float]:
         """Validate the arguments of `acquire`. Return the loop, whether to queue, and the total timeout in seconds."""
-        seconds = patience(timeout, self._caller.default_timeout)
+        seconds = timeout_seconds(timeout, self._caller.default_timeout)
         if not blocking and timeout != -1:
             raise ValueError(f"Cannot set timeout={timeout!r} with blocking=False.")
         waits = bool(blocking) and seconds != 0
         loop = self._caller.running_loop()
         loop.check()
-        if waits and seconds == FOR_EVER:
+        if waits and seconds == FOREVER:
             self._check_not_inside()
         return loop, waits, seconds if waits else self._caller.default_timeout
 
@@ -289,7 +289,7 @@ class Lock:
             reclaim=self._reclaim,
         )
 
-    def _used_here(self) -> Hold | None:
+    def _current_hold(self) -> Hold | None:
         """Return the `Hold` of the enclosing `with` block on this handle. Outside a block, return the latest `Hold`."""
         block = blocks.innermost([block for block in self._active_blocks() if block.handle is self and block.hold])
         return self._hold if block is None else block.hold
@@ -319,8 +319,8 @@ class Lock:
         if self._keep(hold, user):
             return
         busy, before = self._hold, self._user
-        asking = threading.current_thread() if user is None else user()
-        if not in_block or (before is not None and before() in (None, asking)):
+        requester = threading.current_thread() if user is None else user()
+        if not in_block or (before is not None and before() in (None, requester)):
             raise self._busy(busy)
 
     def _busy(self, hold: Hold | None) -> AlreadyHeld:
@@ -338,7 +338,7 @@ class Lock:
             self._hold, self._user = hold, user
             return True
 
-    def _active_blocks(self) -> list[blocks.Block]:
+    def _active_blocks(self) -> list[blocks.LockBlock]:
         """Return the `with` blocks, across all handles, that are holding or waiting for this lock."""
         found = blocks.of_lock((self._caller, self.name))
         return [block for block in found if block.hold is None or not end_of(block.hold)]
@@ -390,30 +390,30 @@ class Acquisition:
         self._lock, self._user, self._in_block = lock, user, in_block
         self._loop, self._waits, seconds = lock._begin(blocking, timeout)
         self._deadline = self._loop.clock() + seconds
-        self.waits_forever = seconds == FOR_EVER
+        self.waits_forever = seconds == FOREVER
         #: The hold being acquired. After the last step it is held, or is None if it was not granted in time.
         self.hold: Hold | None = None
 
-    def steps(self, waiter: Callable[[Loop], W]) -> Generator[Step[W] | Callable[[], Any], Any, None]:
+    def steps(self, new_waiter: Callable[[Loop], W]) -> Generator[WaitStep[W] | Callable[[], Any], Any, None]:
         """Yield the actions to perform, and receive their results.
 
-        The result of a `Step` is whether the response arrived in time. The result of a function, which may block, is
-        its return value. `waiter` creates the waiter for each `Step`. Call `give_up` unless the steps run to
+        The result of a `WaitStep` is whether the response arrived in time. The result of a function, which may block,
+        is its return value. `new_waiter` creates the waiter for each `WaitStep`. Call `give_up` unless the steps run to
         completion.
         """
         lock, loop, deadline = self._lock, self._loop, self._deadline
         if not loop.engine.own.is_open and lock._caller.view.is_ready():
             yield partial(lock._caller.await_session, min(deadline, loop.clock() + lock._caller.default_timeout))
         while True:
-            told = waiter(loop)
-            hold = self.hold = lock._new_hold(loop, told.done, self._waits)
+            waiter = new_waiter(loop)
+            hold = self.hold = lock._new_hold(loop, waiter.done, self._waits)
             request = request_of(hold)
             lock._occupy(hold, self._user, self._in_block)
             if not self._waits and lock._caller.view.lacks_majority():
                 raise lock._caller.view.no_answer(True, 0.0)
             loop.post(partial(loop.engine.requests.acquire, request))
             lost = False
-            if not (yield Step(told, deadline - loop.clock())) and request.give_up():
+            if not (yield WaitStep(waiter, deadline - loop.clock())) and request.give_up():
                 if (refusal := loop.engine.own.refusal) is not None:
                     raise copy_error(refusal)
                 if not self._waits:
@@ -424,7 +424,7 @@ class Acquisition:
             elif request.outcome == GRANTED:
                 # This process may have been paused since the grant. If the lease has expired, wait until it is
                 # renewed or has ended permanently.
-                lost = lease_of(hold).is_valid(loop.clock()) or (yield partial(_is_known, loop, hold, deadline))
+                lost = lease_of(hold).is_valid(loop.clock()) or (yield partial(_wait_for_lease, loop, hold, deadline))
                 if hold.held():
                     # Another thread or task may have used the handle until now.
                     lock._keep(hold, self._user)
@@ -441,7 +441,7 @@ class Acquisition:
             self.hold = None
 
 
-def _is_known(loop: Loop, hold: Hold, deadline: float) -> bool:
+def _wait_for_lease(loop: Loop, hold: Hold, deadline: float) -> bool:
     """Block until the lease of a granted lock is either valid again or has ended. Return False on timeout."""
     lease = lease_of(hold)
     return loop.when(lambda: bool(lease.ended or lease.is_valid(loop.clock())) or None, deadline) is not None
@@ -457,7 +457,7 @@ def locked(
     """Implement `Coordinator.locked`."""
     if on_busy not in ("wait", "skip", "raise"):
         raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "wait", "skip" or "raise".')
-    patience(timeout, 0.0)
+    timeout_seconds(timeout, 0.0)
     # Checks the options now, and not at the first call.
     Lock(caller, "unnamed" if callable(name) else name, **options)
 
@@ -531,7 +531,7 @@ def check_delay(lock_delay: object) -> None:
 def lock_delay(given: float | None, fenced: bool, loop: Loop, ttl: float | None = None) -> int:
     """Return the lock-delay in nanoseconds, using the default if `given` is None."""
     if given is None:
-        given = 0.0 if fenced else min(loop.engine.options.session_ttl, ttl or FOR_EVER, DELAY_SECONDS_MAX)
+        given = 0.0 if fenced else min(loop.engine.options.session_ttl, ttl or FOREVER, DELAY_SECONDS_MAX)
     return int(given * NANOSECONDS)
 
 

@@ -13,12 +13,12 @@ from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from coord.api.callables import Decorated, Name
-from coord.api.checks import NAME_BYTES_MAX, check_name, check_number, patience
+from coord.api.checks import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
 from coord.api.election import close_all
 from coord.api.job_keys import KeyHistory
 from coord.api.job_records import KEEP_SECONDS, NOT_NOW, RECORDS, RETRY_SECONDS, check_key, job_of
 from coord.api.job_rules import Period
-from coord.api.job_run import Run, count, declare
+from coord.api.job_run import JobInvocation, count, declare
 from coord.api.lock import Lock
 from coord.errors import ConfigurationError
 from coord.system.callbacks import check_result, check_sync
@@ -85,7 +85,7 @@ class JobSettings:
         self.name = name if callable(name) else check_name(name, "job", NAME_BYTES_MAX)
         if on_busy not in ("skip", "wait"):
             raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "skip" or "wait".')
-        patience(timeout, 0.0)
+        timeout_seconds(timeout, 0.0)
         if attempts is not None:
             check_number("attempts", attempts, 1, _ATTEMPTS_MAX)
         for what, seconds in (("retry", retry), ("keep", keep)):
@@ -103,15 +103,15 @@ class JobSettings:
         if isinstance(self.name, str):
             declare(caller, self.name)
 
-    def new_run(self, name: str, key: object, explicit: bool) -> Run:
-        """Validate a call's name and period key, and return its `Run`. `explicit` is true if the caller passed the
-        key."""
+    def new_run(self, name: str, key: object, explicit: bool) -> JobInvocation:
+        """Validate a call's name and period key, and return its `JobInvocation`. `explicit` is true if the caller
+        passed the key."""
         name = check_name(name, "job", NAME_BYTES_MAX)
         period = Period(name, check_key(key), explicit, self._attempts, self._retry, self._keep)
         is_own_key = not explicit and (callable(self.key) or key == self.key)
-        return Run(self.caller, period, self._history if is_own_key else None)
+        return JobInvocation(self.caller, period, self._history if is_own_key else None)
 
-    def report(self, run: Run | None, result: Any = None) -> JobRun:
+    def report(self, run: JobInvocation | None, result: Any = None) -> JobRun:
         """Count the call in the metrics, and return its `JobRun`. `run` is None if there was no period key."""
         report = JobRun(NOT_NOW, None) if run is None else JobRun(run.outcome, run.key, result)
         count(self.caller, report.outcome)
@@ -152,7 +152,7 @@ def _run(
 
 
 def execute(
-    job: JobSettings, run: Run, call: Callable[[Hold], Any], allowed: Callable[[], bool] = lambda: True
+    job: JobSettings, run: JobInvocation, call: Callable[[Hold], Any], allowed: Callable[[], bool] = lambda: True
 ) -> JobRun:
     """Take the job's lock, run `call`, and record the run. The run is skipped if `allowed()` is false after locking."""
     run.check_not_inside(threading.get_ident(), job.timeout)
@@ -182,7 +182,7 @@ def end_work(caller: Caller, timeout: float) -> bool:
     loop = caller.running_loop()
     deadline, jobs = loop.clock() + timeout, caller.jobs
     with jobs.condition:
-        jobs.over = True
+        jobs.stopping = True
     workers = caller.shard_workers[:]
     for worker in workers:
         worker.begin_close()

@@ -43,9 +43,9 @@ from coord.system.callbacks import check_result, check_sync
 
 NAME_BYTES_MAX = 500
 #: The limits of the decision cache: seconds per entry, number of entries, and bytes per entry.
-KNOWN_SECONDS, _KNOWN_MAX, _KNOWN_BYTES_MAX = 60.0, 10_000, 4096
+CACHE_SECONDS, _CACHE_ENTRIES_MAX, _CACHE_VALUE_BYTES_MAX = 60.0, 10_000, 4096
 #: The maximum retry delay, in seconds.
-_AGAIN_SECONDS = 0.05
+_RETRY_SECONDS = 0.05
 
 
 class RegisterEntry(NamedTuple):
@@ -126,7 +126,7 @@ class Register:
                     f"register {self.name!r} could not be updated in time; nothing was changed. Try again."
                 )
             loop.back_off(pause)
-            pause = min(2 * pause, _AGAIN_SECONDS)
+            pause = min(2 * pause, _RETRY_SECONDS)
 
     def __repr__(self) -> str:
         return f"<coord.Register {self.name!r}>"
@@ -164,14 +164,14 @@ class Decisions:
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
         #: The cache, which maps a name to (expiry time, encoded value).
-        self._known: dict[str, tuple[float, bytes]] = {}
+        self._cache: dict[str, tuple[float, bytes]] = {}
         #: Replaced by each `forget`, so that a response to an earlier request is not cached.
-        self._era = object()
+        self._generation = object()
         caller.register(self)
 
     def _carry_over(self, forked: bool) -> None:
         """Clear the cache, because the coordinator may connect to a different group next."""
-        self._known, self._era = {}, object()
+        self._cache, self._generation = {}, object()
 
     def decide(self, name: str, value: Value, timeout: float | None, ttl: float | None = None) -> Any:
         check_ttl(ttl)
@@ -182,7 +182,7 @@ class Decisions:
         unknown: RegisterUnknown | None = None
         while True:
             try:
-                if found := self._ask(name, kind, encoded, max(0.0, deadline - loop.clock())):
+                if found := self._request(name, kind, encoded, max(0.0, deadline - loop.clock())):
                     return decode_value(found)
             except RegisterUnknown as error:  # a retry is safe, because the operation is idempotent
                 unknown = RegisterUnknown(*error.args, resolve=partial(self.decide, name, value, ttl=ttl))
@@ -197,7 +197,7 @@ class Decisions:
                 raise unknown
 
     def decided(self, name: str, default: Any, timeout: float | None) -> Any:
-        found = self._ask(name, GET, b"", timeout)
+        found = self._request(name, GET, b"", timeout)
         return decode_value(found) if found else default
 
     def forget(self, name: str, timeout: float | None) -> bool:
@@ -205,23 +205,23 @@ class Decisions:
         try:
             return bool(_call(self._caller, DECISION + name, SET, b"", ANY, timeout, lambda answer: bool(answer[1])))
         finally:
-            self._era = object()
-            self._known.pop(name, None)
+            self._generation = object()
+            self._cache.pop(name, None)
 
-    def _ask(self, name: str, kind: int, value: bytes, timeout: float | None) -> bytes:
+    def _request(self, name: str, kind: int, value: bytes, timeout: float | None) -> bytes:
         name = check_name(name, "decision", NAME_BYTES_MAX)
-        loop, era = self._caller.running_loop(), self._era
+        loop, generation = self._caller.running_loop(), self._generation
         loop.check()
-        began, (until, found) = loop.clock(), self._known.get(name, (0.0, b""))
-        if not found or began >= until:
+        started_at, (until, found) = loop.clock(), self._cache.get(name, (0.0, b""))
+        if not found or started_at >= until:
             status, _, found, _ = _call(self._caller, DECISION + name, kind, value, 0, timeout, tuple)
             found = value if kind != GET and status == OK else found
-            if len(self._known) >= _KNOWN_MAX:
-                self._known.clear()
-            if found and len(found) <= _KNOWN_BYTES_MAX and not expiring.expires(found):
-                self._known[name] = began + KNOWN_SECONDS, found
-            if era is not self._era:
-                self._known.pop(name, None)
+            if len(self._cache) >= _CACHE_ENTRIES_MAX:
+                self._cache.clear()
+            if found and len(found) <= _CACHE_VALUE_BYTES_MAX and not expiring.expires(found):
+                self._cache[name] = started_at + CACHE_SECONDS, found
+            if generation is not self._generation:
+                self._cache.pop(name, None)
         return expiring.value_of(found)
 
 
@@ -253,11 +253,11 @@ def _call(
         if answer[0] != UNSENT or loop.clock() >= deadline:
             return _read(caller, key, answer, read)
         loop.check()
-        if (left := deadline - loop.clock()) < 2 * _AGAIN_SECONDS:
+        if (left := deadline - loop.clock()) < 2 * _RETRY_SECONDS:
             # An attempt with no time left for its response would turn "no effect" into "outcome unknown".
             loop.back_off(max(0.0, left))
             return _read(caller, key, answer, read)
-        loop.back_off(_AGAIN_SECONDS)
+        loop.back_off(_RETRY_SECONDS)
 
 
 def _read(caller: Caller, key: str, answer: Answered, read: Callable[[Answered], Any]) -> Any:
@@ -305,7 +305,7 @@ def _encoded(value: Value) -> bytes:
     return encoded
 
 
-def _checked(name: str, number: int, least: int) -> int:
-    if type(number) is not int or not least <= number <= SIGNED_MAX:
-        raise ValueError(f"{name}={number!r} is invalid. Pass an integer from {least} to {SIGNED_MAX}.")
+def _checked(name: str, number: int, minimum: int) -> int:
+    if type(number) is not int or not minimum <= number <= SIGNED_MAX:
+        raise ValueError(f"{name}={number!r} is invalid. Pass an integer from {minimum} to {SIGNED_MAX}.")
     return number

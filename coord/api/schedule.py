@@ -38,11 +38,11 @@ def schedule(caller: Caller, name: str, when: str | float, **options: Any) -> Ca
 
         def run(*arguments: Any, due: datetime | None = None, **keywords: Any) -> JobRun:
             declared.check_call(arguments, keywords, due)
-            at, steps = declared.run_by_hand(due)
+            at, steps = declared.prepare_manual_run(due)
             invoke = partial(function.call, arguments, keywords, due=declared.timetable.moment(at))
             job = declared.job
             report = job.report(steps) if steps.is_done() else execute(job, steps, lambda hold: invoke(hold=hold))
-            return declared.report_by_hand(at, report)
+            return declared.report_manual_run(at, report)
 
         def call(*arguments: Any, **keywords: Any) -> Any:
             return run(*arguments, **keywords).result

@@ -18,7 +18,7 @@ from coord.wire.timetable import Timetable, period_key
 
 if TYPE_CHECKING:
     from coord.api.hold import Hold
-    from coord.api.job_run import Run
+    from coord.api.job_run import JobInvocation
     from coord.calls.caller import Caller
 
 _log = Log("coord.jobs")
@@ -64,8 +64,9 @@ class Schedule:
         """Call the scheduled function on behalf of the timer, and block until it has finished."""
         return self.function.call((), {}, due=self.timetable.moment(due), hold=hold)
 
-    def new_run(self, due: float, *, explicit: bool = False) -> Run:
-        """Return the `Run` for `due`. `explicit` marks a backfill, which does not become the job's current period."""
+    def new_run(self, due: float, *, explicit: bool = False) -> JobInvocation:
+        """Return the `JobInvocation` for `due`. `explicit` marks a backfill, which does not become the job's current
+        period."""
         return self.job.new_run(self.name, period_key(due), explicit)
 
     def check_call(self, arguments: Sequence[object], keywords: Mapping[str, object], due: object) -> None:
@@ -78,24 +79,24 @@ class Schedule:
             )
         self.function.prepare(arguments, keywords)
 
-    def run_by_hand(self, moment: object) -> tuple[float, Run]:
-        """Validate the due time of a manual call, and return it along with its `Run`. None means the latest due
-        time."""
+    def prepare_manual_run(self, moment: object) -> tuple[float, JobInvocation]:
+        """Validate the due time of a manual call, and return it along with its `JobInvocation`. None means the latest
+        due time."""
         if moment is not None and not isinstance(moment, datetime):
             raise TypeError(f"due={moment!r:.100} is not a datetime. Pass a due time of schedule {self.name!r}.")
         if moment is not None and moment.utcoffset() is None:
             raise ValueError(f"due={moment} has no time zone. Pass an aware datetime.")
         now = self.caller.running_loop().wall_clock()
-        asked = now if moment is None else moment.timestamp()
-        if asked > now:
+        requested = now if moment is None else moment.timestamp()
+        if requested > now:
             raise ValueError(f"due={moment} is in the future, and the timer would skip it. Pass a past due time.")
-        due = self.timetable.latest(asked) if asked >= 0 else None
-        if due is None or (moment is not None and due != asked):
+        due = self.timetable.latest(requested) if requested >= 0 else None
+        if due is None or (moment is not None and due != requested):
             advice = "Pass a later time." if due is None else f"The previous due time is {self.timetable.moment(due)}."
             raise ValueError(f"{moment or 'Now'} is not a due time of schedule {self.name!r}. {advice}")
         return due, self.new_run(due, explicit=due != self.timetable.latest(now))
 
-    def report_by_hand(self, due: float, report: JobRun) -> JobRun:
+    def report_manual_run(self, due: float, report: JobRun) -> JobRun:
         """Clear the overdue alert after a manual call has completed a run, which the timers may have abandoned."""
         if report.outcome in (RAN, DONE):
             try:
@@ -112,7 +113,7 @@ class Schedule:
         clock = self.caller.running_loop().wall_clock
         self.update_key(lambda stored: rules.completed(self.timetable, stored, due, clock(), ran=ran))
 
-    def was_replaced(self, stored: rules.Stored, due: float, now: float) -> bool:
+    def was_replaced(self, stored: rules.StoredTimetable, due: float, now: float) -> bool:
         """Return whether the run at `due` was never started because the job had another timetable at that time."""
         config, prefix = ConfigMap(self.caller), self.path.rpartition("/")[0] + "/"
         keys = config.items(prefix, linearizable=True)
@@ -120,7 +121,7 @@ class Schedule:
         others = (rules.parse(value) for path, value in keys if "/" not in path.removeprefix(prefix))
         return rules.is_replaced(stored, others, due, now) and record_path(self.name, period_key(due)) not in config
 
-    def update_key(self, change: Callable[[rules.Stored | None], T]) -> T:
+    def update_key(self, change: Callable[[rules.StoredTimetable | None], T]) -> T:
         """Apply `change` to the stored timetable, and return the result. The key is written only if its value
         changes."""
         config, loop = ConfigMap(self.caller), self.caller.running_loop()

@@ -25,7 +25,7 @@ _RECENT_SECONDS = 60.0
 _KEEP_PERIODS, _KEEP_SECONDS_MIN = 100, 600.0
 
 #: The value of the timetable's key: `when`, `tz`, `since`, `next`, `following` and `renewed`.
-Stored = dict[str, Any]
+StoredTimetable = dict[str, Any]
 
 
 def keep_seconds(timetable: Timetable) -> float:
@@ -33,7 +33,7 @@ def keep_seconds(timetable: Timetable) -> float:
     return min(max(_KEEP_PERIODS * timetable.period(0.0), _KEEP_SECONDS_MIN), KEEP_SECONDS)
 
 
-def key_ttl(stored: Stored, now: float) -> float:
+def key_ttl(stored: StoredTimetable, now: float) -> float:
     """Return the TTL of the timetable's config key.
 
     The key lasts for two days or until one day after the next due time, whichever is later.
@@ -44,7 +44,7 @@ def key_ttl(stored: Stored, now: float) -> float:
     return min(max(2 * _DAY, float(stored["next"] or now) - now + _DAY), _TTL_MAX)
 
 
-def parse(value: object) -> Stored | None:
+def parse(value: object) -> StoredTimetable | None:
     """Return `value` if it is a valid stored timetable, or None if it is absent or malformed."""
     if not isinstance(value, dict) or "next" not in value:
         return None
@@ -52,13 +52,15 @@ def parse(value: object) -> Stored | None:
     return value if all(isinstance(time, int | float) and 0 <= time < 1e11 for time in times) else None
 
 
-def next_fields(timetable: Timetable, due: float | None) -> Stored:
+def next_fields(timetable: Timetable, due: float | None) -> StoredTimetable:
     """Return the `next` and `following` fields for `due`. Both are stored so that readers need no time zone
     database."""
     return {"next": due, "following": None if due is None else timetable.after(due)}
 
 
-def completed(timetable: Timetable, stored: Stored | None, due: float, now: float, *, ran: bool) -> Stored | None:
+def completed(
+    timetable: Timetable, stored: StoredTimetable | None, due: float, now: float, *, ran: bool
+) -> StoredTimetable | None:
     """Return the stored timetable as updated after the run at `due`.
 
     `ran` is true if this process's timer performed the run.
@@ -72,7 +74,7 @@ def completed(timetable: Timetable, stored: Stored | None, due: float, now: floa
     return {**stored, **next_fields(timetable, timetable.after(due))}
 
 
-def is_replaced(stored: Stored, others: Iterable[Stored | None], due: float, now: float) -> bool:
+def is_replaced(stored: StoredTimetable, others: Iterable[StoredTimetable | None], due: float, now: float) -> bool:
     """Return whether a timetable in `others` replaced `stored` before `due` and is not overdue."""
     return any(
         other["renewed"] > stored["renewed"] and other["since"] < due and now < (other["next"] or 0)
@@ -80,7 +82,7 @@ def is_replaced(stored: Stored, others: Iterable[Stored | None], due: float, now
     )
 
 
-class Plan:
+class SchedulePlan:
     """The state of one schedule in one process, while the coordinator is running.
 
     When `is_waiting` is false, the timer runs a check. It calls `start`, then `refreshed` and `accept` for the
@@ -115,7 +117,9 @@ class Plan:
             self._due = -math.inf if due is None else due
             self._following = math.inf if following is None else following
 
-    def refreshed(self, stored: Stored | None, was_replaced: Callable[[Stored, float, float], bool]) -> Stored:
+    def refreshed(
+        self, stored: StoredTimetable | None, was_replaced: Callable[[StoredTimetable, float, float], bool]
+    ) -> StoredTimetable:
         """Return the value that the timetable's config key should have, given its current value.
 
         `was_replaced(stored, due, now)` returns whether `due` was skipped because another timetable applied instead.
@@ -135,7 +139,7 @@ class Plan:
             stored = {**stored, "renewed": now}
         return stored
 
-    def accept(self, stored: Stored) -> None:
+    def accept(self, stored: StoredTimetable) -> None:
         """Record that the value returned by `refreshed` is now stored in the config map."""
         self._since, self._stored_since = self._since_for(stored), stored["since"]
         if self._is_renewal_due():
@@ -174,7 +178,7 @@ class Plan:
     def _is_renewal_due(self) -> bool:
         return self._renewed is None or not self._renewed <= self._now < self._renewed + RENEW_SECONDS
 
-    def _since_for(self, stored: Stored | None) -> float:
+    def _since_for(self, stored: StoredTimetable | None) -> float:
         """Return the cutoff time. This process skips all runs that are due at or before the cutoff.
 
         A `since` in the future comes from a clock that is ahead, and must not block this process. But this clock may be

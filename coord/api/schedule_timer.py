@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING
 from coord.api.job_records import DONE, GIVEN_UP, RAN
 from coord.api.lock import Lock
 from coord.api.once import execute
-from coord.api.schedule_rules import Plan
+from coord.api.schedule_rules import SchedulePlan
 from coord.errors import CoordError, OutcomeUnknown, QueueFull, Unavailable
 from coord.system.logs import Log
 from coord.wire.timetable import period_key
 
 if TYPE_CHECKING:
     from coord.api.hold import Hold
-    from coord.api.job_run import Run
+    from coord.api.job_run import JobInvocation
     from coord.api.schedule_job import Schedule
     from coord.calls.caller import Caller
     from coord.engine.loop import Loop
@@ -61,9 +61,9 @@ class Timer:
         # A restart replaces the caller's `Jobs`, while a run of this timer may still be in progress.
         self._caller, self._loop, self._jobs = caller, loop, caller.jobs
         self._starter = loop.executor("schedule-timer")
-        self._plans: dict[str, tuple[Schedule, Plan]] = {}
+        self._plans: dict[str, tuple[Schedule, SchedulePlan]] = {}
         #: Each schedule, by name, is in one of these four.
-        self._waiting: dict[str, Plan] = {}
+        self._waiting: dict[str, SchedulePlan] = {}
         self._queued: deque[str] = deque()
         self._checking: set[str] = set()
         #: While the function runs: the first due time after that of the run.
@@ -76,14 +76,14 @@ class Timer:
 
     @property
     def _stopping(self) -> bool:
-        return self._jobs.over or not self._loop.running
+        return self._jobs.stopping or not self._loop.running
 
     # -- on the loop's thread
 
     def add(self, schedule: Schedule) -> None:
         name = schedule.name
         is_idle = name in self._waiting or name not in self._plans
-        self._plans[name] = schedule, Plan(schedule.timetable, schedule.grace, f"{self._caller.owner} {name}")
+        self._plans[name] = schedule, SchedulePlan(schedule.timetable, schedule.grace, f"{self._caller.owner} {name}")
         if is_idle:
             self._wait(name)
 
@@ -146,7 +146,7 @@ class Timer:
 
     # -- on the thread of a check
 
-    def _work(self, schedule: Schedule, plan: Plan, thread: Dispatcher) -> None:
+    def _work(self, schedule: Schedule, plan: SchedulePlan, thread: Dispatcher) -> None:
         seconds: float | None = _POLL_SECONDS
         try:
             if not self._stopping:
@@ -165,7 +165,7 @@ class Timer:
             self._loop.post(partial(self._on_end, schedule.name))
             thread.close()
 
-    def _check(self, schedule: Schedule, plan: Plan) -> None:
+    def _check(self, schedule: Schedule, plan: SchedulePlan) -> None:
         """Refresh the stored timetable, and start the pending run if possible.
 
         While waiting for another worker or for a retry delay, a check performs only reads.
@@ -191,7 +191,7 @@ class Timer:
         elif obstacle is None and self._is_unreported("event loop"):
             _log.warning("Async schedules cannot run in this process. Use the coordinator on a running event loop.")
 
-    def _run(self, schedule: Schedule, plan: Plan, due: float, run: Run) -> None:
+    def _run(self, schedule: Schedule, plan: SchedulePlan, due: float, run: JobInvocation) -> None:
         ending = "failed"
 
         def call(hold: Hold) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from coord.calls.caller import Caller, HandleMaker, caller_of
+from coord.calls.caller import Caller, HasCaller, caller_of
 from coord.engine import lease as leases
 from coord.engine.lease import Lease
 from coord.system.callbacks import check_ignored, check_sync
@@ -35,7 +35,7 @@ class Session:
 
     VALID, JEOPARDY, SUSPENDED, EXPIRED = leases.VALID, leases.JEOPARDY, leases.SUSPENDED, leases.EXPIRED
 
-    def __init__(self, coordinator: HandleMaker | Caller) -> None:
+    def __init__(self, coordinator: HasCaller | Caller) -> None:
         self._caller = caller_of(coordinator)
         self._beat_within = 0.0
 
@@ -71,7 +71,7 @@ class Session:
         check_sync(fn, "session.on_change")
 
         def watch(loop: Loop) -> None:
-            self._caller.outlive()
+            self._caller.keep_running()
             self._watch(lambda lease, state: loop.dispatcher.run(lambda: _call(fn, state)))
 
         self._caller.at_each_start(watch)

@@ -30,11 +30,12 @@ _EVENTS_PER_TASK = 100
 
 _log = blocking_logger("coord.config")
 
-#: Held while an event moves from its watch to `_Source._delivering`, so that a forked child finds it in one of them.
+#: Held while an event moves from its watch to `_WatchSource._delivering`, so that a forked child finds it in one of
+#: them.
 _taking = forks.ForkGuard()
 
 
-class _Source:
+class _WatchSource:
     """Connects one watch to the current run of its coordinator. The watch keeps this object alive."""
 
     def __init__(self, caller: Caller, callback: Callable[[Event], object] | None) -> None:
@@ -192,7 +193,7 @@ def open_watch(
 
     notify: called on any thread when events are available, and not again until all are taken. It must not block.
     """
-    return _Source(caller, None).open(prefix, from_revision, initial, conflate, timeout, notify, exact)
+    return _WatchSource(caller, None).open(prefix, from_revision, initial, conflate, timeout, notify, exact)
 
 
 def watch_keys(
@@ -214,7 +215,7 @@ def watch_keys(
         check_sync(on_end, "watch(on_end=...)")
         if prefix:
             commands.check_key(prefix)  # a client never subscribes to an invalid prefix, so on_end would never run
-    source = _Source(caller, callback)
+    source = _WatchSource(caller, callback)
     notify = None if callback is None else source.deliver_soon
     watch = source.open(prefix, from_revision, initial, conflate, timeout, notify, exact)
     if on_end is not None:

@@ -66,7 +66,7 @@ class Jobs:
         #: For each run, the name of its lock, and the thread or task that executes its function.
         self.executing: set[tuple[str, object]] = set()
         #: The coordinator is stopping, so no new job may start.
-        self.over = False
+        self.stopping = False
 
     @contextmanager
     def awaited(self) -> Iterator[None]:
@@ -88,7 +88,7 @@ class Caller:
     #: The view through which handles read the group's state. Set once there is a loop.
     view: GroupView
     #: On a client, the function that sends a write inline. See `coord.calls.inline_caller`.
-    side_write: steps.InlineCall | None = None
+    inline_write: steps.InlineWrite | None = None
 
     def __init__(
         self, name: str, group: str, options: Options, status: Callable[[], Status], owner: str | None = None
@@ -109,7 +109,7 @@ class Caller:
         self.rename(name, owner if owner is not None else name)
         self.starter: Starter | None = None
         #: The next use starts the coordinator, or waits for the thread that is starting it.
-        self.waits = False
+        self.start_pending = False
         self._registrations: forks.WeakOrderedSet[Registration] = forks.WeakOrderedSet()
         self._kept: set[Registration] = set()
         #: The jobs that the application has defined, so that their metrics exist before their first run.
@@ -134,7 +134,7 @@ class Caller:
         if keep:
             self._kept.add(registration)
 
-    def renew(self, forked: bool) -> None:
+    def reset_run(self, forked: bool) -> None:
         """Reset to the unstarted state after a stop or fork, and carry the registrations over to the next run."""
         registrations = self._registrations.all()
         self._reset()
@@ -167,11 +167,11 @@ class Caller:
         activity: names the work, such as "election 'leader'", if it must run even when the application makes no calls.
             A forked child attaches in the background for such work.
         """
-        if self.loop is not None and not self.waits:
+        if self.loop is not None and not self.start_pending:
             act(self.running_loop())
             return
         self._waiting_for_start.append((act, activity))
-        if self.loop is not None and not self.waits:
+        if self.loop is not None and not self.start_pending:
             self.started()  # another thread has started it meanwhile
         elif self.starter is not None:
             self.starter.attach_soon()
@@ -192,13 +192,13 @@ class Caller:
         if self.starter is not None:
             self.starter.start_if_waiting()
 
-    def outlive(self) -> None:
+    def keep_running(self) -> None:
         """Keep the coordinator running even if it is unreferenced, because its session owns state that must persist."""
         self.when_started(lambda loop: setattr(loop, "keeps", self))
 
     def started(self) -> None:
         """Call the functions that were waiting for startup. Called once the loop is running."""
-        self.waits = False
+        self.start_pending = False
         loop = self.running_loop()
         while self._waiting_for_start:
             with suppress(IndexError):  # another thread has taken the last one
@@ -206,7 +206,7 @@ class Caller:
 
     def running_loop(self) -> Loop:
         """Return the loop. Raises ForkedError or ClosedError if there is no usable loop."""
-        if self.waits or self.loop is None or os.getpid() != self.pid:
+        if self.start_pending or self.loop is None or os.getpid() != self.pid:
             self.start_if_waiting()
             if os.getpid() != self.pid:
                 raise self._forked()
@@ -319,14 +319,14 @@ class Caller:
         """
         loop = self.running_loop()
         replies: list[Any] = []
-        steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.side_write, False))
+        steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.inline_write, False))
         return replies[-1]
 
     def write(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> Any:
         """Propose a config write. If undecided transactions have locked its keys, wait for them and retry the write."""
         loop = self.running_loop()
         replies: list[Any] = []
-        steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.side_write))
+        steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.inline_write))
         return replies[-1]
 
     def propose_async(
@@ -363,8 +363,12 @@ class Caller:
 
     def queue_full(self) -> QueueFull:
         """Return the exception for a write that exceeds this process's limit on pending writes."""
-        waiting, most = self.running_loop().engine.unanswered, self.options.max_pending
-        limit = f"max_pending={most}" if most <= WINDOW else f"{WINDOW}, counted from the oldest pending write"
+        waiting, max_pending = self.running_loop().engine.unanswered, self.options.max_pending
+        limit = (
+            f"max_pending={max_pending}"
+            if max_pending <= WINDOW
+            else f"{WINDOW}, counted from the oldest pending write"
+        )
         return QueueFull(
             f"The write was refused and had no effect. This process has {waiting} pending writes, and the limit is "
             f"{limit}. Retry when some writes have completed."
@@ -407,14 +411,14 @@ class _AtEachStart:
         self.caller.when_started(self.act, self.activity)
 
 
-class HandleMaker(Protocol):
+class HasCaller(Protocol):
     """The part of a coordinator that its handles use."""
 
     @property
     def _caller(self) -> Caller: ...
 
 
-def caller_of(coordinator: HandleMaker | Caller) -> Caller:
+def caller_of(coordinator: HasCaller | Caller) -> Caller:
     """Return the `Caller` of `coordinator`. Handles that create other handles pass the `Caller` itself."""
     return coordinator if isinstance(coordinator, Caller) else coordinator._caller
 

@@ -16,16 +16,16 @@ from coord.system.gil import lower_switch_interval, restore_switch_interval
 from coord.transports.dialer import Dialer
 
 #: The maximum inline wait in seconds. During it, the caller cannot notice that its client stopped or switched members.
-PATIENCE = 0.1
+MAX_WAIT_SECONDS = 0.1
 
 
-def side_write(loop: Loop, proposal: Proposal, deadline: float) -> Any:
+def inline_write(loop: Loop, proposal: Proposal, deadline: float) -> Any:
     """Send a new write from the caller's thread, and return the reply.
 
     Returns None if the background loop has taken over the write, in which case the loop calls `proposal.done`.
     """
     remote: Any = loop.engine
-    reply = side_call(loop, proposal, deadline)
+    reply = inline_call(loop, proposal, deadline)
     if reply is None and inline_calls.needs_sending(remote, proposal):
         loop.send(proposal)
     elif remote.numbering.lags:
@@ -33,24 +33,24 @@ def side_write(loop: Loop, proposal: Proposal, deadline: float) -> Any:
     return reply
 
 
-def side_call(loop: Loop, call: Proposal | Query, deadline: float) -> Any:
+def inline_call(loop: Loop, call: Proposal | Query, deadline: float) -> Any:
     """Send a write or query from the caller's thread, and return the response.
 
-    Blocks for at most `PATIENCE` seconds, and always returns before `deadline`.
+    Blocks for at most `MAX_WAIT_SECONDS` seconds, and always returns before `deadline`.
 
     Returns None if the call must take the general path, possibly after it was already sent.
     """
     dialer, now = loop.transport, loop.clock()
     remote: Any = loop.engine
-    if not isinstance(dialer, Dialer) or deadline - now <= PATIENCE:
+    if not isinstance(dialer, Dialer) or deadline - now <= MAX_WAIT_SECONDS:
         return None
-    home = inline_calls.home_for(remote, call)
-    if home is None or (connection := dialer.borrow_inline_connection(home)) is None:
+    member = inline_calls.home_for(remote, call)
+    if member is None or (connection := dialer.borrow_inline_connection(member)) is None:
         return None
     thread = threading.get_ident()
     try:
         lower_switch_interval(thread)
-        frame = connection.exchange(inline_calls.frame_of(remote, call, now), PATIENCE)
+        frame = connection.exchange(inline_calls.frame_of(remote, call, now), MAX_WAIT_SECONDS)
     finally:
         restore_switch_interval(thread)
     if frame is None:

@@ -1,6 +1,7 @@
 """The lifecycle of a `coord.open` handle: lazy startup, restarts, and continuing in a forked child.
 
-A run lasts from a start to a stop, in one process. A restart and a fork both prepare the next run with `Caller.renew`.
+A run lasts from a start to a stop, in one process. A restart and a fork both prepare the next run with
+`Caller.reset_run`.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _ATTACH_DELAY = 1.0
 _RETRY_MAX = 30.0
 
 
-class Runs(Protocol):
+class RestartableBackend(Protocol):
     """The part of a backend that starts and stops each run of a coordinator."""
 
     def begin_run(self, timeout: float) -> None:
@@ -46,7 +47,7 @@ class Runs(Protocol):
 class Lifecycle:
     """Decides when a coordinator runs. Implements `coord.calls.caller.Starter`."""
 
-    def __init__(self, caller: Caller, runs: Runs, *, lazy: bool, attach: bool) -> None:
+    def __init__(self, caller: Caller, runs: RestartableBackend, *, lazy: bool, attach: bool) -> None:
         """Set up the lifecycle.
 
         lazy: start the coordinator on first use.
@@ -58,7 +59,7 @@ class Lifecycle:
         #: The parent of this forked child had started the coordinator, so the application treats it as running.
         self._inherited = False
         self._forget_threads()
-        caller.starter, caller.waits = self, lazy
+        caller.starter, caller.start_pending = self, lazy
         forks.register(caller)
 
     def _forget_threads(self) -> None:
@@ -70,7 +71,7 @@ class Lifecycle:
         self._locks: dict[str, threading.RLock] = {}
 
     @contextmanager
-    def _only_starter(self, timeout: float) -> Iterator[float]:
+    def _startup_lock(self, timeout: float) -> Iterator[float]:
         """Take the startup lock, so that only this thread can start the coordinator. Yields the timeout's deadline."""
         deadline, lock = clock() + timeout, self._locks.setdefault("start", threading.RLock())
         if not lock.acquire(timeout=min(max(0.0, timeout), threading.TIMEOUT_MAX)):
@@ -83,20 +84,20 @@ class Lifecycle:
     def start(self, timeout: float) -> None:
         """Start or restart the coordinator, unless it is running."""
         forks.run_missed_hooks()
-        with self._only_starter(timeout) as deadline:
+        with self._startup_lock(timeout) as deadline:
             if self._stopped and not self._starting:
                 if not self._stop_ended.wait_for(lambda: not self._stops, deadline - clock()):
                     raise self._busy("stopping", timeout)
-                self._begin(deadline, again=True)
+                self._begin(deadline, restart=True)
             elif self._caller.loop is None and not self._starting:
                 self._begin(deadline)
         self._caller.running_loop().check()
 
     def start_if_waiting(self) -> None:
         caller = self._caller
-        if caller.waits:
-            with self._only_starter(_START_SECONDS) as deadline:
-                if caller.waits and not self._starting and not self._stopped:
+        if caller.start_pending:
+            with self._startup_lock(_START_SECONDS) as deadline:
+                if caller.start_pending and not self._starting and not self._stopped:
                     self._begin(deadline)
         if self._stopped and caller.loop is None:
             raise ClosedError(f"{caller.name!r} has been stopped. Call start(), or use it in a with statement.")
@@ -110,31 +111,31 @@ class Lifecycle:
         self._stops.append(None)
         try:
             self._stopped, self._inherited = True, False
-            if self._starting and caller.waits:
+            if self._starting and caller.start_pending:
                 return
-            caller.waits = False
+            caller.start_pending = False
             self._runs.end_run(timeout)
             if caller.loop is None:
-                caller.renew(forked=False)  # ends the watches that were waiting for the start
+                caller.reset_run(forked=False)  # ends the watches that were waiting for the start
         finally:
             self._stops.pop()
             self._stop_ended.ring()
 
-    def _begin(self, deadline: float, *, again: bool = False) -> None:
+    def _begin(self, deadline: float, *, restart: bool = False) -> None:
         """Start a run. If startup fails, restore the previous state and keep the registrations pending."""
         caller = self._caller
-        waited, was_stopped = caller.waits, self._stopped
-        self._starting = caller.waits = True
+        was_pending, was_stopped = caller.start_pending, self._stopped
+        self._starting = caller.start_pending = True
         self._stopped = False
         try:
             # Renew only after setting the flags, so that a concurrent `stop` defers to this thread and leaves the new
             # run intact.
-            if again:
-                self._renew(forked=False)
+            if restart:
+                self._reset_run(forked=False)
             self._runs.begin_run(round(max(0.0, deadline - clock()), 2))  # rounded for error messages
         except BaseException:
-            if caller.waits:
-                caller.loop, caller.waits = None, waited
+            if caller.start_pending:
+                caller.loop, caller.start_pending = None, was_pending
             self._stopped |= was_stopped or caller.loop is not None
             raise
         finally:
@@ -142,10 +143,10 @@ class Lifecycle:
             if self._stopped:
                 self.stop(_STOP_SECONDS)
 
-    def _renew(self, forked: bool) -> None:
+    def _reset_run(self, forked: bool) -> None:
         self._inherited = False  # so that carrying a registration over does not count as a use
         self._runs.forget_run(forked)
-        self._caller.renew(forked)
+        self._caller.reset_run(forked)
 
     def _busy(self, what: str, timeout: float) -> Unavailable:
         return Unavailable(f"Another call is still {what} {self._caller.name!r} after {timeout:g} s. Retry later.")
@@ -155,24 +156,24 @@ class Lifecycle:
     def continue_in_child(self) -> None:
         caller = self._caller
         self._forget_threads()
-        running = caller.loop is not None and not caller.waits and not self._stopped
+        running = caller.loop is not None and not caller.start_pending and not self._stopped
         if running and not self._attaches:
             return
         inherited = running or self._inherited
-        self._renew(forked=True)
-        caller.waits = (caller.waits or running) and not self._stopped
+        self._reset_run(forked=True)
+        caller.start_pending = (caller.start_pending or running) and not self._stopped
         self._inherited = inherited
         forks.register(caller)
         if inherited and caller.activities():
             forks.call_later_in_child(_ATTACH_DELAY, self._resume_activities)
 
     def attach_soon(self) -> None:
-        if self._inherited and self._caller.waits and not self._attaching:
+        if self._inherited and self._caller.start_pending and not self._attaching:
             self._attaching = True
             threading.Thread(target=self._attach, name=f"coord-attach-{self._caller.name}", daemon=True).start()
 
     def _resume_activities(self) -> None:
-        if not self._caller.waits or not (activities := self._caller.activities()):
+        if not self._caller.start_pending or not (activities := self._caller.activities()):
             return
         if not forks.is_multiprocessing_child():
             self.attach_soon()
@@ -187,7 +188,7 @@ class Lifecycle:
 
     def _attach(self) -> None:
         caller, pause = self._caller, _ATTACH_DELAY
-        while caller.waits and not self._stopped:
+        while caller.start_pending and not self._stopped:
             try:
                 self.start_if_waiting()
             except Exception as error:

@@ -45,12 +45,12 @@ _log = Log("coord.config")
 
 T = TypeVar("T")
 
-#: A watch with more initial keys than `_MANY` prepares them on the caller's thread. It makes up to `_PRESENT_TRIES`
-#: attempts if snapshots replace the state in the meantime.
-_MANY, _PRESENT_TRIES = 2000, 3
+#: A watch with more initial keys than `_LARGE_WATCH_KEYS` prepares them on the caller's thread. It makes up to
+#: `_PRESENT_TRIES` attempts if snapshots replace the state in the meantime.
+_LARGE_WATCH_KEYS, _PRESENT_TRIES = 2000, 3
 
 
-class _OnceCurrent:
+class _ConfigOnFirstRead:
     """A placeholder for `LocalView.config` that makes the first read wait for the group. The local copy replaces it."""
 
     def __get__(self, view: LocalView, kind: type[LocalView]) -> ConfigReader:
@@ -67,7 +67,7 @@ class LocalView:
         self._warned = False
 
     #: Replaced by the local copy itself, so that plain reads have no overhead.
-    config = _OnceCurrent()
+    config = _ConfigOnFirstRead()
 
     @cached_property
     def _replica(self) -> Replica:
@@ -96,9 +96,9 @@ class LocalView:
 
     def _confirm(self, timeout: float | None) -> None:
         """Wait until the copy includes every write that was committed before this call."""
-        began = self._loop.clock()
+        started_at = self._loop.clock()
         self._caller.confirm_reads(timeout)
-        self._replica.freshness.confirm(began)
+        self._replica.freshness.confirm(started_at)
 
     def _refresh(self, max_age: float, deadline: float) -> None:
         """Ask the leader to confirm the local copy, or raise TooStale. Waits at most `max_age` seconds."""
@@ -143,7 +143,7 @@ class LocalView:
         if replica.status.is_loading(loop.clock()) and not loop.when(
             lambda: not replica.status.is_loading(loop.clock()) or None, deadline
         ):
-            why = "it is still catching up with its leader" if replica.core.leader else _absent(replica)
+            why = "it is still catching up with its leader" if replica.core.leader else _explain_no_leader(replica)
             raise Unavailable(
                 f"Member {loop.name!r} has no data yet: {replica.refusals.reason or why}. Nothing was read. Retry, or "
                 "call wait_ready() first.",
@@ -165,7 +165,12 @@ class LocalView:
     def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
         self._await_data()
         store = self._replica.machine.store
-        if initial and from_revision is None and len(store) > _MANY and len(store.keys(watch.prefix)) > _MANY:
+        if (
+            initial
+            and from_revision is None
+            and len(store) > _LARGE_WATCH_KEYS
+            and len(store.keys(watch.prefix)) > _LARGE_WATCH_KEYS
+        ):
             for _ in range(_PRESENT_TRIES):
                 present = InitialEvents(store, watch.prefix, yield_gil)
                 if self._loop.call(partial(_begin_with, self._replica, watch, present), self._caller.default_timeout):
@@ -195,25 +200,25 @@ class LocalView:
     ) -> Callable[[], None]:
         replica, loop, is_open = self._replica, self._loop, True
 
-        def look() -> None:
+        def notify_observer() -> None:
             if replica.failure is not None:
                 ended(replica.failure)
             elif not replica.status.is_loading(loop.clock()):
                 news(leader_info_of(queries.election_leader(replica, name)))
 
-        def look_first() -> None:
+        def notify_when_loaded() -> None:
             if is_open and replica.failure is None and replica.status.is_loading(loop.clock()):
-                loop.later(replica.options.heartbeat, look_first)
+                loop.later(replica.options.heartbeat, notify_when_loaded)
             elif is_open:
-                look()
+                notify_observer()
 
         def close() -> None:
             nonlocal is_open
             is_open = False
-            replica.requests.unobserve(name, look)
+            replica.requests.unobserve(name, notify_observer)
 
-        replica.requests.observe(name, look)
-        look_first()
+        replica.requests.observe(name, notify_observer)
+        notify_when_loaded()
         return close
 
     def is_held(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
@@ -305,7 +310,7 @@ class LocalView:
             raise
         if not answered:
             loop.post(partial(changing.abandon, wish))
-            raise _unanswered(wish, self.leader())
+            raise _membership_timeout_error(wish, self.leader())
         if waiter.answer is not None:
             raise copy_error(waiter.answer)
 
@@ -315,7 +320,7 @@ class LocalView:
         if unsent and replica.refusals.reason and leader is None:
             return IdentityError(f"{name!r} is {replica.refusals.reason}")
         if leader is None:
-            why = f"member {name!r} has no known leader; {_absent(replica)}"
+            why = f"member {name!r} has no known leader; {_explain_no_leader(replica)}"
         elif leader == name:
             why = f"{name!r} is the leader, but no majority of its group has responded"
         else:
@@ -344,7 +349,7 @@ class LocalView:
         return rows
 
 
-def _absent(replica: Replica) -> str:
+def _explain_no_leader(replica: Replica) -> str:
     """Explain why there is no known leader, listing unresponsive members and any connection failures or rejections."""
     if why := replica.seeking.why():
         return why
@@ -354,7 +359,7 @@ def _absent(replica: Replica) -> str:
     return "; ".join([why, *denied[:1], *list(refusals.elsewhere.values())[:1]])
 
 
-def _unanswered(wish: Wish, leader: str | None) -> CoordError:
+def _membership_timeout_error(wish: Wish, leader: str | None) -> CoordError:
     """Return the exception for a membership change that timed out, based on how far the change got."""
     what = f"to {wish.kind} {wish.name!r}"
     if not wish.sent and not wish.reason:
@@ -383,7 +388,7 @@ class _LocalFollowing:
             conflate=True,
             timeout=None,
             decode=lambda change: Event(change.kind, change.key, None, change.revision),
-            notify=self._look,
+            notify=self._on_events,
             on_close=watches.discard,
         )
         watches.add(self._watch)
@@ -395,7 +400,7 @@ class _LocalFollowing:
     def close(self) -> None:
         self._watch.close()
 
-    def _look(self) -> None:
+    def _on_events(self) -> None:
         try:
             while self._watch.take() is not None:
                 pass

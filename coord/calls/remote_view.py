@@ -20,7 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from coord.calls.caller import Caller
-from coord.calls.inline_caller import side_call, side_write
+from coord.calls.inline_caller import inline_call, inline_write
 from coord.engine.view import (
     Answered,
     ConfigReader,
@@ -57,16 +57,18 @@ from coord.remote.queries import Query
 from coord.remote.subscriptions import BEGINNING, KeyMirror, KeySubscription, WatchSink
 from coord.security.permissions import not_allowed
 from coord.system.threads import copy_error
-from coord.wire.client_messages import COMPACTED
-from coord.wire.client_messages import DENIED
-from coord.wire.client_messages import KeyRow
-from coord.wire.client_messages import LATE
-from coord.wire.client_messages import LIMITS
-from coord.wire.client_messages import NOT_LEADER
-from coord.wire.client_messages import OK
-from coord.wire.client_messages import QueryResponse
-from coord.wire.client_messages import REFUSED
-from coord.wire.client_messages import WatchPosition
+from coord.wire.client_messages import (
+    COMPACTED,
+    DENIED,
+    LATE,
+    LIMITS,
+    NOT_LEADER,
+    OK,
+    REFUSED,
+    KeyRow,
+    QueryResponse,
+    WatchPosition,
+)
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
@@ -76,7 +78,7 @@ T = TypeVar("T")
 #: The maximum number of attempts at a range read whose revision is compacted before the read finishes.
 _RANGE_TRIES = 10
 #: The maximum delay between attempts to reach the leader, in seconds.
-_LOOK_SECONDS = 0.1
+_RETRY_SECONDS = 0.1
 
 
 class Position(NamedTuple):
@@ -93,7 +95,7 @@ class RemoteView:
         """Create the view. It must not be used before the loop is running."""
         self._caller = caller
         self._loop = loop
-        caller.side_write = side_write
+        caller.inline_write = inline_write
         self.caches = Caches(caches, loop.post)
         self.config: ConfigReader = RemoteReader(self, None)
         self._tickets = itertools.count(1)
@@ -112,9 +114,9 @@ class RemoteView:
 
     # -- queries
 
-    def ask(
+    def query(
         self,
-        question: str,
+        query_name: str,
         *arguments: Any,
         timeout: float | None = None,
         deadline: float | None = None,
@@ -142,8 +144,8 @@ class RemoteView:
                 f"and the limit is max_pending={caller.options.max_pending}. Retry later."
             )
         waiter = loop.waiter()
-        asked = Query(
-            question,
+        query = Query(
+            query_name,
             arguments,
             waiter.done,
             linearizable=linearizable,
@@ -151,15 +153,15 @@ class RemoteView:
             expires_at=deadline,
             once=once,
         )
-        if (answer := side_call(loop, asked, deadline)) is None:
-            loop.post(partial(remote.queries.add, asked))
+        if (answer := inline_call(loop, query, deadline)) is None:
+            loop.post(partial(remote.queries.add, query))
             try:
                 waiter.wait(deadline - loop.clock())
             finally:
-                asked.abandoned = True
+                query.abandoned = True
             answer = waiter.answer
         if answer is None or (isinstance(answer, QueryResponse) and answer.status == LATE):
-            raise caller.no_answer(not once or asked.sent is None, timeout)
+            raise caller.no_answer(not once or query.sent is None, timeout)
         if isinstance(answer, CoordError):
             raise copy_error(answer)
         assert isinstance(answer, QueryResponse)
@@ -167,23 +169,23 @@ class RemoteView:
             raise not_allowed(answer.value)
         if answer.status not in (OK, COMPACTED, NOT_LEADER, REFUSED) and not optional:
             raise CoordError(
-                f"Member {remote.connection.member_name!r} cannot answer the {question!r} query (status: "
+                f"Member {remote.connection.member_name!r} cannot answer the {query_name!r} query (status: "
                 f"{answer.status}), because it runs an older release than this client."
             )
         return answer
 
-    def ask_leader(self, question: str, *arguments: Any, timeout: float | None = None) -> QueryResponse:
+    def query_leader(self, query_name: str, *arguments: Any, timeout: float | None = None) -> QueryResponse:
         """Send a request to the leader, to be executed at most once. The response has the status OK or REFUSED."""
         loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
         while True:
-            answer = self.ask(question, *arguments, timeout=timeout, deadline=deadline, once=True)
+            answer = self.query(query_name, *arguments, timeout=timeout, deadline=deadline, once=True)
             if answer.status != NOT_LEADER:
                 return answer
-            if loop.clock() + _LOOK_SECONDS >= deadline:
+            if loop.clock() + _RETRY_SECONDS >= deadline:
                 raise Unavailable("the group's leader could not be reached in time. Nothing was changed. Try again.")
             if answer.value:
                 loop.post(partial(self.remote.connection.go_to, answer.value))
-            loop.back_off(_LOOK_SECONDS)
+            loop.back_off(_RETRY_SECONDS)
 
     # -- the config map
 
@@ -204,16 +206,16 @@ class RemoteView:
         raise TooStale.
         """
         loop = self._loop
-        began = loop.clock()
-        revision, nanoseconds = self.ask("revision", timeout=timeout, deadline=deadline).value
+        started_at = loop.clock()
+        revision, nanoseconds = self.query("revision", timeout=timeout, deadline=deadline).value
         age = nanoseconds / NANOSECONDS if nanoseconds < NEVER else math.inf
         if age > max_age and self.leader() is not None:
             with suppress(Unavailable):
                 deadline = min(deadline, loop.clock() + max_age)
-                revision, age = self.ask("revision", deadline=deadline, linearizable=True).value[0], 0.0
+                revision, age = self.query("revision", deadline=deadline, linearizable=True).value[0], 0.0
         if age > max_age:
             raise too_stale(age, max_age)
-        loop.post(partial(self.remote.connection.confirm, revision, began - age))
+        loop.post(partial(self.remote.connection.confirm, revision, started_at - age))
         return int(revision)
 
     def age(self) -> float:
@@ -233,7 +235,7 @@ class RemoteView:
     # -- watching
 
     def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
-        if not is_possible(watch.prefix):
+        if not is_valid_key_text(watch.prefix):
             return  # no valid key has this prefix
         waiter = self._loop.waiter()
 
@@ -318,7 +320,7 @@ class RemoteView:
     # -- locks
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
-        time, ready, permits, holders, queue, delays, _, waiting = self.ask("lock", name, timeout=timeout).value
+        time, ready, permits, holders, queue, delays, _, waiting = self.query("lock", name, timeout=timeout).value
         return LockFacts(
             time,
             ready,
@@ -333,7 +335,7 @@ class RemoteView:
         found: list[str] = []
         more = True
         while more:
-            names, more = self.ask("locks", prefix, found[-1] if found else "").value
+            names, more = self.query("locks", prefix, found[-1] if found else "").value
             found += names
         return found
 
@@ -342,12 +344,12 @@ class RemoteView:
         return [(name, self.lock(name, max(0.0, deadline - loop.clock()))) for name in names]
 
     def leader_info(self, name: str) -> LeaderInfo | None:
-        return leader_info_of(self.ask("leader", name).value)
+        return leader_info_of(self.query("leader", name).value)
 
     def is_held(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
-        if not is_possible(hold.name):
+        if not is_valid_key_text(hold.name):
             return False
-        answer = self.ask(
+        answer = self.query(
             "hold",
             hold.name,
             hold.session,
@@ -363,21 +365,21 @@ class RemoteView:
     # -- two-phase commit
 
     def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
-        return tuple(self.ask("pins", name, optional=True).value or ())
+        return tuple(self.query("pins", name, optional=True).value or ())
 
     def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
-        stem, version = self.ask("stem", session, timeout=timeout, optional=True).value or (None, FIRST_VERSION)
+        stem, version = self.query("stem", session, timeout=timeout, optional=True).value or (None, FIRST_VERSION)
         return stem, version
 
     def transaction(self, id: str, timeout: float) -> Row:
-        return tuple(self.ask("transaction", id, timeout=timeout, linearizable=True).value)
+        return tuple(self.query("transaction", id, timeout=timeout, linearizable=True).value)
 
     def transactions(self, after: str, timeout: float) -> Sequence[Row]:
-        return tuple(self.ask("transactions", after, timeout=timeout, linearizable=True).value)
+        return tuple(self.query("transactions", after, timeout=timeout, linearizable=True).value)
 
     def await_decision(self, id: str, deadline: float) -> bool:
         try:
-            self.ask("decided", id, deadline=deadline)
+            self.query("decided", id, deadline=deadline)
         except Unavailable:
             return False
         return True
@@ -389,13 +391,13 @@ class RemoteView:
 
         def later(until: float) -> Answered | None:
             try:
-                return tuple(self.ask("outcome", ticket, deadline=until).value)
+                return tuple(self.query("outcome", ticket, deadline=until).value)
             except Unavailable:
                 return None
 
         try:
             arguments = ticket, kind, key, value, number
-            reply = self.ask("register", *arguments, deadline=deadline, once=kind in WRITES, optional=True)
+            reply = self.query("register", *arguments, deadline=deadline, once=kind in WRITES, optional=True)
             answer = reply.value if reply.status == OK else None  # an older member rejects unknown operations
         except OutcomeUnknown:
             return None, later
@@ -412,10 +414,10 @@ class RemoteView:
         return self.remote.connection.selector.attached_address is not None and bool(self.remote.connection.leader)
 
     def lacks_majority(self) -> bool:
-        return self.is_hopeless
+        return self.is_rejected
 
     @property
-    def is_hopeless(self) -> bool:
+    def is_rejected(self) -> bool:
         """Whether every address has failed, and at least one belongs to another group or rejected the CURVE keys."""
         connection = self.remote.connection
         return (
@@ -428,11 +430,11 @@ class RemoteView:
         connection, name, group = self.remote.connection, self._caller.name, self._caller.group
         leader = connection.leader or None
         if connection.selector.attached_address is None:
-            if unsent and connection.denied and self.is_hopeless:
+            if unsent and connection.denied and self.is_rejected:
                 return AuthenticationError(
                     f"client {name!r} and the members do not trust each other's keys: {connection.selector.report()}"
                 )
-            if unsent and self.is_hopeless:
+            if unsent and self.is_rejected:
                 return IdentityError(
                     f"client {name!r} expects group {group!r}, but every member that responds belongs to another group "
                     f"or to a new group with that name: {connection.selector.report()}. Check group= and the addresses."
@@ -452,18 +454,18 @@ class RemoteView:
         return timeout_error(unsent, seconds, why, leader)
 
     def transfer(self, to: str | None, timeout: float | None) -> None:
-        answer = self.ask_leader("transfer", to or "", timeout=timeout)
+        answer = self.query_leader("transfer", to or "", timeout=timeout)
         if answer.status == REFUSED:
             raise Unavailable(f"leadership was not handed over: {answer.value}", leader=self.leader())
 
     def change(self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | None) -> None:
         flags = LEARNER * learner | FORCE * force
-        answer = self.ask_leader("change", kind, name, address, flags, timeout=timeout)
+        answer = self.query_leader("change", kind, name, address, flags, timeout=timeout)
         if answer.status == REFUSED and answer.value:
             raise MembershipError(str(answer.value))
 
     def history(self, timeout: float | None) -> list[tuple[float | None, int, str, str]]:
-        rows = self.ask("history", timeout=timeout).value
+        rows = self.query("history", timeout=timeout).value
         return [(None if ago < 0 else ago / NANOSECONDS, term, leader, reason) for ago, term, leader, reason in rows]
 
 
@@ -480,12 +482,12 @@ class RemoteReader:
 
     @property
     def revision(self) -> int:
-        revision = int(self._ask("revision").value[0])
+        revision = int(self._query("revision").value[0])
         self._view.caches.saw(revision)
         return revision
 
     def __len__(self) -> int:
-        count = int(self._ask("count", "").value)
+        count = int(self._query("count", "").value)
         self._view.caches.doubt()
         return count
 
@@ -494,11 +496,11 @@ class RemoteReader:
         return None if record is None else record.value
 
     def get(self, key: str) -> KeyRecord | None:
-        if not key or not is_possible(key):
+        if not key or not is_valid_key_text(key):
             return None
         if (mirror := self._cached(key)) is not None:
-            return self._shown(mirror.copy.get(key), mirror)
-        row = self._ask("get", key).value
+            return self._record_read(mirror.copy.get(key), mirror)
+        row = self._query("get", key).value
         if row is None:
             self._view.caches.doubt()
             return None
@@ -507,22 +509,22 @@ class RemoteReader:
 
     def range(self, prefix: str = "") -> tuple[int, list[tuple[str, KeyRecord]]]:
         if (mirror := self._cached(prefix)) is not None:
-            return self._shown(mirror.copy.range(prefix), mirror)
+            return self._record_read(mirror.copy.range(prefix), mirror)
         return self._range(prefix, values=True)
 
     def keys(self, prefix: str = "") -> list[str]:
         if (mirror := self._cached(prefix)) is not None:
-            return self._shown(mirror.copy.keys(prefix), mirror)
+            return self._record_read(mirror.copy.keys(prefix), mirror)
         return [key for key, _ in self._range(prefix, values=False)[1]]
 
-    def _shown(self, found: T, mirror: KeyMirror) -> T:
+    def _record_read(self, found: T, mirror: KeyMirror) -> T:
         """Return `found`, and record the revision of `mirror` so that later reads from other caches stay monotonic."""
         self._view.caches.saw(mirror.changed_at)
         return found
 
     def _range(self, prefix: str, *, values: bool) -> tuple[int, list[tuple[str, KeyRecord]]]:
         """Read a range from the attached member. If `values` is false, the records have empty values."""
-        if not is_possible(prefix):
+        if not is_valid_key_text(prefix):
             return self.revision, []
         for _ in range(_RANGE_TRIES):
             found = self._pages(prefix, values)
@@ -538,7 +540,7 @@ class RemoteReader:
         found: list[tuple[str, KeyRecord]] = []
         after, revision, left = "", 0, 1
         while left:
-            answer = self._ask("range", prefix, after, revision, values)
+            answer = self._query("range", prefix, after, revision, values)
             if answer.status == COMPACTED:
                 return None
             revision, left, rows = answer.value
@@ -555,9 +557,9 @@ class RemoteReader:
         self._view._loop.check()
         return self._view.caches.copy_of(text, self._min_index)
 
-    def _ask(self, question: str, *arguments: Any) -> QueryResponse:
-        return self._view.ask(
-            question,
+    def _query(self, query_name: str, *arguments: Any) -> QueryResponse:
+        return self._view.query(
+            query_name,
             *arguments,
             timeout=self._timeout,
             linearizable=self._linearizable,
@@ -587,7 +589,7 @@ class _RemoteFollowing:
             self._remote.subscriptions.drop(self._stream.number)
 
 
-def is_possible(text: str) -> bool:
+def is_valid_key_text(text: str) -> bool:
     """Return whether `text` is valid UTF-8 and short enough to be a key, a lock name or a prefix."""
     try:
         return isinstance(text, str) and len(text) <= KEY_BYTES_MAX and len(text.encode()) <= KEY_BYTES_MAX
@@ -598,7 +600,7 @@ def is_possible(text: str) -> bool:
 def _check_arguments(arguments: Sequence[Any]) -> None:
     """Validate query arguments on the caller's thread, where an error can still be raised to the caller."""
     for argument in arguments:
-        if isinstance(argument, str) and not is_possible(argument):
+        if isinstance(argument, str) and not is_valid_key_text(argument):
             raise ValueError(f"{argument!r:.100} is longer than {KEY_BYTES_MAX} bytes in UTF-8 or is invalid Unicode")
 
 

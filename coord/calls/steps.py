@@ -1,8 +1,8 @@
 """The steps of a write and of a linearizable read, which threads and asyncio tasks share.
 
-A procedure that waits is a generator. It yields a `Step`, and receives whether the answer came in time; or it yields a
-function that may block, and receives its result. `run` drives it on a thread, and `coord.aio.bridge` in a task. A
-driver that is interrupted closes the generator, which then withdraws its request.
+A procedure that waits is a generator. It yields a `WaitStep`, and receives whether the answer came in time; or it
+yields a function that may block, and receives its result. `run` drives it on a thread, and `coord.aio.bridge` in a
+task. A driver that is interrupted closes the generator, which then withdraws its request.
 
 These are hot paths. A thread waits without yielding, and no generator returns a value, which would cost an exception.
 """
@@ -23,7 +23,7 @@ from coord.machine.replies import DENIED, intent_in
 from coord.system.threads import Waiter, copy_error
 
 
-class Told(Protocol):
+class ResponseWaiter(Protocol):
     """A waiter for a thread or a task. `done` delivers the response."""
 
     answer: Any
@@ -31,23 +31,23 @@ class Told(Protocol):
     def done(self, answer: Any) -> None: ...
 
 
-W = TypeVar("W", bound=Told)
+W = TypeVar("W", bound=ResponseWaiter)
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Step(Generic[W]):
+class WaitStep(Generic[W]):
     """An instruction to wait up to `seconds` for a waiter to receive its response."""
 
-    told: W
+    waiter: W
     seconds: float
 
 
 Steps = Generator[Any, Any, None]
 #: Sends a write from the calling thread, and returns the reply; None if the loop has taken the write over.
-InlineCall = Callable[[Loop, Proposal, float], Any]
+InlineWrite = Callable[[Loop, Proposal, float], Any]
 
 
-class Sender(Protocol):
+class RequestSender(Protocol):
     """The part of `coord.calls.caller.Caller` that these steps use."""
 
     view: GroupView
@@ -66,7 +66,7 @@ def run(steps: Steps) -> None:
     try:
         step = next(steps, None)
         while step is not None:
-            step = steps.send(step.told.wait(step.seconds) if type(step) is Step else step())
+            step = steps.send(step.waiter.wait(step.seconds) if type(step) is WaitStep else step())
     except StopIteration:
         return
     except BaseException:
@@ -75,14 +75,14 @@ def run(steps: Steps) -> None:
 
 
 def write(
-    caller: Sender,
+    caller: RequestSender,
     loop: Loop,
     maker: Maker,
     arguments: tuple[Any, ...],
     timeout: float | None,
     replies: list[Any],
-    new_waiter: Callable[[], Told],
-    inline: InlineCall | None = None,
+    new_waiter: Callable[[], ResponseWaiter],
+    inline: InlineWrite | None = None,
     retry: bool = True,
 ) -> Steps:
     """Send a command, and append the state machine's reply to `replies`.
@@ -114,7 +114,7 @@ def write(
             elif type(waiter) is Waiter:
                 answered = waiter.wait(deadline - loop.clock())
             else:
-                answered = yield Step(waiter, deadline - loop.clock())
+                answered = yield WaitStep(waiter, deadline - loop.clock())
         except BaseException:
             loop.give_up(proposal)
             raise
@@ -132,13 +132,15 @@ def write(
 
 
 def _propose_when_there_is_room(
-    loop: Loop, maker: Maker, arguments: tuple[Any, ...], waiter: Told, deadline: float
+    loop: Loop, maker: Maker, arguments: tuple[Any, ...], waiter: ResponseWaiter, deadline: float
 ) -> Proposal | None:
     # The proposal expires by itself, because a task that is cancelled during this wait cannot withdraw it.
     return loop.propose(maker, arguments, waiter.done, deadline - loop.clock(), deadline)
 
 
-def confirm_reads(caller: Sender, loop: Loop, timeout: float | None, new_waiter: Callable[[], Told]) -> Steps:
+def confirm_reads(
+    caller: RequestSender, loop: Loop, timeout: float | None, new_waiter: Callable[[], ResponseWaiter]
+) -> Steps:
     """Wait until the local state includes every write that the group had committed when this was called."""
     if loop.clock() < loop.engine.reads_until:
         return
@@ -148,7 +150,7 @@ def confirm_reads(caller: Sender, loop: Loop, timeout: float | None, new_waiter:
     loop.read(read)
     try:
         left = deadline - loop.clock()
-        answered = waiter.wait(left) if type(waiter) is Waiter else (yield Step(waiter, left))
+        answered = waiter.wait(left) if type(waiter) is Waiter else (yield WaitStep(waiter, left))
     finally:
         read.abandoned = True
     if not answered:

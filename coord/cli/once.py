@@ -16,7 +16,7 @@ from typing import Any
 from coord.api import job_rules
 from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.api.job_records import DONE, GIVEN_UP, LOCK, RESTING, RETRY_SECONDS, check_key, timestamp
-from coord.api.job_rules import Check, Period, Start, Update
+from coord.api.job_rules import Check, Period, RunStart, Update
 from coord.cli.child import Child, Signals, find
 from coord.cli.control import add_node_arguments, data_dir_of, seconds
 from coord.cli.init import fork_if_pid_1
@@ -104,8 +104,8 @@ def _read(client: ControlClient, path: str, linearizable: bool) -> tuple[Any, in
 def _is_settled(period: Period, client: ControlClient) -> bool:
     """Return whether the job has completed for this period and its record does not need to be updated."""
     check = job_rules.check(period, partial(_read, client), timestamp())
-    if check.done and check.came_back:
-        complain(job_rules.came_back_warning(period))
+    if check.done and check.key_reused:
+        complain(job_rules.key_reused_warning(period))
     return check.done and check.renewal is None
 
 
@@ -185,8 +185,8 @@ class _CommandRun:
         return check.done
 
     def _renew(self, check: Check) -> None:
-        if check.came_back:
-            complain(job_rules.came_back_warning(self._period))
+        if check.key_reused:
+            complain(job_rules.key_reused_warning(self._period))
         if check.renewal is not None:
             with suppress(CommandError):  # the outcome stays the same, and the next call repeats the renewal
                 self._records.commit(check.renewal, None)
@@ -209,7 +209,7 @@ class _CommandRun:
         names = {"COORD_JOB_NAME": period.name, "COORD_JOB_KEY": period.key, "COORD_LOCK_TOKEN": str(token)}
         return Child(self._command, names)
 
-    def _begin(self) -> Start | str:
+    def _begin(self) -> RunStart | str:
         period, records = self._period, self._records
         for _ in range(_CONFLICTS_MAX):
             start = job_rules.begin(period, records.read, records.status["name"], timestamp(), records.host)

@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 
 from coord.calls.caller import Caller, Feature
 from coord.calls.config_writes import Entry, entry_of
-from coord.calls.remote_view import is_possible
+from coord.calls.remote_view import is_valid_key_text
 from coord.engine.loop import Loop
 from coord.engine.view import ConfigReader, HoldName, LeaderInfo, LockFacts, PrefixCopy, timeout_error
 from coord.engine.watches import Watch
@@ -120,7 +120,7 @@ class EtcdView:
     def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
         loop, layout, waiter = self._loop, self.layout, self._loop.waiter()
         loop.check()
-        if not is_possible(watch.prefix):
+        if not is_valid_key_text(watch.prefix):
             return  # no valid key has this prefix
         sink = WatchSink(watch, initial, watch.conflates, waiter.done, lambda: feed.close())
         notify = sink.begin
@@ -189,7 +189,7 @@ class EtcdView:
         return self.engine.follow_lock(name, EXCLUSIVE, lambda state: news(_sighting(state)), ended).close
 
     def is_held(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
-        if not is_possible(hold.name) or hold.cluster != self.engine.identity.cluster_id:
+        if not is_valid_key_text(hold.name) or hold.cluster != self.engine.identity.cluster_id:
             return False
         with self.reading(timeout) as deadline:
             found = self._lock(hold.name, TAKEN, deadline).holders.get((hold.session, hold.request))
@@ -265,12 +265,12 @@ class EtcdReader:
         return record_of(pair)._replace(expires_at=now + left * NANOSECONDS)
 
     def _find(self, key: str, deadline: float) -> list[kv.Pair]:
-        if not is_possible(key):
+        if not is_valid_key_text(key):
             return []
         return kv.pairs_of(self._gateway.call("kv/range", kv.one(self._layout.key(key)), deadline))
 
     def _scan(self, prefix: str, *, keys_only: bool) -> tuple[int, list[kv.Pair]]:
-        if not is_possible(prefix):
+        if not is_valid_key_text(prefix):
             return self.revision, []
         with self._reading() as deadline:
             return kv.scan(self._gateway, {**kv.under(self._layout.key(prefix)), "keys_only": keys_only}, deadline)

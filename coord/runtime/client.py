@@ -135,7 +135,7 @@ class ClientBackend:
             return
         deadline = loop.clock() + timeout
         # After a failed start there is no work yet, and the candidates keep waiting for the next attempt.
-        stopped = self._work_over = self._caller.waits or end_work(self._caller, timeout)
+        stopped = self._work_over = self._caller.start_pending or end_work(self._caller, timeout)
         # Work that is still running keeps its lock until the session expires, so that no other process starts it.
         loop.stop(max(0.0, deadline - loop.clock()), end_session=stopped)
         self._stop_metrics()
@@ -147,7 +147,7 @@ class ClientBackend:
             source = LocalSource(self._caller.group, self._caller.name, reader)
             loop.periodic_tasks += source.catch_up, reader.load_job_records
             self._unexpose = expose(source, self._registry, self._site, self.health())
-            self._caller.outlive()  # only `stop` takes it out of the registry
+            self._caller.keep_running()  # only `stop` takes it out of the registry
 
     def _stop_metrics(self) -> None:
         unexpose, self._unexpose = self._unexpose, None
@@ -159,7 +159,7 @@ class ClientBackend:
 
     def status(self) -> Status:
         loop = self._caller.running_loop()
-        home = self._view.ask("status").value
+        home = self._view.query("status").value
         _, _, term, leader, commit, applied, last, first, state_hash, quorum_ok = home[:10]
         identity = self._view.remote.identity
         return Status(
@@ -174,7 +174,7 @@ class ClientBackend:
             last_index=last,
             first_index=first,
             state_hash=state_hash if isinstance(state_hash, str) else f"{state_hash:016x}",
-            members=tuple(_member(*row) for row in self._view.ask("members").value),
+            members=tuple(_member(*row) for row in self._view.query("members").value),
             quorum_ok=quorum_ok,
             loop_lag=loop.lag,
             started_at=loop.started_at,
@@ -192,7 +192,7 @@ class ClientBackend:
     def _await_attached(self, loop: Loop, deadline: float) -> bool:
         view = self._view
         loop.post(view.begin)
-        return bool(loop.when(lambda: view.remote.connection.address or ("" if view.is_hopeless else None), deadline))
+        return bool(loop.when(lambda: view.remote.connection.address or ("" if view.is_rejected else None), deadline))
 
     @property
     def _view(self) -> RemoteView:

@@ -55,7 +55,7 @@ def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
     name, owner, starter = caller.name, caller.owner, caller.starter
     client = ClientBackend(handle, (address,), name=name[:CLIENT_NAME_BYTES_MAX].replace("~", "-"))
     client.make_restartable(lazy=True, attach=True)
-    caller.renew(forked=False)
+    caller.reset_run(forked=False)
     set_backend(handle, client)
     background = caller.runs_schedules, caller.runs_recovery
     caller.runs_schedules = caller.runs_recovery = False
@@ -63,7 +63,7 @@ def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
         yield
     finally:
         client.stop()
-        caller.renew(forked=False)
+        caller.reset_run(forked=False)
         caller.rename(name, owner)
         caller.starter = starter
         caller.runs_schedules, caller.runs_recovery = background

@@ -11,7 +11,7 @@ from support.waiting import until
 @pytest.fixture(autouse=True)
 def short_delays(monkeypatch):
     """Shorten the wait before a rebalance and before a retry. Their real lengths are tested in virtual time."""
-    monkeypatch.setattr(planner, "_CALM_SECONDS", 0.02)
+    monkeypatch.setattr(planner, "_STABLE_SECONDS", 0.02)
     monkeypatch.setattr(ownership, "_RETRY_SECONDS_MIN", 0.02)
 
 

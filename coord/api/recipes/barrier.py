@@ -9,8 +9,8 @@ from weakref import WeakSet
 
 from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.api.config_map import ConfigMap
-from coord.api.recipes.reconciler import Command, Keeper, deadline_of, seconds_left
-from coord.calls.caller import Caller, HandleMaker, caller_of
+from coord.api.recipes.reconciler import Command, Reconciler, deadline_of, seconds_left
+from coord.calls.caller import Caller, HasCaller, caller_of
 from coord.errors import AlreadyHeld, ConfigurationError, Conflict, NotHeld, OutcomeUnknown, Unavailable
 from coord.machine import commands
 from coord.machine.values import decode_value, encode_value
@@ -33,7 +33,7 @@ _RENEWAL_SECONDS = 3600.0
 class Barrier:
     """A barrier that blocks processes until it is removed. It persists even if the process that created it exits."""
 
-    def __init__(self, coordinator: HandleMaker | Caller, name: str) -> None:
+    def __init__(self, coordinator: HasCaller | Caller, name: str) -> None:
         """Create a handle without sending a request.
 
         Raises ConfigurationError unless `name` is 1 to 200 bytes in UTF-8.
@@ -87,7 +87,7 @@ _OUT, _ENTERING, _WITHDRAWING, _INSIDE, _LEAVING = "out", "entering", "withdrawi
 _Seats = dict[str, tuple[int, int]]
 
 
-class DoubleBarrier(Keeper):
+class DoubleBarrier(Reconciler):
     """A barrier that makes `count` participants start and finish together.
 
     Each participant has its own handle, which it can reuse for later rounds.
@@ -110,7 +110,7 @@ class DoubleBarrier(Keeper):
     # A participant that was partitioned learns from the gate that it was in a round, even after it lost its seat. So
     # the gate is deleted only once every participant has exchanged its seat for a receipt.
 
-    def __init__(self, coordinator: HandleMaker | Caller, name: str, count: int) -> None:
+    def __init__(self, coordinator: HasCaller | Caller, name: str, count: int) -> None:
         """Create a handle without sending a request.
 
         Raises ConfigurationError unless `name` has 1 to 200 bytes in UTF-8 and `count` is from 1 to 127.
@@ -155,7 +155,7 @@ class DoubleBarrier(Keeper):
         deadline = deadline_of(self._caller, loop, timeout)
         self._caller.await_session(deadline)
         try:
-            self._come(loop)
+            self._begin_entering(loop)
             self._wait(loop, lambda: self._mode == _INSIDE or self._refusal is not None, deadline)
             # Only the group can determine whether a round has already started with this participant.
             self._set_mode(loop, _WITHDRAWING, unless=(_INSIDE,))
@@ -188,7 +188,7 @@ class DoubleBarrier(Keeper):
         loop = self._caller.running_loop()
         loop.check()
         deadline = deadline_of(self._caller, loop, timeout)
-        self._go(loop)
+        self._begin_leaving(loop)
         try:
             # The last to leave also waits until the gate is deleted, because its process may exit next.
             self._wait(loop, lambda: self._idle, deadline)
@@ -202,7 +202,7 @@ class DoubleBarrier(Keeper):
     def __repr__(self) -> str:
         return f"<coord.DoubleBarrier {self.name!r} for {self.count}, {self._mode}>"
 
-    def _come(self, loop: Loop) -> None:
+    def _begin_entering(self, loop: Loop) -> None:
         with self._condition:
             if self._mode not in (_OUT, _LEAVING):
                 raise AlreadyHeld(
@@ -213,7 +213,7 @@ class DoubleBarrier(Keeper):
             self._written.clear()
         self._wake(loop)
 
-    def _go(self, loop: Loop) -> None:
+    def _begin_leaving(self, loop: Loop) -> None:
         with self._condition:
             if self._mode != _INSIDE:
                 raise NotHeld(
@@ -237,7 +237,7 @@ class DoubleBarrier(Keeper):
 
     def _plan(self, store: ConfigReader, session: int) -> Command | None:
         self._idle = False
-        seats, gate, passed, receipts = self._look(store)
+        seats, gate, passed, receipts = self._read_state(store)
         key = self._prefix + self._seat
         record = store.get(key)
         # A seat of an older session is about to be deleted.
@@ -318,7 +318,7 @@ class DoubleBarrier(Keeper):
     def _receipt(self, seat_revision: int) -> str:
         return f"{self._prefix}{_RECEIPT}{seat_revision}"
 
-    def _look(self, store: ConfigReader) -> tuple[_Seats, int, set[tuple[str, int]], dict[str, int]]:
+    def _read_state(self, store: ConfigReader) -> tuple[_Seats, int, set[tuple[str, int]], dict[str, int]]:
         """Read the barrier's state from `store`.
 
         Returns the seats, the gate's revision, the seats of the latest round, and each receipt's revision by key.

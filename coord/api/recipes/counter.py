@@ -6,7 +6,7 @@ from typing import Any
 
 from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.api.config_map import ConfigMap
-from coord.calls.caller import Caller, HandleMaker, caller_of
+from coord.calls.caller import Caller, HasCaller, caller_of
 from coord.errors import ConfigurationError
 
 INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1
@@ -15,7 +15,7 @@ INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1
 class Counter:
     """A shared 64-bit integer with atomic increments. `counter += 1` is never lost or counted twice."""
 
-    def __init__(self, coordinator: HandleMaker | Caller, name: str, default: int = 0) -> None:
+    def __init__(self, coordinator: HasCaller | Caller, name: str, default: int = 0) -> None:
         """Create a handle without sending a request. `default` is the initial value, and must match in all processes.
 
         Raises ConfigurationError unless `default` is a signed 64-bit integer and `name` has 1 to 200 bytes in UTF-8.

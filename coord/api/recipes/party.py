@@ -8,8 +8,8 @@ from urllib.parse import quote, unquote
 
 from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.api.config_map import ConfigMap
-from coord.api.recipes.reconciler import Command, Keeper
-from coord.calls.caller import Caller, HandleMaker, caller_of
+from coord.api.recipes.reconciler import Command, Reconciler
+from coord.calls.caller import Caller, HasCaller, caller_of
 from coord.engine.watches import PUT, Event, Watch
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
 from coord.machine import commands
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from coord.engine.view import ConfigReader
 
 
-class _Membership(Keeper):
+class _PartyMembership(Reconciler):
     """This coordinator's membership in one party, which all its handles on that party share.
 
     The membership stays in `Caller.memberships` until the last handle has left and the key has been deleted.
@@ -133,7 +133,7 @@ class Party:
     """
 
     def __init__(
-        self, coordinator: HandleMaker | Caller, name: str, value: Value = None, *, member: str | None = None
+        self, coordinator: HasCaller | Caller, name: str, value: Value = None, *, member: str | None = None
     ) -> None:
         """Create a handle without sending a request.
 
@@ -178,7 +178,7 @@ class Party:
         while joined is None:
             joined = self._get_membership().join(loop, self, self._value, deadline)
         if not joined:
-            raise self._late(
+            raise self._timeout_error(
                 "joined in time. The attempt is being withdrawn, but other processes may briefly see this member."
             )
 
@@ -197,7 +197,7 @@ class Party:
             # The coordinator has stopped, so it leaves the party with its session.
             return
         if not left:
-            raise self._late("left in time. The member will leave as soon as the group is reachable.")
+            raise self._timeout_error("left in time. The member will leave as soon as the group is reachable.")
 
     @property
     def joined(self) -> bool:
@@ -231,22 +231,22 @@ class Party:
         continues. Call `close` on the result to stop.
         """
         check_sync(callback, "party.watch")
-        told: list[tuple[str, bytes]] | None = None
+        reported: list[tuple[str, bytes]] | None = None
         read_at = -1
 
         def on_change(event: Event) -> None:
-            nonlocal told, read_at
+            nonlocal reported, read_at
             # One read of the party covers all earlier events. A read for each would be quadratic when many leave.
             if event.revision <= read_at:
                 return
             revision, rows = self._caller.view.config.range(self._prefix)
             present = self._present(rows)
             try:
-                if told != present:
+                if reported != present:
                     check_ignored(callback({member: decode_value(value) for member, value in present}), "party.watch")
             finally:
                 # Updated after the callback, so that a child forked during the callback gets this event again.
-                told, read_at = present, revision
+                reported, read_at = present, revision
 
         watch = self._config.watch(self._prefix, initial=False, callback=on_change)
         # An event for the first report, which is due even if the party is empty.
@@ -264,7 +264,7 @@ class Party:
             if exception[0] is None:
                 raise
 
-    def _late(self, what: str) -> OutcomeUnknown:
+    def _timeout_error(self, what: str) -> OutcomeUnknown:
         text = f"Member {self._member or self._caller.name!r} of party {self.name!r} has not {what}"
         return OutcomeUnknown(text, leader=self._caller.view.leader())
 
@@ -272,15 +272,15 @@ class Party:
         # Names of parties may contain slashes, so the last part of the key must not.
         return self._prefix + quote(self._member or self._caller.name, safe="")
 
-    def _get_membership(self) -> _Membership:
+    def _get_membership(self) -> _PartyMembership:
         """Return the coordinator's membership under this handle's name, and create it if there is none."""
         key = self._key()
-        membership: _Membership = self._caller.memberships.setdefault(key, _Membership(self._caller, key))
+        membership: _PartyMembership = self._caller.memberships.setdefault(key, _PartyMembership(self._caller, key))
         return membership
 
-    def _membership(self) -> _Membership | None:
+    def _membership(self) -> _PartyMembership | None:
         """Return the membership that this handle has joined, or None."""
-        membership: _Membership | None = self._caller.memberships.get(self._key())
+        membership: _PartyMembership | None = self._caller.memberships.get(self._key())
         return membership if membership is not None and self in membership.claims else None
 
     def _present(self, rows: list[tuple[str, KeyRecord]]) -> list[tuple[str, bytes]]:

@@ -28,12 +28,12 @@ if TYPE_CHECKING:
 _log = Log("coord.config")
 
 #: The retry delay in seconds after a rejection, such as an exceeded quota.
-_REST_SECONDS = 1.0
+_RETRY_SECONDS = 1.0
 #: A command in the form that `submit` takes.
 Command = tuple[Maker, tuple[Any, ...]]
 
 
-class Keeper:
+class Reconciler:
     """Reconciles the keys with their desired state on the loop's thread, one command at a time.
 
     It waits for each reply without a timeout, so a command that a caller abandoned cannot take effect out of order.
@@ -54,8 +54,8 @@ class Keeper:
         self._ended: CoordError | None = None
         # Only the loop's thread accesses these.
         self._following: PrefixCopy | None = None
-        self._busy = self._resting = False
-        #: The revision of this keeper's latest change. The local copy must include it before the next command is
+        self._busy = self._backing_off = False
+        #: The revision of this reconciler's latest change. The local copy must include it before the next command is
         #: planned.
         self._must_see = 0
         #: The group that `_must_see` and `_written` refer to. A host of an elastic group may move to another one.
@@ -92,7 +92,7 @@ class Keeper:
     def _begin(self, loop: Loop) -> None:
         if self._following is None:
             self._following = self._caller.view.follow(self._prefix, partial(self._advance, loop), self._end)
-        self._resting = False
+        self._backing_off = False
         self._advance(loop)
 
     def _end(self, error: CoordError) -> None:
@@ -102,7 +102,7 @@ class Keeper:
 
     def _advance(self, loop: Loop) -> None:
         replica, following = loop.engine, self._following
-        if self._busy or self._resting or replica.failure is not None or replica.own.leaving:
+        if self._busy or self._backing_off or replica.failure is not None or replica.own.leaving:
             return
         if self._cluster_id != replica.identity.cluster_id:
             self._cluster_id, self._must_see = replica.identity.cluster_id, 0
@@ -124,14 +124,14 @@ class Keeper:
                 self._following = None
             return
         try:
-            self._busy = replica.submit(*command, partial(self._answered, loop))
+            self._busy = replica.submit(*command, partial(self._on_response, loop))
         except CoordError as error:
             self._refuse(loop, error)
             return
         if not self._busy:
-            self._rest(loop)
+            self._back_off(loop)
 
-    def _answered(self, loop: Loop, reply: Any) -> None:
+    def _on_response(self, loop: Loop, reply: Any) -> None:
         self._busy = False
         try:
             if isinstance(reply, CoordError):
@@ -154,11 +154,11 @@ class Keeper:
         with self._condition:
             self._refusal = error
             self._condition.notify_all()
-        self._rest(loop)
+        self._back_off(loop)
 
-    def _rest(self, loop: Loop) -> None:
-        self._resting = True
-        loop.later(_REST_SECONDS, partial(self._begin, loop))
+    def _back_off(self, loop: Loop) -> None:
+        self._backing_off = True
+        loop.later(_RETRY_SECONDS, partial(self._begin, loop))
 
 
 def deadline_of(caller: Caller, loop: Loop, timeout: float | None) -> float:

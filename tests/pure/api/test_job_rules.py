@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from coord.api import job_rules
-from coord.api.job_rules import Period, Start, Update
+from coord.api.job_rules import Period, RunStart, Update
 
 NOVEMBER, DECEMBER = Period("bill", "2026-11", keep=100.0), Period("bill", "2026-12", keep=100.0)
 NEWEST = "coord/once-newest/bill"
@@ -93,7 +93,7 @@ def test_an_explicit_key_leaves_the_current_period_alone() -> None:
 def test_a_start_conflicts_with_a_record_that_changed_since_it_was_read() -> None:
     store = Store()
     start = job_rules.begin(DECEMBER, store.read, "a", 1.0)
-    assert isinstance(start, Start)
+    assert isinstance(start, RunStart)
     store.run(DECEMBER)
     assert not store.accepts(start.update)
     assert job_rules.begin(DECEMBER, store.read, "a", 1.0) == "done"

@@ -4,7 +4,15 @@ import math
 
 import pytest
 
-from coord.api.schedule_rules import JITTER_SECONDS, RENEW_SECONDS, Plan, completed, keep_seconds, key_ttl, parse
+from coord.api.schedule_rules import (
+    JITTER_SECONDS,
+    RENEW_SECONDS,
+    SchedulePlan,
+    completed,
+    keep_seconds,
+    key_ttl,
+    parse,
+)
 from coord.wire.timetable import Timetable
 
 HOUR, DAY, YEAR = 3600, 86_400, 365 * 86_400
@@ -20,7 +28,7 @@ class Key:
         self.timetable, self.value, self.writes = timetable, None, 0
 
     def worker(self, grace=None, seed="worker"):
-        return Plan(self.timetable, grace, seed)
+        return SchedulePlan(self.timetable, grace, seed)
 
     def check(self, plan, now):
         """Make a check as the timer does, and return the due time that should run."""
@@ -77,7 +85,7 @@ def test_a_restart_does_not_repeat_the_last_run_even_without_its_record():
 
 @pytest.mark.parametrize(("grace", "last"), [(None, HOUR - 0.001), (60, 60), (DAY, HOUR - 0.001)])
 def test_a_run_may_start_within_grace_and_before_the_next_due_time(grace, last):
-    plan = Plan(HOURLY, grace, "")
+    plan = SchedulePlan(HOURLY, grace, "")
     plan.start(T)
     assert [plan.may_start(T + late) for late in (-1, 0, last, last + 0.002)] == [False, True, True, False]
 

@@ -14,7 +14,7 @@ import pytest
 
 import coord
 import coord.aio
-from coord.api.job_run import Run
+from coord.api.job_run import JobInvocation
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
@@ -71,7 +71,7 @@ class Gate:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
         self.reached, self.opened, self.succeeded = threading.Event(), threading.Event(), threading.Event()
-        original = getattr(Run, step)
+        original = getattr(JobInvocation, step)
 
         def gated(*arguments: Any) -> None:
             self.reached.set()
@@ -79,7 +79,7 @@ class Gate:
             original(*arguments)
             self.succeeded.set()
 
-        monkeypatch.setattr(Run, step, gated)
+        monkeypatch.setattr(JobInvocation, step, gated)
 
 
 def test_the_function_runs_in_the_callers_task_and_context(here: coord.aio.Coordinator) -> None:
@@ -208,7 +208,7 @@ def test_stop_waits_for_a_running_job_and_starts_no_other(node: coord.Node, here
         hanging = Hanging(here)
         task = await hanging.start()
         stopping = asyncio.ensure_future(here.stop(MAX_WAIT))
-        await asyncio.to_thread(until, lambda: here.caller.jobs.over)
+        await asyncio.to_thread(until, lambda: here.caller.jobs.stopping)
         with pytest.raises(coord.ClosedError, match="was not started"):
             await here.once("other", key="monday")(asyncio.sleep)(0)
         assert not stopping.done()
@@ -233,7 +233,7 @@ def test_stop_after_the_event_loop_waits_for_the_record(
 
     run(main())
     jobs = here.caller.jobs
-    opener = threading.Thread(target=lambda: (until(lambda: jobs.over), gate.opened.set()))
+    opener = threading.Thread(target=lambda: (until(lambda: jobs.stopping), gate.opened.set()))
     opener.start()
     node.stop(MAX_WAIT)
     opener.join()

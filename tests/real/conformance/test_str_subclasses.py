@@ -239,7 +239,7 @@ def test_fenced_resources(tmp_path):
 
 #: Objects that coord creates, and methods that only compare their argument.
 EXEMPT = re.compile(
-    r"(Conflict|Entry|Event|Health|HeuristicMixed|Hold|JobRun|Keeper|Leader|LockInfo|Member|Moved|StaleToken"
+    r"(Conflict|Entry|Event|Health|HeuristicMixed|Hold|JobRun|Reconciler|Leader|LockInfo|Member|Moved|StaleToken"
     r"|Status|Watch|Keys\.\w+|Rights\.\w+|Transactions\.resolve)\("
 )
 

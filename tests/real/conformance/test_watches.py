@@ -47,7 +47,7 @@ def test_initial_state_is_followed_by_updates(entry, cfg):
 
 @pytest.mark.only_on("single", "node")
 def test_initial_state_with_too_many_keys_to_list_in_one_step(entry, cfg, monkeypatch):
-    monkeypatch.setattr(local_view, "_MANY", 0)
+    monkeypatch.setattr(local_view, "_LARGE_WATCH_KEYS", 0)
     test_initial_state_is_followed_by_updates(entry, cfg)
     test_there_is_no_gap_between_initial_state_and_updates(entry, cfg)
     told = threading.Event()

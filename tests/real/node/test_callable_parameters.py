@@ -210,7 +210,7 @@ async def async_on_jeopardy(node, fn, called):
     await asyncio.to_thread(until, lambda: election.is_leader)
     loop = caller_of(node.sync).running_loop()
     candidate = election.sync._candidate
-    loop.post(partial(candidate._decide, candidate._lease_changed, loop.engine.lease, JEOPARDY))
+    loop.post(partial(candidate._run_locked, candidate._lease_changed, loop.engine.lease, JEOPARDY))
     await called.wait()
 
 

@@ -67,7 +67,7 @@ def test_stop_waits_until_the_run_and_the_next_due_time_are_recorded(tmp_path):
         @node.schedule("job", HOUR)
         def job():
             began.set()
-            until(lambda: caller.jobs.over)
+            until(lambda: caller.jobs.stopping)
 
         make_due(node)
         assert began.wait(MAX_WAIT)

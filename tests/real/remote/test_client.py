@@ -287,14 +287,14 @@ def test_keys_come_without_their_values(three: ClientGroup, monkeypatch: pytest.
     for number in range(8):
         leader.config[f"large/{number}"] = "x" * 60_000
     client, pages = three.client(), list[Any]()
-    ask = type(client._caller.view).ask
+    ask = type(client._caller.view).query
 
     def look(view: Any, question: str, *arguments: Any, **options: Any) -> Any:
         answer = ask(view, question, *arguments, **options)
         pages.extend(row[1] for row in answer.value[2]) if question == "range" else None
         return answer
 
-    monkeypatch.setattr(type(client._caller.view), "ask", look)
+    monkeypatch.setattr(type(client._caller.view), "query", look)
     assert client.config.keys("large/", linearizable=True) == [f"large/{number}" for number in range(8)]
     assert pages == [b""] * 8
     assert [len(value) for value in client.config.values("large/")] == [60_000] * 8

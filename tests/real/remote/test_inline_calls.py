@@ -28,7 +28,7 @@ LONG = {"timeout": 2 * MAX_WAIT}
 @pytest.fixture
 def client(three, monkeypatch):
     """Its home is a follower. It dials at once, and a slow machine does not make it go the general way."""
-    monkeypatch.setattr(inline_caller, "PATIENCE", MAX_WAIT)
+    monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", MAX_WAIT)
     monkeypatch.setattr(remote, "_SIDE_CALL_SECONDS", 3 * MAX_WAIT)
     monkeypatch.setattr(inline_connection, "REDIAL_SECONDS", 0.0)
     home = three.followers()[0]
@@ -54,7 +54,7 @@ def held_up(coordinator):
         go_on.set()
 
 
-at_line = partial(interruptions.at_line, inside=inline_caller.side_write)
+at_line = partial(interruptions.at_line, inside=inline_caller.inline_write)
 
 
 def test_it_needs_no_background_thread(client):
@@ -93,7 +93,7 @@ def test_it_comes_after_the_writes_under_way(client):
 
 
 def test_a_write_that_was_not_answered_in_time_is_done_once(three, client, monkeypatch):
-    monkeypatch.setattr(inline_caller, "PATIENCE", 0.01)
+    monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", 0.01)
     with ThreadPoolExecutor(1) as pool:
         with held_up(three.leader()):
             put = pool.submit(client.config.put, "once", 1, **LONG)
@@ -104,7 +104,7 @@ def test_a_write_that_was_not_answered_in_time_is_done_once(three, client, monke
 
 @pytest.mark.parametrize("who", ["home", "leader"])
 def test_it_does_not_wait_for_a_member_that_is_gone(three, client, who, monkeypatch):
-    monkeypatch.setattr(inline_caller, "PATIENCE", 1.5 * MAX_WAIT)
+    monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", 1.5 * MAX_WAIT)
     leader, home = three.leader(), three.nodes[client.home]
     leader.network.deaf = True
     with ThreadPoolExecutor(1) as pool:

@@ -193,7 +193,7 @@ def test_a_task_ends_its_transaction_itself(here):
 
 
 def test_the_look_for_a_recovering_worker_keeps_to_the_timeout(tmp_path, monkeypatch):
-    ask, given = RemoteView.ask, []
+    ask, given = RemoteView.query, []
 
     def unanswered(view, question, *arguments, **keywords):
         if question != "lock":
@@ -202,7 +202,7 @@ def test_the_look_for_a_recovering_worker_keeps_to_the_timeout(tmp_path, monkeyp
         raise coord.Unavailable("no answer")
 
     with coord.open(data_dir=tmp_path / "d", registry=None) as here:
-        monkeypatch.setattr(RemoteView, "ask", unanswered)
+        monkeypatch.setattr(RemoteView, "query", unanswered)
         for _ in range(2):
             with here.transaction(timeout=MAX_WAIT) as tx:
                 tx.enlist(Database("db", "1", markable=False).connect(), name="db")

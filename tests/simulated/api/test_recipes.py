@@ -18,7 +18,7 @@ from coord.api.checks import NAME_BYTES_MAX
 from coord.api.recipes.barrier import COUNT_MAX, Barrier, DoubleBarrier
 from coord.api.recipes.counter import Counter
 from coord.api.recipes.party import Party
-from coord.api.recipes.reconciler import Keeper
+from coord.api.recipes.reconciler import Reconciler
 from coord.system import logs
 from coord.testing import Group
 
@@ -549,7 +549,7 @@ class Participant:
         self.barrier = DoubleBarrier(node, name, count)
 
     def comes(self) -> None:
-        self.barrier._come(self.node._caller.running_loop())
+        self.barrier._begin_entering(self.node._caller.running_loop())
 
     def goes(self) -> None:
         self.barrier._go(self.node._caller.running_loop())
@@ -978,13 +978,13 @@ def live_objects(kind: type) -> int:
 
 
 def test_nothing_remains_of_parties_that_were_left(group: Group) -> None:
-    node, before = group["a"], live_objects(Keeper)
+    node, before = group["a"], live_objects(Reconciler)
     for number in range(5):
         assert not node.party(f"only asked/{number}").joined
         with node.party(f"p/{number}"):
             pass
     group.run(0.1)
-    assert (live_objects(Keeper), keys(node)) == (before, [])
+    assert (live_objects(Reconciler), keys(node)) == (before, [])
 
 
 def test_a_handle_joins_although_the_membership_ends_at_that_moment(
@@ -1025,7 +1025,7 @@ def test_a_watcher_reads_the_party_once_when_many_leave_together(group: Group, m
 
 
 def test_nothing_remains_of_double_barriers_that_were_left(group: Group) -> None:
-    node, before = group["a"], live_objects(Keeper)
+    node, before = group["a"], live_objects(Reconciler)
     for number in range(5):
         barrier = node.double_barrier(f"d/{number}", 1)
         assert barrier.enter()
@@ -1033,7 +1033,7 @@ def test_nothing_remains_of_double_barriers_that_were_left(group: Group) -> None
         assert keys(node) == []
     del barrier
     group.run(0.1)
-    assert live_objects(Keeper) == before
+    assert live_objects(Reconciler) == before
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 
 import coord
 from commits.databases import Database
-from coord.api.register import KNOWN_SECONDS
+from coord.api.register import CACHE_SECONDS
 from coord.machine.roster import Roster, Seat
 from coord.member.report import report_of
 from coord.paxos.operations import INCREMENT, Call
@@ -109,7 +109,7 @@ def test_decisions(group):
     now = group.now
     assert (b.decided("job"), a.decide("job", 0), group.now) == ("a", "a", now)
     assert (a.forget("job"), a.decided("job"), b.decide("third", 3), a.registers()) == (True, None, 3, [])
-    group.run(KNOWN_SECONDS)
+    group.run(CACHE_SECONDS)
     assert b.decided("job") is None
 
 

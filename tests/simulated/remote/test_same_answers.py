@@ -10,9 +10,7 @@ import pytest
 
 import coord
 from coord.calls.caller import caller_of
-from coord.control.lock_listing import describe
-from coord.control.lock_listing import list_locks
-from coord.control.lock_listing import list_sessions
+from coord.control.lock_listing import describe, list_locks, list_sessions
 from coord.engine.lock_requests import LockRequest
 from coord.member.clients import queries as client_queries
 from coord.member.replica import Replica, member_of
@@ -70,7 +68,7 @@ def test_a_member_reports_the_address_that_it_was_started_with() -> None:
     world.start("a")
     world.cut([(reader.client.name, name) for name in NAMES if name != "a"])
     assert world.run_until(lambda: reader.client.remote.connection.member_name == "a", world.timeline.now + 10)
-    assert reader.config._caller.view.ask("members").value[0][:2] == ("a", moved)
+    assert reader.config._caller.view.query("members").value[0][:2] == ("a", moved)
     assert report_of(world.processes["a"].replica)["members"][0]["address"] == moved
 
 

@@ -11,9 +11,9 @@ from coord.api.checks import check_name, check_number
 from coord.api.election import check_stopping
 from coord.api.lock import check_delay
 from coord.api.recipes.reconciler import seconds_left
-from coord.api.recipes.shards.ownership import Settings, Shard
+from coord.api.recipes.shards.ownership import Shard, ShardSettings
 from coord.api.recipes.shards.worker import Worker
-from coord.calls.caller import Caller, HandleMaker, caller_of
+from coord.calls.caller import Caller, HasCaller, caller_of
 from coord.errors import ClosedError, ConfigurationError
 from coord.machine.commands import KEY_BYTES_MAX
 from coord.system import forks
@@ -39,7 +39,7 @@ class Shards:
 
     def __init__(
         self,
-        coordinator: HandleMaker | Caller,
+        coordinator: HasCaller | Caller,
         name: str,
         *,
         count: int | None = None,
@@ -54,7 +54,9 @@ class Shards:
             raise ConfigurationError(f"The shard set name {name!r} cannot contain '/'. Use '-' or '.' instead.")
         check_stopping(stop_timeout, on_stuck)
         check_delay(lock_delay)
-        self._settings = Settings(self.name, _check_layout(count, prefix), float(stop_timeout), on_stuck, lock_delay)
+        self._settings = ShardSettings(
+            self.name, _check_layout(count, prefix), float(stop_timeout), on_stuck, lock_delay
+        )
         self._caller = caller_of(coordinator)
         self._function: Callable[[Shard], object] | None = None
         self._worker: Worker | None = None
@@ -137,7 +139,7 @@ class Shards:
             return
         parent = "" if forks.is_multiprocessing_child() else self._parent
         self._worker = worker = Worker(self._caller, loop, self._settings, self._function, self._process, parent)
-        if self._closed or self._caller.jobs.over:
+        if self._closed or self._caller.jobs.stopping:
             worker.begin_close()  # a concurrent `close` or `stop` may have missed it
 
     def _carry_over(self, forked: bool) -> None:

@@ -42,7 +42,7 @@ class Shard(Leadership):
 
 
 @dataclass(frozen=True)
-class Settings:
+class ShardSettings:
     """The validated arguments of `Coordinator.shards`."""
 
     name: str
@@ -52,10 +52,10 @@ class Settings:
     lock_delay: float | None
 
 
-class Owner(Protocol):
+class ItemWorker(Protocol):
     """The part of a `Worker` that `ItemCandidate` uses."""
 
-    settings: Settings
+    settings: ShardSettings
     function: Callable[[Shard], object]
     #: Starts the items' threads, because the loop's thread must not wait for hundreds of them.
     starter: Dispatcher
@@ -66,7 +66,7 @@ class Owner(Protocol):
 
 
 @dataclass
-class _Handle:
+class _CandidateHandle:
     name: str
     priority: int = 0
     failures: int = 0
@@ -75,9 +75,11 @@ class _Handle:
 class WorkerCandidate(Candidate):
     """A candidate that a worker controls from the loop's thread. It is not listed in `Caller.elections`."""
 
-    def __init__(self, caller: Caller, loop: Loop, name: str, settings: Settings, lock_delay: float | None) -> None:
+    def __init__(
+        self, caller: Caller, loop: Loop, name: str, settings: ShardSettings, lock_delay: float | None
+    ) -> None:
         stopping: dict[str, Any] = {"stop_timeout": settings.stop_timeout, "on_stuck": settings.on_stuck}
-        super().__init__(_Handle(name), caller, value=b"", lock_delay=lock_delay, ttl=None, **stopping)
+        super().__init__(_CandidateHandle(name), caller, value=b"", lock_delay=lock_delay, ttl=None, **stopping)
         self._loop = loop
 
     def set_wanted(self, wanted: bool) -> None:
@@ -87,7 +89,7 @@ class WorkerCandidate(Candidate):
         """
         if wanted != self.wanted:
             self.wanted = wanted
-            self._decide(self._withdraw, None if wanted else self.term, RESIGNED, "")
+            self._run_locked(self._withdraw, None if wanted else self.term, RESIGNED, "")
 
     def _unregister(self) -> None:
         """Do nothing, because this candidate is not registered anywhere and owns no threads."""
@@ -99,7 +101,7 @@ class ItemCandidate(WorkerCandidate):
     _start_verb = _end_verb = "owns"
     _noun = "shard"
 
-    def __init__(self, caller: Caller, loop: Loop, worker: Owner, item: Item) -> None:
+    def __init__(self, caller: Caller, loop: Loop, worker: ItemWorker, item: Item) -> None:
         settings = worker.settings
         super().__init__(caller, loop, lock_name(settings.name, item), settings, settings.lock_delay)
         self._worker, self._item = worker, item
@@ -119,7 +121,7 @@ class ItemCandidate(WorkerCandidate):
     def _release(self) -> None:
         if (term := self.term) is not None:
             term.failed = True  # otherwise a function that always releases would be called without a pause
-            self.renounce_now(self._the_loop, term)
+            self.end_term_soon(self._attached_loop, term)
 
     def _begin_work(self, term: Term) -> None:
         self._start_call(term, _RETRY_SECONDS_MIN)
@@ -127,14 +129,14 @@ class ItemCandidate(WorkerCandidate):
     def _start_call(self, term: Term, delay: float) -> None:
         """Call the worker's function on a new thread. After the call ends, wait `delay` seconds before the next
         call."""
-        loop = self._the_loop
+        loop = self._attached_loop
         if term.ending:
             return
         if term.leadership.stopping.is_set():
             self._release()  # the function has set `stopping` itself, so no further call could work in this term
             return
         if not self._worker.may_work(request_of(term.leadership).session):
-            loop.later(_RETRY_SECONDS_MIN, partial(self._decide, self._start_call, term, delay))
+            loop.later(_RETRY_SECONDS_MIN, partial(self._run_locked, self._start_call, term, delay))
             return
         term.tasks += 1
         thread = loop.executor(self.name)
@@ -142,7 +144,7 @@ class ItemCandidate(WorkerCandidate):
 
     def _call(self, thread: Dispatcher, delay: float, term: Term) -> None:
         """Call the worker's function once, and schedule the next call. Runs on the item's thread."""
-        loop, shard = self._the_loop, term.leadership
+        loop, shard = self._attached_loop, term.leadership
         assert isinstance(shard, Shard)
         started = loop.clock()
         try:
@@ -155,17 +157,17 @@ class ItemCandidate(WorkerCandidate):
         if loop.clock() - started >= _RETRY_SECONDS_MAX:
             delay = _RETRY_SECONDS_MIN
         if not term.ending:
-            loop.later(delay, partial(self._decide, self._start_call, term, min(2 * delay, _RETRY_SECONDS_MAX)))
+            loop.later(delay, partial(self._run_locked, self._start_call, term, min(2 * delay, _RETRY_SECONDS_MAX)))
         thread.close()
 
     def set_wanted(self, wanted: bool) -> None:
-        loop, term = self._the_loop, self.term
+        loop, term = self._attached_loop, self.term
         if self.wanted and not wanted and term is not None and term.tasks:
             # No caller waits for a move, so only this timer can report a function that blocks it.
             loop.later(self._stop_timeout, partial(loop.dispatcher.run, partial(self._report_slow_stop, term)))
         super().set_wanted(wanted)
 
     def _report_slow_stop(self, term: Term) -> None:
-        if not term.finished and not term.over:
+        if not term.finished and not term.expired:
             what = f"is still running {self._stop_timeout:g} s after it was asked to stop, so the item cannot move"
-            self._say_stuck(term, what, self._the_loop.name)
+            self._log_stuck(term, what, self._attached_loop.name)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from coord.api.election_term import Term
 from coord.api.hold import requirement
 from coord.api.recipes.reconciler import Command
-from coord.api.recipes.shards.ownership import Settings, WorkerCandidate
+from coord.api.recipes.shards.ownership import ShardSettings, WorkerCandidate
 from coord.api.recipes.shards.plan import plan
 from coord.calls.caller import Caller
 from coord.errors import CoordError, LeadershipLost
@@ -28,7 +28,7 @@ _log = Log("coord.shards")
 
 #: Rebalancing starts once the set of workers has been stable for the first duration, or at the latest the second
 #: duration after the first change.
-_CALM_SECONDS, _CALM_SECONDS_MAX = 3.0, 30.0
+_STABLE_SECONDS, _STABLE_SECONDS_MAX = 3.0, 30.0
 #: Seconds between two checks for locks of an earlier plan, and before a failed watch is opened again.
 _POLL_SECONDS, RETRY_SECONDS = 1.0, 10.0
 
@@ -40,13 +40,13 @@ class Planner(WorkerCandidate):
     does not restart the wait for a stable set of workers.
     """
 
-    def __init__(self, caller: Caller, loop: Loop, settings: Settings, wake: Callable[[], None]) -> None:
+    def __init__(self, caller: Caller, loop: Loop, settings: ShardSettings, wake: Callable[[], None]) -> None:
         """Create a planner. Calling `wake` makes the worker call `next_command` again."""
         # No lock-delay, because each write requires the leadership.
         super().__init__(caller, loop, keys.PLANNER + settings.name, settings, 0.0)
         self._shards, self._wake = settings.name, wake
         self._workers: Sequence[StoredWorker] = ()
-        self._first_change = self._calm_at = -math.inf
+        self._first_change = self._stable_at = -math.inf
         #: The prefix whose keys are the items, and the copy of those keys.
         self._source: tuple[str, PrefixCopy] | None = None
         #: The term in which a check found all locks free while there was no plan, and whether a check is pending.
@@ -61,15 +61,15 @@ class Planner(WorkerCandidate):
     def track(self, workers: Sequence[StoredWorker]) -> None:
         """Record the current workers."""
         if workers != self._workers:
-            now, self._workers = self._the_loop.clock(), workers
-            if now >= self._calm_at:
+            now, self._workers = self._attached_loop.clock(), workers
+            if now >= self._stable_at:
                 self._first_change = now
-            self._calm_at = min(now + _CALM_SECONDS, self._first_change + _CALM_SECONDS_MAX)
-            self._the_loop.later(self._calm_at - now, partial(self._become_calm, self._calm_at))
+            self._stable_at = min(now + _STABLE_SECONDS, self._first_change + _STABLE_SECONDS_MAX)
+            self._attached_loop.later(self._stable_at - now, partial(self._become_stable, self._stable_at))
 
-    def _become_calm(self, due: float) -> None:
-        if due == self._calm_at:
-            self._calm_at = -math.inf
+    def _become_stable(self, due: float) -> None:
+        if due == self._stable_at:
+            self._stable_at = -math.inf
             self._wake()
 
     def next_command(self, store: ConfigReader, stored: StoredPlan | None) -> Command | None:
@@ -79,21 +79,21 @@ class Planner(WorkerCandidate):
         if self.leadership() is None or not self._workers:
             self._follow(None)
             return None
-        calm = self._calm_at == -math.inf
+        stable = self._stable_at == -math.inf
         layout = self._workers[-1].layout if stored is None else stored.layout
         workers = [worker.id for worker in self._workers if worker.layout == layout]
         if not workers:
             # Deleting the plan first keeps workers of the old layout from starting while its locks are checked.
             return self._write(store, {}, commands.compare_empty(keys.worker_prefix(self._shards, layout)))
         items = self._items(layout)
-        if items is None or (stored is None and not (calm and self._locks_are_free())):
+        if items is None or (stored is None and not (stable and self._locks_are_free())):
             return None
-        if (inputs := (stored, items, workers, calm)) == self._settled:
+        if (inputs := (stored, items, workers, stable)) == self._settled:
             return None
         previous = {} if stored is None else stored.assigned
         # Beyond the limit, the items that have a worker keep their places.
         chosen = sorted(items, key=lambda item: item not in previous)[:ITEMS_MAX]
-        wanted = StoredPlan(layout, plan(chosen, workers, previous, rebalance=calm), len(items) - len(chosen))
+        wanted = StoredPlan(layout, plan(chosen, workers, previous, rebalance=stable), len(items) - len(chosen))
         if wanted == stored:
             self._settled = inputs
             return None
@@ -146,11 +146,11 @@ class Planner(WorkerCandidate):
             self._source = prefix, self._caller.view.follow(prefix, self._wake, self._source_failed)
 
     def _source_failed(self, error: CoordError) -> None:
-        if self._the_loop.engine.failure is None and self.wanted:
+        if self._attached_loop.engine.failure is None and self.wanted:
             _log.error(
                 "Shard set %r cannot read its items, and will retry in %g s: %s", self._shards, RETRY_SECONDS, error
             )
-            self._the_loop.later(RETRY_SECONDS, self._reload)
+            self._attached_loop.later(RETRY_SECONDS, self._reload)
 
     def _reload(self) -> None:
         self._follow(None)
@@ -163,13 +163,13 @@ class Planner(WorkerCandidate):
         """
         if self._free_in is not self.term and not self._checking:
             self._checking = True
-            thread = self._the_loop.executor(self.name)
+            thread = self._attached_loop.executor(self.name)
             thread.run(partial(self._check_locks, self.term, thread.close))
         return self._free_in is self.term
 
     def _check_locks(self, term: Term | None, close: Callable[[], None]) -> None:
         """Check whether all item locks are free. Runs on a separate thread, because the queries block."""
-        loop, view, free = self._the_loop, self._caller.view, False
+        loop, view, free = self._attached_loop, self._caller.view, False
         try:
             locks = map(view.lock, view.lock_names(keys.lock_prefix(self._shards)))
             free = not any(lock.holders or lock.delays_left(False) for lock in locks)

@@ -9,8 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from coord.api.candidate import CLOSED
-from coord.api.recipes.reconciler import Command, Keeper
-from coord.api.recipes.shards.ownership import ItemCandidate, Settings, Shard
+from coord.api.recipes.reconciler import Command, Reconciler
+from coord.api.recipes.shards.ownership import ItemCandidate, Shard, ShardSettings
 from coord.api.recipes.shards.planner import RETRY_SECONDS, Planner
 from coord.calls.caller import Caller
 from coord.errors import CoordError
@@ -31,7 +31,7 @@ _CHILDLESS_SECONDS = 60.0
 _UNANSWERED_MAX, _BATCH_SECONDS = 16, 0.05
 
 
-class Worker(Keeper):
+class Worker(Reconciler):
     """This process's worker in one shard set. Each run of the coordinator creates a new worker.
 
     The worker stays in `Caller.shard_workers` until it has closed and holds no locks. Its private methods run on the
@@ -39,7 +39,13 @@ class Worker(Keeper):
     """
 
     def __init__(
-        self, caller: Caller, loop: Loop, settings: Settings, fn: Callable[[Shard], object], process: str, parent: str
+        self,
+        caller: Caller,
+        loop: Loop,
+        settings: ShardSettings,
+        fn: Callable[[Shard], object],
+        process: str,
+        parent: str,
     ) -> None:
         """Create a worker. `process` identifies this process, and `parent` identifies the worker that forked it, if
         any."""
@@ -83,7 +89,7 @@ class Worker(Keeper):
         # First, so that the next owners are already waiting when the locks are released.
         self._wake(self._loop)
         for candidate in (self._planner, *self._candidates.copy().values()):
-            candidate.renounce_all(CLOSED, "")
+            candidate.begin_resignation(CLOSED, "")
 
     def wait_stopped(self, deadline: float) -> bool:
         """Wait for the item functions to stop after `begin_close`.

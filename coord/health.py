@@ -187,14 +187,14 @@ def why_not_ready(replica: Replica) -> str:
     A spare is always ready, because its workers use the group's members.
     """
     if replica.elastic is not None:
-        if replica.seeking.spare:
+        if replica.discovery.spare:
             return ""
         if reason := replica.elastic.why():
             return reason
     if not replica.status.quorum_ok():
         if replica.core.role == LEADER:
             return "there is no quorum"
-        refusal = replica.refusals.reason or next(iter(replica.refusals.elsewhere.values()), "")
+        refusal = replica.refusals.reason or next(iter(replica.refusals.from_other_groups.values()), "")
         return f"this member knows of no leader; {refusal}" if refusal else "this member knows of no leader"
     age = replica.status.age(replica.now)
     return (

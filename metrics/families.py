@@ -99,7 +99,7 @@ _GAUGES: tuple[tuple[str, str, Callable[[StatusView], float]], ...] = (
     ("coord_start_timestamp_seconds", "Start time of this node, in seconds since the epoch.", lambda s: s.started_at),
 )
 
-#: The name and help text of each gauge, and its key in `coord.member.figures`. Values that a node lacks are omitted.
+#: Each gauge's name, help text, and key in `coord.member.metric_values`. Values that a node lacks are omitted.
 _VALUE_GAUGES: tuple[tuple[str, str, str], ...] = (
     ("coord_raft_voter", "1 if this member is a voter.", "voter"),
     ("coord_raft_voters", "Number of voters in the group.", "voters"),

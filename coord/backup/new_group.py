@@ -18,7 +18,7 @@ from coord.machine.config_store import ConfigStore
 from coord.machine.roster import Roster, Seat
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import StateCapture, read_state
-from coord.member.epoch import founding_epoch
+from coord.member.epoch import initial_epoch
 from coord.raft.membership import FIRST_PROTOCOL, Membership, membership_of
 from coord.raft.messages import SnapshotMeta
 from coord.storage.offline import StoppedDirectory
@@ -75,7 +75,7 @@ def next_epoch(epoch: int) -> int:
 
     Raises CommandError if the epochs are exhausted, which only a wrong clock can cause.
     """
-    following = max(epoch + 1, founding_epoch() + 1)
+    following = max(epoch + 1, initial_epoch() + 1)
     if following > commands.EPOCH_MAX:
         raise CommandError(
             f"Cannot issue fencing tokens above epoch {epoch}, because the highest epoch is {commands.EPOCH_MAX}. "

@@ -29,10 +29,10 @@ from coord.machine import transaction_rows
 from coord.machine.history import InitialEvents
 from coord.machine.records import PUT, KeyChange
 from coord.member import queries
-from coord.member.membership_requests import Wish
+from coord.member.membership_requests import MembershipRequest
 from coord.member.replica import member_of
 from coord.member.status import FIRST_COPY_SECONDS
-from coord.paxos.operations import UNSENT, Call
+from coord.paxos.operations import UNSENT, RegisterCall
 from coord.system.gil import yield_gil
 from coord.system.logs import Log
 from coord.system.threads import copy_error, is_awaited
@@ -258,7 +258,7 @@ class LocalView:
         loop = self._loop
         loop.check()
         waiter = loop.waiter()
-        call = Call(kind, key, waiter.done, value, number, deadline)
+        call = RegisterCall(kind, key, waiter.done, value, number, deadline)
 
         def later(until: float) -> Answered | None:
             if waiter.answer is None:
@@ -301,7 +301,7 @@ class LocalView:
         loop, changing = self._loop, self._replica.membership_requests
         deadline = self._caller.deadline(loop, timeout)
         waiter = loop.waiter()
-        wish = Wish(kind, name, address, learner, force, waiter.done)
+        wish = MembershipRequest(kind, name, address, learner, force, waiter.done)
         loop.call(partial(changing.begin, wish), deadline - loop.clock())
         try:
             answered = waiter.wait(deadline - loop.clock())
@@ -351,22 +351,22 @@ class LocalView:
 
 def _explain_no_leader(replica: Replica) -> str:
     """Explain why there is no known leader, listing unresponsive members and any connection failures or rejections."""
-    if why := replica.seeking.why():
+    if why := replica.discovery.why():
         return why
     silent, refusals = replica.status.silent_members(), replica.refusals
     why = f"there is no response from {', '.join(silent)}" if silent else "an election is in progress"
     denied = [f"cannot connect to {peer}: {reason}" for peer, reason in refusals.denied.items()]
-    return "; ".join([why, *denied[:1], *list(refusals.elsewhere.values())[:1]])
+    return "; ".join([why, *denied[:1], *list(refusals.from_other_groups.values())[:1]])
 
 
-def _membership_timeout_error(wish: Wish, leader: str | None) -> CoordError:
+def _membership_timeout_error(wish: MembershipRequest, leader: str | None) -> CoordError:
     """Return the exception for a membership change that timed out, based on how far the change got."""
     what = f"to {wish.kind} {wish.name!r}"
     if not wish.sent and not wish.reason:
         return Unavailable(
             f"The request {what} could not reach a leader in time, so nothing was changed. It is safe to retry."
         )
-    if wish.answered and not wish.begun:
+    if wish.answered and not wish.started:
         return MembershipError(f"unable {what} before the timeout: {wish.reason}; nothing was changed")
     return OutcomeUnknown(
         f"the request {what} timed out and may or may not have taken effect. Check members() before retrying.",

@@ -3,7 +3,7 @@
 The node promises each command a lease, during which no other client is granted the lock, even if the command dies. If
 the connection is lost, the command's program may still be running, so the node releases the lock only after the lease
 expires. Before a node shuts down, it asks all commands to terminate their programs. If it crashes, the next process
-that runs the member reads the leases from a file (`coord.member.promised_leases`).
+that runs the member reads the leases from a file (`coord.member.lease_file`).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown
 from coord.machine import commands
 from coord.machine.cluster_clock import NANOSECONDS
-from coord.member.promised_leases import Promises
+from coord.member.lease_file import LeaseFile
 from coord.options import Options
 from coord.system.clock import clock
 from coord.system.descriptors import owned_socket_pair
@@ -67,7 +67,7 @@ class CommandHolds:
         self._ending = False
         self._changed = threading.Condition()
         self._all: set[_CommandHold] = set()
-        self._promises = Promises(directory) if directory is not None else None
+        self._promises = LeaseFile(directory) if directory is not None else None
 
     def serve(self, connection: socket.socket, timeout: float | None, **arguments: Any) -> None:
         """Serve a command's lock request, from acquisition to release.

@@ -15,7 +15,7 @@ from coord.etcd import kv
 from coord.etcd.gateway import Gateway
 from coord.etcd.layout import Layout, to_json
 from coord.machine.commands import EPOCH_MAX
-from coord.member.epoch import founding_epoch
+from coord.member.epoch import initial_epoch
 
 
 class Epoch(NamedTuple):
@@ -38,7 +38,7 @@ def raise_epoch(gateway: Gateway, layout: Layout, at_least: int, deadline: float
         if cluster == here and number >= at_least:
             return Epoch(number, revision)
         # Also use the wall clock, because the same backup may have been restored before.
-        number = at_least if cluster == here else max(at_least, number + 1, founding_epoch())
+        number = at_least if cluster == here else max(at_least, number + 1, initial_epoch())
         if number > EPOCH_MAX:
             raise QuotaExceeded(f"Epoch {number} is too large for a token. Nothing was changed. Check the clock.")
         write = kv.put(layout.epoch, to_json({"epoch": number, "cluster": here}))

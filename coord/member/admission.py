@@ -17,7 +17,7 @@ from typing import Protocol
 
 from coord.errors import ConfigurationError
 from coord.member.elastic.spares import Spares
-from coord.member.joining import Joinable, Joining
+from coord.member.joining import JoinContext, Joining
 from coord.member.seeds import Seeds
 from coord.raft.membership import ADD, REPLACE, MemberChange, placeholder_name
 from coord.raft.membership_changes import note_address
@@ -31,26 +31,26 @@ _log = Log("coord.raft")
 
 #: How long a member must be unresponsive before it is replaced, in multiples of the maximum election timeout. A member
 #: whose address has changed reports its new address within one timeout.
-_SILENCE = 2
+_SILENT_TIMEOUTS = 2
 _WAIT = SeedStatus.MEMBER, ""
 
 
-class _Elastic(Protocol):
+class _HasSpares(Protocol):
     waiting: Spares
 
 
-class Admitting(Joinable, Protocol):
+class AdmissionContext(JoinContext, Protocol):
     @property
     def seeds(self) -> Seeds: ...
 
     @property
-    def elastic(self) -> _Elastic | None: ...
+    def elastic(self) -> _HasSpares | None: ...
 
     @property
     def joining(self) -> Joining: ...
 
 
-def answer(replica: Admitting, sender: Identity, seek: Seek) -> tuple[SeedStatus, str]:
+def answer(replica: AdmissionContext, sender: Identity, seek: Seek) -> tuple[SeedStatus, str]:
     """Handle a join request. Return the status and the text of the response."""
     core, name = replica.core, sender.name
     if not is_address(seek.address):
@@ -67,7 +67,7 @@ def answer(replica: Admitting, sender: Identity, seek: Seek) -> tuple[SeedStatus
         note_address(core, replica.now, name, sender.incarnation, seek.address)
     if core.is_established_leader and not seek.belonged:
         # The sender may still have entries, from a leader whose membership change was rolled back.
-        return _give_place(replica, sender, seek)
+        return _admit(replica, sender, seek)
     return SeedStatus.MEMBER, replica.joining.peers().get(core.leader or "", "")
 
 
@@ -79,7 +79,7 @@ def is_address(text: str) -> bool:
     return True
 
 
-def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[SeedStatus, str]:
+def _admit(replica: AdmissionContext, sender: Identity, seek: Seek) -> tuple[SeedStatus, str]:
     core, name = replica.core, sender.name
     record = core.membership.members.get(name)
     if record is not None and record.incarnation == sender.incarnation:
@@ -94,9 +94,9 @@ def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[SeedS
             return SeedStatus.SPARE, _addresses(replica)
         return _change(replica, ADD, name, seek.address)
     address = replica.joining.address_of(name, record)
-    patience = _SILENCE * replica.options.election_timeout[1]
+    timeout = _SILENT_TIMEOUTS * replica.options.election_timeout[1]
     progress = core.progress_of(name)
-    silent = progress is not None and replica.now - progress.contact > patience
+    silent = progress is not None and replica.now - progress.contact > timeout
     if not record.incarnation and not record.has_vote and silent and address != seek.address:
         return _change(replica, REPLACE, name, seek.address)  # no process has ever joined under this name
     if address != seek.address:
@@ -113,7 +113,7 @@ def _give_place(replica: Admitting, sender: Identity, seek: Seek) -> tuple[SeedS
     return _WAIT
 
 
-def _addresses(replica: Admitting) -> str:
+def _addresses(replica: AdmissionContext) -> str:
     """Return a space-separated list of as many member addresses as fit in a response. Voters are listed first."""
     members, text = replica.core.membership.members, ""
     for name in sorted(members, key=lambda name: not members[name].voter):
@@ -123,7 +123,7 @@ def _addresses(replica: Admitting) -> str:
     return text
 
 
-def _change(replica: Admitting, kind: str, name: str, address: str) -> tuple[SeedStatus, str]:
+def _change(replica: AdmissionContext, kind: str, name: str, address: str) -> tuple[SeedStatus, str]:
     core = replica.core
     # In an elastic group, the role policy decides on promotions. Only a voter's successor is promoted directly.
     learner = replica.elastic is not None and name not in (

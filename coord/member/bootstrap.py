@@ -2,7 +2,7 @@
 on
 the initial members.
 
-`coord.member.seeking` queries the seeds and passes their responses to this module. The agreement protocol is in
+`coord.member.discovery` queries the seeds and passes their responses to this module. The agreement protocol is in
 `coord.raft.bootstrap`.
 """
 
@@ -13,9 +13,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from coord.errors import StorageError
-from coord.member.listing import Listing
-from coord.member.rivals import Probing
+from coord.member.seed_list import SeedList
 from coord.member.seeds import Seeds
+from coord.member.split_brain import DiscoveryContext
 from coord.raft import bootstrap, election, sender_check
 from coord.raft.bootstrap import INITIAL_MEMBERS_MAX, BootstrapRecord
 from coord.raft.membership import MemberRecord, Membership
@@ -36,23 +36,23 @@ _BACKOFF_MAX = 8
 class EmptySeed:
     """A seed that has no data."""
 
-    who: Identity
+    identity: Identity
     #: The address that it advertises.
     address: str
-    heard_at: float
+    received_at: float
     pledge: BootstrapRecord = field(default_factory=BootstrapRecord)
 
 
-def is_fresh(replica: Probing, heard_at: float) -> bool:
-    """Return whether a response that arrived at `heard_at` is still recent enough to use."""
-    return replica.now <= heard_at + _FRESH * replica.options.election_timeout[1]
+def is_fresh(replica: DiscoveryContext, received_at: float) -> bool:
+    """Return whether a response that arrived at `received_at` is still recent enough to use."""
+    return replica.now <= received_at + _FRESH * replica.options.election_timeout[1]
 
 
 class Bootstrap:
     """Runs this process's side of the protocol in which the seeds agree on the initial members."""
 
-    def __init__(self, replica: Probing, group: str, seeds: Seeds, listing: Listing) -> None:
-        self._replica, self._group, self._seeds, self._listing = replica, group, seeds, listing
+    def __init__(self, replica: DiscoveryContext, group: str, seeds: Seeds, seed_list: SeedList) -> None:
+        self._replica, self._group, self._seeds, self._seed_list = replica, group, seeds, seed_list
         self.pledge = seeds.pledge
         #: Whether a group of this name is known to exist.
         self.group_exists = seeds.seen_group
@@ -68,13 +68,13 @@ class Bootstrap:
         """Whether this process can take part in a bootstrap. If so, it reports to other seeds that it has no data."""
         return self._seeds.expect > 0 and not self.group_exists and not self._replica.identity.group_number
 
-    def note_empty(self, listed: str, sender: Identity, address: str) -> None:
+    def record_empty(self, listed: str, sender: Identity, address: str) -> None:
         """Record that the process at the address `listed` has no data, and advertises `address`."""
         before = self._empty.get(listed)
-        pledge = before.pledge if before is not None and before.who == sender else BootstrapRecord()
+        pledge = before.pledge if before is not None and before.identity == sender else BootstrapRecord()
         self._empty[listed] = EmptySeed(sender, address, self._replica.now, pledge)
 
-    def note_other(self, listed: str, objection: str | None) -> None:
+    def record_other(self, listed: str, objection: str | None) -> None:
         """Record that the process at the address `listed` sent a response other than "no data"."""
         self._empty.pop(listed, None)
         if objection is not None:
@@ -82,14 +82,14 @@ class Bootstrap:
 
     def forget_unlisted(self) -> None:
         """Discard the responses from addresses that are no longer listed, because those addresses may be reused."""
-        listed = set(self._listing.addresses)
+        listed = set(self._seed_list.addresses)
         self._empty = {address: seed for address, seed in self._empty.items() if address in listed}
         self._objections = {address: text for address, text in self._objections.items() if address in listed}
 
     def empty_seeds(self) -> dict[str, EmptySeed]:
         """Return the seeds that recently answered "no data", in the order of the list. Any thread may call this."""
-        found = ((address, self._empty.get(address)) for address in self._listing.addresses)
-        return {address: seed for address, seed in found if seed and is_fresh(self._replica, seed.heard_at)}
+        found = ((address, self._empty.get(address)) for address in self._seed_list.addresses)
+        return {address: seed for address, seed in found if seed and is_fresh(self._replica, seed.received_at)}
 
     def unlisted_members(self) -> list[str]:
         """Return additional addresses to query, because a group may have started at those addresses."""
@@ -100,7 +100,7 @@ class Bootstrap:
         empty, expect = self.empty_seeds(), self._seeds.expect
         responses = ", ".join(
             f"{address}: {'has no data' if address in empty else self._objection(address)}"
-            for address in self._listing.addresses
+            for address in self._seed_list.addresses
         )
         alternative = f", or to find {expect} distinctly named seeds that have no data, including itself"
         return f"this member is waiting to join a group{alternative if expect else ''} ({responses})"
@@ -121,8 +121,8 @@ class Bootstrap:
         replica = self._replica
         own, timeout = replica.identity, replica.options.election_timeout
         # Two addresses may lead to one process, and two processes may have one name.
-        seeds = {seed.who.name: seed for seed in self.empty_seeds().values()}
-        is_seed = own.name in seeds and seeds[own.name].who == own
+        seeds = {seed.identity.name: seed for seed in self.empty_seeds().values()}
+        is_seed = own.name in seeds and seeds[own.name].identity == own
         if not self.is_possible or not is_seed or not (quorum := self._quorum(seeds)):
             return
         others = [seed.pledge for name, seed in seeds.items() if name != own.name]
@@ -135,8 +135,8 @@ class Bootstrap:
         if pledge != self.pledge:
             backoff = min(pledge.promised[0], _BACKOFF_MAX) * replica.core.rng.uniform(*timeout)
             self._attempt_at = replica.now + self.slowdown * backoff
-        if self._keep(pledge) and bootstrap.is_chosen(pledge, others, quorum) and self._can_start(pledge, seeds):
-            self._chosen(pledge)
+        if self._save(pledge) and bootstrap.is_chosen(pledge, others, quorum) and self._can_start(pledge, seeds):
+            self._adopt(pledge)
 
     def start_if_chosen(self) -> None:
         """Start this process as an initial member if it was chosen as one. The membership is read from the bootstrap
@@ -155,12 +155,12 @@ class Bootstrap:
 
     def _check_chosen(self, sender: Identity, pledge: BootstrapRecord) -> None:
         if pledge.founders is not None and pledge.founders.group_number == sender.group_number:
-            self._chosen(pledge)
+            self._adopt(pledge)
 
     def _note_pledge(self, sender: Identity, pledge: BootstrapRecord) -> None:
         self._check_chosen(sender, pledge)
         for seed in self._empty.values():
-            if seed.who == sender:
+            if seed.identity == sender:
                 seed.pledge = pledge
 
     def _quorum(self, seeds: Mapping[str, EmptySeed]) -> int:
@@ -183,11 +183,11 @@ class Bootstrap:
         """Return a new initial membership. The remaining seeds join later."""
         voters = self._seeds.voters
         names = sorted(seeds)[: min(INITIAL_MEMBERS_MAX, voters or INITIAL_MEMBERS_MAX)]
-        records = {name: MemberRecord(seeds[name].address, seeds[name].who.incarnation) for name in names}
+        records = {name: MemberRecord(seeds[name].address, seeds[name].identity.incarnation) for name in names}
         protocol = features["elastic groups" if voters else "seeds"]
         return Membership(records, self._replica.core.rng.getrandbits(64) | 1, protocol=protocol)
 
-    def _keep(self, pledge: BootstrapRecord) -> bool:
+    def _save(self, pledge: BootstrapRecord) -> bool:
         try:
             if pledge != self.pledge:
                 self._seeds.keep(pledge)
@@ -197,7 +197,7 @@ class Bootstrap:
         self.pledge = pledge
         return True
 
-    def _chosen(self, pledge: BootstrapRecord) -> None:
+    def _adopt(self, pledge: BootstrapRecord) -> None:
         """Adopt the final membership in `pledge`. A seed that was not chosen joins later, once the group has a
         leader."""
         replica, founders = self._replica, pledge.founders
@@ -208,7 +208,7 @@ class Bootstrap:
             pledge = BootstrapRecord(max(pledge.promised, self.pledge.promised), pledge.accepted, founders)
         else:
             pledge = self.pledge
-        if own.group_number in (0, founders.group_number) and self._keep(pledge):
+        if own.group_number in (0, founders.group_number) and self._save(pledge):
             replica.keep_group(founders.group_number, fingerprint(self._group, founders.members))
             self.start_if_chosen()
 

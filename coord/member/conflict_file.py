@@ -1,6 +1,6 @@
 """The `conflict` file in a data directory, which records why the member stopped to prevent split brain.
 
-`coord.member.rivals` detects the conflict. `coord doctor` and the next start read the file.
+`coord.member.split_brain` detects the conflict. `coord doctor` and the next start read the file.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from coord.wire.frame import Identity
 from coord.wire.peer_messages import AnyMessage
 
 
-class Status(Protocol):
+class MemberStatus(Protocol):
     """The queries in `coord.member.status` that other components use."""
 
     def quorum_ok(self) -> bool:
@@ -59,7 +59,7 @@ class MemberContext(Protocol):
     def outbox(self) -> Outbox: ...
 
     @property
-    def status(self) -> Status: ...
+    def status(self) -> MemberStatus: ...
 
     def send(self, to: str, message: AnyMessage) -> None:
         """Send a message to another member."""

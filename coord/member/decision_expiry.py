@@ -23,7 +23,7 @@ from coord.machine.expiry import Expiry
 from coord.member.context import MemberContext
 from coord.paxos import expiring
 from coord.paxos.engine import Paxos
-from coord.paxos.operations import GET, OK, SET, SETTLE, Call
+from coord.paxos.operations import GET, OK, SET, SETTLE, RegisterCall
 from coord.raft.batch import encode_entry
 
 #: Timers are rounded up to steps of this many seconds, so that decisions share wake-ups and log entries.
@@ -81,7 +81,7 @@ class DecisionExpiry:
     def _check(self, key: str) -> bool:
         """Start the next expiry step for `key`. Return False if the deadline has passed according to the estimated
         cluster time, but not yet according to the committed cluster time."""
-        member, post = self._member, self._paxos.post
+        member, context = self._member, self._paxos.context
         decision = expiring.decode(self._paxos.acceptor.cell(key)[2])
         if decision is None:
             return True
@@ -93,9 +93,9 @@ class DecisionExpiry:
             return False
         self._set_timer(key, _RETRY_SECONDS)
         if leads:
-            self._start(Call(GET, key, partial(self._on_read, key)))
-        elif member.core.leader is not None and post.me in post.acceptors:
-            self._start(Call(SETTLE, key, _ignore))
+            self._start(RegisterCall(GET, key, partial(self._on_read, key)))
+        elif member.core.leader is not None and context.me in context.acceptors:
+            self._start(RegisterCall(SETTLE, key, _ignore))
         return True
 
     def _on_read(self, key: str, answer: Answered) -> None:
@@ -105,14 +105,14 @@ class DecisionExpiry:
         if status != OK or not member.core.is_established_leader:
             return
         if decision is None or decision.deadline > member.machine.time:
-            self._start(Call(SETTLE, key, _ignore))
+            self._start(RegisterCall(SETTLE, key, _ignore))
         elif decision.deadline:
-            self._start(Call(SET, key, _ignore, b"", version))
+            self._start(RegisterCall(SET, key, _ignore, b"", version))
         else:
             stamped = decision._replace(deadline=member.core.cluster_time() + decision.ttl)
-            self._start(Call(SET, key, _ignore, stamped.encode(), version))
+            self._start(RegisterCall(SET, key, _ignore, stamped.encode(), version))
 
-    def _start(self, call: Call) -> None:
+    def _start(self, call: RegisterCall) -> None:
         call.expires_at = self._member.now + _RETRY_SECONDS
         self._paxos.add(call)
 

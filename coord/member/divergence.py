@@ -14,16 +14,16 @@ from coord.raft.messages import SnapshotMeta
 from coord.raft.quorum import majority
 
 
-class Comparing(MemberContext, Protocol):
+class DivergenceContext(MemberContext, Protocol):
     """A member that can stop itself."""
 
     def fail(self, error: CoordError) -> None: ...
 
 
-class Comparison:
+class DivergenceCheck:
     """Compares this member's state hash with the hashes that the other members report."""
 
-    def __init__(self, replica: Comparing) -> None:
+    def __init__(self, replica: DivergenceContext) -> None:
         self._replica = replica
         self._compared = 0
 
@@ -33,7 +33,7 @@ class Comparison:
         if len(replica.core.voters) > 1:
             replica.outbox.add(encode_entry(commands.report_hash(replica.identity.name, meta.index, meta.state_hash)))
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Stop this member if its state has diverged, because its responses and snapshots would be wrong."""
         replica, count = self._replica, self._replica.machine.hash_report_count
         if self._compared == count:
@@ -49,10 +49,10 @@ class Comparison:
 def difference(name: str, voters: Sequence[str], reports: Mapping[int, Mapping[str, int]]) -> str:
     """Describe how the state of `name` differs from a majority of `voters`, according to the hashes in `reports`.
     Return "" if it does not differ."""
-    for index, told in reports.items():
-        own = told.get(name)
-        for value in set(told.values()):
-            agreeing = sum(told.get(voter) == value for voter in voters)
+    for index, hashes in reports.items():
+        own = hashes.get(name)
+        for value in set(hashes.values()):
+            agreeing = sum(hashes.get(voter) == value for voter in voters)
             if own not in (None, value) and agreeing >= majority(len(voters)):
                 return f"the state hash at index {index} is {own:016x}, but the majority reports {value:016x}"
     return ""

@@ -14,7 +14,7 @@ _log = Log("coord.host")
 
 #: Epochs count minutes since 2025-01-01, so a group that lost all its data gets a higher epoch when it bootstraps
 #: again.
-_EPOCH_BEGAN = 1_735_689_600
+_EPOCH_ORIGIN = 1_735_689_600
 #: The epoch of the last volatile group that this process bootstrapped.
 _last_epoch = 0
 #: Seconds by which the clocks of two groups may differ while the later group still gets the higher epoch.
@@ -23,14 +23,14 @@ CLOCK_SKEW = 10.0
 _AHEAD_MAX = 180.0
 
 
-def founding_epoch(volatile: bool = False) -> int:
+def initial_epoch(volatile: bool = False) -> int:
     """Return the epoch for a new group, which is the number of minutes since the start of 2025.
 
     A `volatile` member keeps no record of earlier groups, so its epoch is also made higher than that of every volatile
     group that this process has bootstrapped."""
     global _last_epoch
     now = time.time()
-    if now < _EPOCH_BEGAN:
+    if now < _EPOCH_ORIGIN:
         _log.warning(
             "The system date is %s, which is too early. Fencing tokens may reset and be rejected whenever a member "
             "without a data_dir starts. Correct the clock before starting, or set data_dir.",
@@ -53,7 +53,7 @@ def gate_command(machine: Machine, now: float, session_ttl: float, *, recovered:
     epoch = max(_epoch_at(now), machine.epoch + 1)
     if epoch > commands.EPOCH_MAX:
         raise ValueError(f"Epoch {epoch} exceeds the maximum of {commands.EPOCH_MAX}. Check this machine's clock.")
-    ahead = _EPOCH_BEGAN + 60 * (epoch + 1) - now
+    ahead = _EPOCH_ORIGIN + 60 * (epoch + 1) - now
     if ahead > _AHEAD_MAX:
         _log.warning(
             "Epoch %d is %.0f s ahead of this machine's clock. If the group restarts without its data before the clock "
@@ -68,4 +68,4 @@ def gate_command(machine: Machine, now: float, session_ttl: float, *, recovered:
 
 
 def _epoch_at(now: float) -> int:
-    return max(1, int(now - _EPOCH_BEGAN) // 60)
+    return max(1, int(now - _EPOCH_ORIGIN) // 60)

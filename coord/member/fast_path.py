@@ -26,7 +26,7 @@ _FAST_HEARTBEATS = 0.9
 _FULL_HEARTBEATS = 1.5
 
 
-class Owner(MemberContext, Protocol):
+class FastPathContext(MemberContext, Protocol):
     """The `Replica` attributes that `FastPath` uses."""
 
     freshness: Freshness
@@ -39,7 +39,7 @@ class Owner(MemberContext, Protocol):
 class FastPath:
     """Caches the deadline from the last full loop iteration, and tracks whether that deadline is still valid."""
 
-    def __init__(self, replica: Owner) -> None:
+    def __init__(self, replica: FastPathContext) -> None:
         self._replica = replica
         #: Iterations before this time may be fast.
         self.until = -math.inf
@@ -73,5 +73,5 @@ class FastPath:
                 self._due = due = min(due, tasks.deadline())
             due = min(due, replica.core.deadline())  # commit notices and deferred appends
             if replica.now - replica.freshness.fresh_at > replica.options.heartbeat:
-                replica.freshness.note_quorum()
+                replica.freshness.record_quorum()
         return min(due, replica.service.due(), replica.snapshots.due())

@@ -25,7 +25,7 @@ _HEARTBEATS = 5
 _SENT_MAX = 32
 
 
-class Reading(MemberContext, Protocol):
+class FreshnessContext(MemberContext, Protocol):
     @property
     def reads(self) -> Reads: ...
 
@@ -33,7 +33,7 @@ class Reading(MemberContext, Protocol):
 class Freshness(Age):
     """Tracks the staleness of a member's local state, and confirms the state through round trips to the leader."""
 
-    def __init__(self, replica: Reading) -> None:
+    def __init__(self, replica: FreshnessContext) -> None:
         super().__init__()
         self._replica = replica
         self.started_at = replica.now
@@ -52,7 +52,7 @@ class Freshness(Age):
 
     # -- on a leader
 
-    def note_quorum(self) -> None:
+    def record_quorum(self) -> None:
         """If this member is the leader, record the last heartbeat round that a quorum acknowledged."""
         core = self._replica.core
         if core.is_established_leader:
@@ -96,10 +96,10 @@ class Freshness(Age):
         renewal responses include a log index, and that the previous round trip succeeded."""
         return self._renewals_have_index() and self.fresh_at >= self._refreshed_at
 
-    def _on_read(self, began: float, error: Any) -> None:
+    def _on_read(self, started_at: float, error: Any) -> None:
         self._is_reading = False
         if error is None:
-            self.confirm(began)
+            self.confirm(started_at)
 
     def renewal_sent(self, session: int, number: int) -> None:
         self._sent[session, number] = self._replica.now

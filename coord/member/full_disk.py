@@ -18,10 +18,10 @@ from coord.wire.frame import Identity
 
 _log = Log("coord.wal")
 
-_NO_ROOM = "there is no room for the log (disk full or out of file descriptors). Writes will not be acknowledged."
+_DISK_FULL = "there is no room for the log (disk full or out of file descriptors). Writes will not be acknowledged."
 
 
-class Owner(Protocol):
+class FullDiskContext(Protocol):
     """The `Replica` attributes and methods that `FullDisk` uses."""
 
     identity: Identity
@@ -35,7 +35,7 @@ class FullDisk:
     """Logs when the disk fills up and when it recovers. Also retries writing the member's identity after that write
     has failed because the disk was full."""
 
-    def __init__(self, replica: Owner, keep_group_number: Callable[[int, int], None]) -> None:
+    def __init__(self, replica: FullDiskContext, keep_group_number: Callable[[int, int], None]) -> None:
         self._replica = replica
         self._keep_group_number = keep_group_number
         self._is_full = False
@@ -60,4 +60,4 @@ class FullDisk:
         if replica.storage.full != self._is_full:
             self._is_full = replica.storage.full
             replica.counters.disk_full += self._is_full
-            _log.warning("%s: %s", replica.identity.name, _NO_ROOM if self._is_full else "the log is writable again")
+            _log.warning("%s: %s", replica.identity.name, _DISK_FULL if self._is_full else "the log is writable again")

@@ -14,14 +14,14 @@ from typing import Any, Protocol
 from coord.engine.session import OwnSession
 from coord.member.clients.service import Service
 from coord.member.context import MemberContext
-from coord.member.elastic.manager import Elastic
+from coord.member.discovery import Discovery
+from coord.member.elastic.manager import ElasticManager
 from coord.member.freshness import Freshness
 from coord.member.joining import Joining
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.membership_requests import MembershipRequests
 from coord.member.refusals import Refusals
 from coord.member.registers import Registers
-from coord.member.seeking import Seeking
 from coord.member.status import ReplicaStatus
 from coord.raft.core import CORE_MESSAGES
 from coord.raft.messages import (
@@ -60,10 +60,10 @@ _log = Log("coord.net")
 _FREQUENT = {Append, AppendResponse, Heartbeat, HeartbeatResponse, LeaderPersisted, Propose, ReadRequest, ReadResponse}
 
 
-class Owner(MemberContext, Protocol):
+class InboxContext(MemberContext, Protocol):
     """The `Replica` attributes that `Inbox` uses."""
 
-    elastic: Elastic | None
+    elastic: ElasticManager | None
     leader_tasks: LeaderTasks | None
     freshness: Freshness
     joining: Joining
@@ -71,7 +71,7 @@ class Owner(MemberContext, Protocol):
     own: OwnSession
     refusals: Refusals
     registers: Registers
-    seeking: Seeking
+    discovery: Discovery
     service: Service
 
     @property
@@ -81,10 +81,10 @@ class Owner(MemberContext, Protocol):
 class Inbox:
     """Dispatches the frames that arrive from other members and from clients."""
 
-    def __init__(self, replica: Owner) -> None:
+    def __init__(self, replica: InboxContext) -> None:
         self._replica = replica
         #: Called with each frame that `decode` rejects.
-        self.overhearers = [replica.seeking.overhear]
+        self.rejected_frame_hooks = [replica.discovery.on_rejected_frame]
         #: Readers for the headers that have passed all checks, by `header_key`.
         self._known: dict[bytes, CachedDecoder] = {}
 
@@ -116,8 +116,8 @@ class Inbox:
             if not is_joining and replica.counters.dropped(error.reason):
                 _log.warning("%s: dropped a frame: %s (logged only once per reason)", replica.identity.name, error)
             replica.refusals.answer(error.stranger)
-            for overhear in self.overhearers:
-                overhear(frame)
+            for on_rejected_frame in self.rejected_frame_hooks:
+                on_rejected_frame(frame)
             return
         if type(message) is Unknown and names_incarnation(frame) and same_cluster(sender, replica.identity):
             replica.core.refused_by(replica.now, sender.name, sender.incarnation, message.reason)
@@ -146,10 +146,10 @@ class Inbox:
         replica = self._replica
         membership = replica.core.membership
         if type(message) is Unknown and not same_cluster(sender, replica.identity):
-            replica.refusals.heard_elsewhere(sender, message.reason)
+            replica.refusals.on_foreign_refusal(sender, message.reason)
         elif sender.speaks < membership.protocol:
             reason = protocol.objection(membership.protocol, sender.speaks)
-            replica.refusals.spoke(sender)
+            replica.refusals.record_unknown_peer(sender)
             replica.send(sender.name, Unknown(replica.core.term, reason))
         elif type(message) in CORE_MESSAGES:
             if membership.has(sender.name, sender.incarnation):
@@ -158,11 +158,11 @@ class Inbox:
                     replica.core.note_version(sender.name, sender.speaks)
                     self.forget_headers()
             else:
-                replica.refusals.spoke(sender)
+                replica.refusals.record_unknown_peer(sender)
             replica.joining.step(sender, message)  # type: ignore[arg-type]
         elif isinstance(message, Keepalive):
             if message.term == replica.core.term and replica.leader_tasks is not None:
-                replica.leader_tasks.note_follower([message.session], sender.name)
+                replica.leader_tasks.record_follower([message.session], sender.name)
                 replica.leader_tasks.renew(
                     message.session, partial(replica.freshness.answer_renewal, sender.name, message)
                 )
@@ -174,7 +174,7 @@ class Inbox:
         elif isinstance(message, Introduction):
             replica.joining.introduced(sender, message)
         elif isinstance(message, SeedMessage):
-            replica.seeking.step(sender, message)
+            replica.discovery.step(sender, message)
         elif isinstance(message, ChangeRequest):
             replica.membership_requests.answer(sender, message)
         elif isinstance(message, ChangeResponse):

@@ -26,7 +26,7 @@ _DECODED_MAX = 4096
 _began = attrgetter("began")
 
 
-class _Runs(NamedTuple):
+class _JobRuns(NamedTuple):
     """The records of one job within one block of the key index, reduced to the data that the job's summary needs."""
 
     last: JobSummary
@@ -37,7 +37,7 @@ class _Runs(NamedTuple):
     failures: list[int]
 
 
-class _Block:
+class _JobBlock:
     """The decoded records of one block of the key index."""
 
     def __init__(self, store: ConfigStore, keys: tuple[str, ...]) -> None:
@@ -69,7 +69,7 @@ class JobIndex:
         self._store = store
         self._updating = threading.Lock()
         #: By first key.
-        self._blocks: dict[str, _Block] = {}
+        self._blocks: dict[str, _JobBlock] = {}
         #: The steps that remain of the current scan, and the store's revision when that scan started.
         self._scan: Iterator[bool] = iter(())
         self._revision = 0
@@ -95,7 +95,7 @@ class JobIndex:
                 if decoded >= _DECODED_MAX:
                     yield True
                     decoded = 0
-                block, decoded = _Block(self._store, keys), decoded + len(keys)
+                block, decoded = _JobBlock(self._store, keys), decoded + len(keys)
             blocks[keys[0]] = block
         if decoded or len(blocks) != len(self._blocks):
             self._blocks, self._summaries = blocks, _merge(blocks.values())
@@ -139,19 +139,19 @@ def _decode(path: str, value: bytes | None) -> JobSummary | None:
         return None
 
 
-def _reduce(runs: list[JobSummary]) -> _Runs:
+def _reduce(runs: list[JobSummary]) -> _JobRuns:
     not_done = [run for run in runs if run.state != DONE]
     failures = list(accumulate((run.unsuccessful_tries for run in reversed(not_done)), initial=0))
-    return _Runs(runs[-1], max(run.last_success for run in runs), [run.began for run in not_done], failures[::-1])
+    return _JobRuns(runs[-1], max(run.last_success for run in runs), [run.began for run in not_done], failures[::-1])
 
 
-def _merge(blocks: Collection[_Block]) -> list[JobSummary]:
+def _merge(blocks: Collection[_JobBlock]) -> list[JobSummary]:
     summaries: dict[str, JobSummary] = {}
     spread: set[str] = set()
     for block in blocks:
         spread.update(filter(summaries.__contains__, block.summaries))
         summaries.update(block.summaries)
-    parts: dict[str, list[_Runs]] = defaultdict(list)
+    parts: dict[str, list[_JobRuns]] = defaultdict(list)
     for block in blocks:
         for name in spread.intersection(block.runs):
             parts[name].append(block.runs[name])
@@ -159,7 +159,7 @@ def _merge(blocks: Collection[_Block]) -> list[JobSummary]:
     return sorted(summaries.values(), key=_began, reverse=True)
 
 
-def _summary(parts: list[_Runs]) -> JobSummary:
+def _summary(parts: list[_JobRuns]) -> JobSummary:
     """Combine the records of one job into a summary. The last record alone is not enough: it does not cover runs with
     other explicit period keys, and records written by older releases contain no history."""
     last = max((part.last for part in parts), key=_began)

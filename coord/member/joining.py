@@ -18,7 +18,7 @@ from typing import Protocol, TypeVar
 
 from coord.errors import StorageError
 from coord.member.context import MemberContext
-from coord.member.membership_requests import MembershipRequests, Wish
+from coord.member.membership_requests import MembershipRequest, MembershipRequests
 from coord.member.refusals import Refusals
 from coord.raft import sender_check
 from coord.raft.initial_state import InitialState
@@ -35,7 +35,7 @@ _log = Log("coord.raft")
 
 T = TypeVar("T")
 #: Maximum number of addresses kept for former members, and for members that introduced themselves.
-_BOOK_MAX = 128
+_ADDRESSES_MAX = 128
 
 
 def others(addresses: Mapping[str, str], name: str) -> dict[str, str]:
@@ -57,9 +57,9 @@ def start_of(
             f"{recovered.hard_state.term}, so its later votes are lost. Nothing was changed. To replace the member, "
             "move its data directory away and let it join again"
         )
-    founding = not identity.group_number and not join
-    membership = membership_of(addresses if founding else others(addresses, identity.name))
-    if founding and any(map(is_long, addresses)):
+    is_bootstrapping = not identity.group_number and not join
+    membership = membership_of(addresses if is_bootstrapping else others(addresses, identity.name))
+    if is_bootstrapping and any(map(is_long, addresses)):
         membership = replace(membership, protocol=features["long names"])
     return InitialState(
         snapshot.membership if snapshot else membership,
@@ -73,7 +73,7 @@ def start_of(
     )
 
 
-class Joinable(MemberContext, Protocol):
+class JoinContext(MemberContext, Protocol):
     @property
     def membership_requests(self) -> MembershipRequests: ...
 
@@ -90,11 +90,11 @@ class Joinable(MemberContext, Protocol):
 
 
 class Joining:
-    def __init__(self, replica: Joinable, group: str, addresses: Mapping[str, str], volatile: bool) -> None:
+    def __init__(self, replica: JoinContext, group: str, addresses: Mapping[str, str], volatile: bool) -> None:
         self._replica = replica
         self._volatile = volatile
         self._group = group_hash(group)
-        self._given = addresses
+        self._configured = addresses
         #: Addresses from the log: those at process startup, and the last addresses of former members, which may still
         #: need to be notified of their removal.
         members = replica.core.membership.members
@@ -109,15 +109,15 @@ class Joining:
 
     def listed(self) -> dict[str, str]:
         """Return the member names from the `peers` setting, keyed by address."""
-        return {address: name for name, address in self._given.items()}
+        return {address: name for name, address in self._configured.items()}
 
     def peers(self) -> dict[str, str]:
         """Return the names and addresses of all members to connect to, including former members."""
         members = self._replica.core.membership.members
         for name, record in members.items():
-            _note(self._former, name, record.address)
-        strangers = {name: address for name, (_, address) in self._introduced.items() if name not in members}
-        found = {**self._former, **strangers, **{name: self.address_of(name, members[name]) for name in members}}
+            _store_bounded(self._former, name, record.address)
+        non_members = {name: address for name, (_, address) in self._introduced.items() if name not in members}
+        found = {**self._former, **non_members, **{name: self.address_of(name, members[name]) for name in members}}
         self._left_at = {name: self._left_at.get(name, self._replica.now) for name in found if name not in members}
         self.former_since = min(self._left_at.values(), default=math.inf)
         return {name: address for name, address in found.items() if address and name != self._replica.identity.name}
@@ -141,13 +141,13 @@ class Joining:
         if name != self._replica.identity.name and self._first.get(name) != record.address:
             # The log has changed this address since the start.
             return record.address
-        return self._given.get(name) or record.address
+        return self._configured.get(name) or record.address
 
     def introduction(self) -> Introduction:
         """Return the message that introduces this member to the other members."""
         core = self._replica.core
         record = core.membership.members.get(core.name)
-        address = self.address_of(core.name, record) if record is not None else self._given.get(core.name, "")
+        address = self.address_of(core.name, record) if record is not None else self._configured.get(core.name, "")
         return Introduction(0, self._group, self._volatile, address)
 
     def introduced(self, sender: Identity, message: Introduction) -> None:
@@ -160,23 +160,23 @@ class Joining:
         if same_cluster(sender, replica.identity) and message.address:
             if sender.name in replica.core.membership.members and not self._listens_to(sender.name, sender.incarnation):
                 if message.volatile:
-                    self._succeed(sender, message)
+                    self._replace_restarted(sender, message)
                 elif not replica.core.membership.has(sender.name, sender.incarnation):
                     replica.refusals.refuse(sender)
                 return
             # Do this even if the address is unchanged, because the sender may only just have been accepted.
-            _note(self._introduced, sender.name, (sender.incarnation, message.address))
+            _store_bounded(self._introduced, sender.name, (sender.incarnation, message.address))
             replica.connect()
 
     def step(self, sender: Identity, message: Message) -> None:
         """Pass the message to the Raft core. If this makes the core accept the sender, connect to the address that the
         sender reported, instead of the previous member's address in the log."""
         replica, name = self._replica, sender.name
-        heard = replica.core.provisional_senders.get(name)
+        before = replica.core.provisional_senders.get(name)
         replica.core.step(replica.now, name, sender.incarnation, message)
         if type(message) is Unknown and sender.group_number:
-            self.found_nothing()
-        if replica.core.provisional_senders.get(name) != heard:
+            self.cancel_bootstrap()
+        if replica.core.provisional_senders.get(name) != before:
             replica.connect()
 
     def when_due(self) -> None:
@@ -202,17 +202,19 @@ class Joining:
         waits = core.name not in core.membership.members or (self._volatile and not core.lone)
         return waits or self._replica.identity.group_number != 0
 
-    def _succeed(self, sender: Identity, message: Introduction) -> None:
+    def _replace_restarted(self, sender: Identity, message: Introduction) -> None:
         """Replace a volatile member that has restarted. Its state is known to be lost, so the leader replaces it
         automatically, as it would after a lost disk. The leader waits while the previous process may still be alive."""
         replica = self._replica
         core, name = replica.core, sender.name
-        patience = replica.options.election_timeout[0]
+        timeout = replica.options.election_timeout[0]
         progress = core.progress_of(name)
-        silent = progress is not None and replica.now - progress.contact > patience
+        silent = progress is not None and replica.now - progress.contact > timeout
         if silent and not len(replica.membership_requests):
             _log.info("%s: %s has restarted without a data directory and will be replaced", core.name, name)
-            replica.membership_requests.begin(Wish(REPLACE, name, message.address, False, False, lambda error: None))
+            replica.membership_requests.begin(
+                MembershipRequest(REPLACE, name, message.address, False, False, lambda error: None)
+            )
 
     def _listens_to(self, name: str, incarnation: int) -> bool:
         core = self._replica.core
@@ -220,13 +222,13 @@ class Joining:
         known = record is not None and (record.incarnation or core.seen.get(name)) == incarnation
         return known or sender_check.stand_in(core, name) == incarnation
 
-    def found_nothing(self) -> None:
+    def cancel_bootstrap(self) -> None:
         """Cancel the bootstrap, because a group of this name already exists and does not know this member.
         Bootstrapping with other new members would create a second group (pitfall 50)."""
         core = self._replica.core
         if core.log.last_index == 0 and core.name in core.membership.members:
             _log.info("%s: the group already exists. Waiting to be added as a member.", core.name)
-            sender_check.join(core, self._replica.now, membership_of(others(self._given, core.name)))
+            sender_check.join(core, self._replica.now, membership_of(others(self._configured, core.name)))
 
     def _join(self, sender: Identity) -> None:
         """Join the sender's group, which has added this member. Call this only if this member has no group yet."""
@@ -235,13 +237,13 @@ class Joining:
         if core.log.last_index > 0 or core.role == LEADER:
             return
         _log.info("%s: added to the group by %s", replica.identity.name, sender.name)
-        sender_check.join(core, replica.now, membership_of(others(self._given, core.name)))
+        sender_check.join(core, replica.now, membership_of(others(self._configured, core.name)))
         replica.keep_group(sender.group_number, sender.fingerprint)
 
 
-def _note(book: dict[str, T], name: str, entry: T) -> None:
+def _store_bounded(table: dict[str, T], name: str, entry: T) -> None:
     """Store `entry` as the newest item, and evict the oldest items if there are too many."""
-    book.pop(name, None)
-    book[name] = entry
-    while len(book) > _BOOK_MAX:
-        del book[next(iter(book))]
+    table.pop(name, None)
+    table[name] = entry
+    while len(table) > _ADDRESSES_MAX:
+        del table[next(iter(table))]

@@ -16,11 +16,11 @@ from coord.system.logs import Log
 _log = Log("coord.raft")
 
 #: Maximum number of leaderships to keep. Older ones are discarded.
-REIGNS_MAX = 100
+TERMS_MAX = 100
 _REASON_MAX = 200
 
 
-class Reign(NamedTuple):
+class LeaderTerm(NamedTuple):
     """One period of leadership. `at` is its start on the event loop's clock, or None if this process did not observe
     it."""
 
@@ -34,7 +34,7 @@ class LeaderHistory:
     def __init__(self, replica: MemberContext) -> None:
         self._replica = replica
         #: Oldest first. The tuple is replaced and never mutated, so any thread may read it.
-        self.known: tuple[Reign, ...] = ()
+        self.known: tuple[LeaderTerm, ...] = ()
 
     def applied(self, batch: Batch) -> None:
         """Record the new leader if `batch`, which contains no commands, is the first batch of its term."""
@@ -44,13 +44,13 @@ class LeaderHistory:
         core = self._replica.core
         # An entry from a past term is being replayed, so the start time of that leadership is unknown.
         current = core.leader is not None and core.term == batch.term
-        leader, reason = _story(batch)
+        leader, reason = _leader_and_reason(batch)
         leader = leader or (core.leader if current else None) or ""
         if not leader:
             return
         ago = max(0, self._replica.group_time() - batch.time) / NANOSECONDS
-        reign = Reign(core.now - ago if current else None, batch.term, leader, reason)
-        self.known = (*self.known[1 - REIGNS_MAX :], reign)
+        record = LeaderTerm(core.now - ago if current else None, batch.term, leader, reason)
+        self.known = (*self.known[1 - TERMS_MAX :], record)
         if current:
             before = f", replacing {last.leader}" if last is not None and last.leader != leader else ""
             why = f": {reason}" if reason else ""
@@ -64,11 +64,11 @@ class LeaderHistory:
         leader, term = core.leader, core.term
         if leader and core.log.base_term == term and not (known and known[-1].term == term):
             # The current leader's first entry has been compacted, and snapshots do not record leaders.
-            known = (*known, Reign(None, term, leader, ""))
-        return [(None if reign.at is None else max(0.0, core.now - reign.at), *reign[1:]) for reign in known]
+            known = (*known, LeaderTerm(None, term, leader, ""))
+        return [(None if record.at is None else max(0.0, core.now - record.at), *record[1:]) for record in known]
 
 
-def _story(batch: Batch) -> tuple[str, str]:
+def _leader_and_reason(batch: Batch) -> tuple[str, str]:
     """Return the leader of the batch's term and the reason for its election, or ("", "") if they are not recorded."""
     payload = next(batch.payloads()) if batch.kind == NOOP else b""
     leader, _, reason = payload.decode(errors="replace").partition(" ")

@@ -36,7 +36,7 @@ from coord.wire.version import active
 _log = Log("coord.raft")
 
 #: A renewal waits for the next heartbeat if its session will still have this fraction of its TTL left by then.
-_UNHURRIED = 0.8
+_DEFER_FRACTION = 0.8
 
 
 class LeaderTasks:
@@ -77,17 +77,17 @@ class LeaderTasks:
         #: When each session expires unless it is renewed.
         self._due: dict[int, float] = {}
         #: Overdue sessions, which expire once a quorum has confirmed that this member is still the leader.
-        self._doubted: set[int] = set()
+        self._overdue: set[int] = set()
         #: Sessions whose expiry has been proposed. A proposal cannot be withdrawn, so they stay here for the whole
         #: term.
         self._expiring: set[int] = set()
-        self._look_at = core.now
+        self._check_at = core.now
         #: Sessions renewed in this term. For any other session, the owner's lease may already have expired.
         self._known: set[int] = set()
         #: By session: the follower that forwarded its last renewal, and so serves its lock requests.
         self.renewed_through: dict[int, str] = {}
         #: Renewals that wait for the next heartbeat.
-        self.unhurried: list[Confirmation] = []
+        self.deferred_renewals: list[Confirmation] = []
 
     def when_due(self) -> None:
         core = self._core
@@ -163,7 +163,7 @@ class LeaderTasks:
         received_at = self._core.now
         self._confirm_renewal(sessions, partial(self._renewed_all, sessions, received_at, answer))
 
-    def note_follower(self, sessions: Iterable[int], follower: str) -> None:
+    def record_follower(self, sessions: Iterable[int], follower: str) -> None:
         """Record that `follower` has forwarded renewals of these sessions."""
         for session in sessions:
             if session in self._due:
@@ -176,15 +176,15 @@ class LeaderTasks:
         for session in sessions:
             found = self._machine.sessions.get(session)
             left = self._due.get(session, then) - then if session in self._known else 0.0
-            if found is None or left < _UNHURRIED * found.ttl / NANOSECONDS:
+            if found is None or left < _DEFER_FRACTION * found.ttl / NANOSECONDS:
                 self._confirm([Confirmation(done)])
                 return
-        self.unhurried.append(Confirmation(done))
+        self.deferred_renewals.append(Confirmation(done))
 
     def with_heartbeat(self) -> None:
         """Confirm the deferred renewals with the heartbeat that is sent in this loop iteration."""
-        if self.unhurried:
-            waiting, self.unhurried = self.unhurried, []
+        if self.deferred_renewals:
+            waiting, self.deferred_renewals = self.deferred_renewals, []
             self._confirm(waiting)
 
     def _renewed_all(
@@ -197,7 +197,7 @@ class LeaderTasks:
             answer(alive)
 
     def _renewed(self, session: int, received_at: float, answer: Callable[[bool], None], error: Any) -> None:
-        if error is not None or not self._in_office() or session in self._expiring:
+        if error is not None or not self._is_still_leader() or session in self._expiring:
             return
         if self._machine.store.row(ending_key(session)) is not None:
             return
@@ -212,7 +212,7 @@ class LeaderTasks:
         """Expire the sessions that were not renewed within their TTL. Runs once per heartbeat. The command includes the
         term, so an old leader's entry has no effect."""
         core, sessions = self._core, self._machine.sessions
-        late, self._look_at = core.now - self._look_at, core.now + self._heartbeat
+        late, self._check_at = core.now - self._check_at, core.now + self._heartbeat
         if not core.is_established_leader:
             return
         if late > self._heartbeat:
@@ -227,20 +227,25 @@ class LeaderTasks:
             due = self._due.get(session)
             if due is None:
                 self._due[session] = core.now + found.ttl / NANOSECONDS
-            elif core.now > due and session not in self._expiring and session not in self._doubted:
-                self._doubted.add(session)
+            elif core.now > due and session not in self._expiring and session not in self._overdue:
+                self._overdue.add(session)
                 self._confirm([Confirmation(partial(self._expire, session))])
 
     def _expire(self, session: int, error: Any) -> None:
         core = self._core
-        self._doubted.discard(session)
+        self._overdue.discard(session)
         # The session may have been renewed meanwhile.
-        if error is not None or not self._in_office() or not core.accepting or core.now <= self._due.get(session, 0.0):
+        if (
+            error is not None
+            or not self._is_still_leader()
+            or not core.accepting
+            or core.now <= self._due.get(session, 0.0)
+        ):
             return
         if session in self._machine.sessions and self._propose(commands.expire_session(session, core.term)):
             self._expiring.add(session)
 
-    def _in_office(self) -> bool:
+    def _is_still_leader(self) -> bool:
         """Return whether this member is still the leader in the same term. A successful read does not prove this,
         because the read may have been forwarded to another leader."""
         return self._core.is_established_leader and self._core.term == self._term

@@ -36,16 +36,16 @@ if TYPE_CHECKING:
 #: Flags for a membership change in a client's query.
 LEARNER, FORCE = 1, 2
 #: Heartbeats after which an unanswered request is sent again.
-_PATIENCE_HEARTBEATS = 4
+_RETRY_HEARTBEATS = 4
 _UNDONE = "an earlier attempt may have been applied and then reverted. Check the member list"
 #: Bits in a request number: a random prefix for each process, followed by a counter.
 _PROCESS_BITS, _NUMBER_BITS = 30, 32
 #: Maximum number of pending changes on one member.
-_WISHES_MAX = 64
+_PENDING_MAX = 64
 
 
 @dataclass(eq=False)
-class Wish:
+class MembershipRequest:
     """A caller's membership request. `done` receives None once the change has committed, or the error that prevented
     it."""
 
@@ -63,17 +63,17 @@ class Wish:
     sent: bool = False
     answered: bool = True
     #: Whether the change may have been applied, because a leader reported starting it or never responded.
-    begun: bool = False
+    started: bool = False
     #: The attempts, keyed by the log index of the membership each was based on, and whether one of them has committed.
-    asked: dict[int, MemberChange] = field(default_factory=dict)
-    made: bool = False
+    attempts: dict[int, MemberChange] = field(default_factory=dict)
+    applied: bool = False
     #: The log index of the committed membership at the time of the request, and whether the request was already
     #: satisfied.
     since: int = 0
     already: bool = False
     #: The term and time of the latest attempt, and the log index of the change (0 while unknown).
     term: int = 0
-    asked_at: float = float("-inf")
+    sent_at: float = float("-inf")
     index: int = 0
     #: Why the leader has not applied the change yet.
     reason: str = ""
@@ -81,12 +81,12 @@ class Wish:
     needed: Callable[[Membership], bool] | None = None
 
     @property
-    def may_be_made(self) -> bool:
+    def may_be_applied(self) -> bool:
         """Whether a leader may have applied the change. A rejection does not rule that out, because an earlier copy of
         the request may have been accepted."""
-        return self.begun or (self.sent and not self.already)
+        return self.started or (self.sent and not self.already)
 
-    def is_made(self, membership: Membership) -> bool:
+    def is_satisfied_by(self, membership: Membership) -> bool:
         """Return whether `membership` satisfies this request."""
         record = membership.members.get(self.name)
         if self.kind == REMOVE:
@@ -103,12 +103,12 @@ class Wish:
         if record.address != self.address:
             return False
         # A member that never connected has no incarnation to compare. Its placeholder voter shows that it was replaced.
-        anew = (
+        is_replaced = (
             record.incarnation != self.replaces
             if self.replaces
             else placeholder_of(self.name, 0) in membership.placeholders
         )
-        return anew or (record != self.before and not record.incarnation)
+        return is_replaced or (record != self.before and not record.incarnation)
 
 
 class MembershipRequests:
@@ -116,7 +116,7 @@ class MembershipRequests:
 
     def __init__(self, replica: MemberContext, roster: RosterChanges) -> None:
         self._replica, self._roster = replica, roster
-        self._wishes: list[Wish] = []
+        self._pending: list[MembershipRequest] = []
         #: Each process starts at a random number, so that late requests from its predecessor are not mistaken for its
         #: own.
         self._number = replica.core.rng.getrandbits(_PROCESS_BITS) << _NUMBER_BITS
@@ -125,41 +125,43 @@ class MembershipRequests:
         self._refused_in = 0
 
     def __len__(self) -> int:
-        return len(self._wishes)
+        return len(self._pending)
 
-    def begin(self, wish: Wish) -> None:
+    def begin(self, request: MembershipRequest) -> None:
         """Check the change, and send it to the leader."""
-        if len(self._wishes) >= _WISHES_MAX:
-            wish.done(
-                MembershipError(f"{_WISHES_MAX} membership changes are already pending. This request had no effect.")
+        if len(self._pending) >= _PENDING_MAX:
+            request.done(
+                MembershipError(f"{_PENDING_MAX} membership changes are already pending. This request had no effect.")
             )
             return
-        wrong = _wrong(wish.kind, wish.name, wish.address)
-        if wrong:
-            wish.done(MembershipError(f"{wrong}; nothing was changed"))
+        invalid = _validation_error(request.kind, request.name, request.address)
+        if invalid:
+            request.done(MembershipError(f"{invalid}; nothing was changed"))
             return
         core = self._replica.core
-        if wish.kind == REPLACE and wish.name == core.name:
-            wish.done(
-                MembershipError(f"{wish.name!r} cannot replace itself. Stop it and send the request to another member.")
+        if request.kind == REPLACE and request.name == core.name:
+            request.done(
+                MembershipError(
+                    f"{request.name!r} cannot replace itself. Stop it and send the request to another member."
+                )
             )
             return
-        record = core.membership.members.get(wish.name)
-        wish.before, wish.replaces = record, record.incarnation if record is not None else 0
-        wish.since, wish.already = core.history.at(core.commit)[0], wish.is_made(core.membership)
-        self._wishes.append(wish)
-        self._advance(wish)
+        record = core.membership.members.get(request.name)
+        request.before, request.replaces = record, record.incarnation if record is not None else 0
+        request.since, request.already = core.history.at(core.commit)[0], request.is_satisfied_by(core.membership)
+        self._pending.append(request)
+        self._advance(request)
 
-    def abandon(self, wish: Wish) -> None:
+    def abandon(self, request: MembershipRequest) -> None:
         """Stop tracking a request whose caller has stopped waiting. If it was already sent, it may still take
         effect."""
-        if wish in self._wishes:
-            self._wishes.remove(wish)
+        if request in self._pending:
+            self._pending.remove(request)
 
-    def look(self) -> None:
+    def advance_all(self) -> None:
         """Re-evaluate each pending request. Call this periodically, and when the membership or the leader changes."""
-        for wish in list(self._wishes):
-            self._advance(wish)
+        for request in list(self._pending):
+            self._advance(request)
 
     def answer(self, sender: Identity, message: ChangeRequest) -> None:
         """Handle a membership change request that another member forwarded to this member as the leader."""
@@ -174,8 +176,8 @@ class MembershipRequests:
         elif message.number <= refused and message.number >> _NUMBER_BITS == refused >> _NUMBER_BITS:
             # The request is late or a duplicate, and its caller may already have been notified that nothing changed.
             verdict = Verdict(0, "a newer request from the same member has already been rejected", again=True)
-        elif wrong := _wrong(message.change.kind, message.change.name, message.change.address):
-            verdict = Verdict(0, wrong)
+        elif invalid := _validation_error(message.change.kind, message.change.name, message.change.address):
+            verdict = Verdict(0, invalid)
         else:
             verdict = self.attempt(message.change)
             if not verdict.index and not verdict.again:
@@ -185,62 +187,64 @@ class MembershipRequests:
 
     def on_response(self, message: ChangeResponse) -> None:
         """Handle the leader's response to a change request."""
-        for wish in self._wishes:
-            if wish.number == message.number and wish.term == message.term:
-                self._take(wish, Verdict(message.index, message.reason, message.again))
+        for request in self._pending:
+            if request.number == message.number and request.term == message.term:
+                self._take(request, Verdict(message.index, message.reason, message.again))
                 return
 
     def end(self, error: CoordError) -> None:
         """Fail all pending requests with `error`, because this member is stopping. If the member is stopping because it
         was removed, the request that removed it succeeds instead."""
         core = self._replica.core
-        wishes, self._wishes = self._wishes, []
-        for wish in wishes:
-            own = wish.kind == REMOVE and wish.name == core.name and core.removed
-            self._replica.defer(wish.done, None if own else error)
+        requests, self._pending = self._pending, []
+        for request in requests:
+            own = request.kind == REMOVE and request.name == core.name and core.removed
+            self._replica.defer(request.done, None if own else error)
 
-    def _advance(self, wish: Wish) -> None:
+    def _advance(self, request: MembershipRequest) -> None:
         replica = self._replica
         core = replica.core
         index, membership = core.history.at(core.commit)
-        skipped = wish.may_be_made and any(core.history.at(expected)[0] > expected for expected in wish.asked)
-        wish.made = wish.made or self._is_in_log(wish, core.commit)
+        skipped = request.may_be_applied and any(
+            core.history.at(expected)[0] > expected for expected in request.attempts
+        )
+        request.applied = request.applied or self._is_in_log(request, core.commit)
         # A snapshot skipped the relevant entries. Treat the change as applied if the membership satisfies it.
-        wish.made = wish.made or (skipped and index > wish.since and wish.is_made(membership))
-        if wish.made:
-            if wish.kind == DEMOTE and wish.name in membership.outgoing and wish.is_made(membership):
+        request.applied = request.applied or (skipped and index > request.since and request.is_satisfied_by(membership))
+        if request.applied:
+            if request.kind == DEMOTE and request.name in membership.outgoing and request.is_satisfied_by(membership):
                 return  # its vote still counts
-            if wish.kind != REMOVE or not membership.outgoing:
-                self._finish(wish, None)
+            if request.kind != REMOVE or not membership.outgoing:
+                self._finish(request, None)
             return
-        if wish.needed is not None and not wish.needed(membership):
-            self._finish(wish, None)
+        if request.needed is not None and not request.needed(membership):
+            self._finish(request, None)
             return
         if skipped:
             # A new request could make the change a second time.
-            self._finish(wish, OutcomeUnknown(f"{wish.kind} {wish.name!r}: {_UNDONE}"))
+            self._finish(request, OutcomeUnknown(f"{request.kind} {request.name!r}: {_UNDONE}"))
             return
-        waiting = wish.term == core.term and (
-            wish.index or replica.now < wish.asked_at + _PATIENCE_HEARTBEATS * replica.options.heartbeat
+        waiting = request.term == core.term and (
+            request.index or replica.now < request.sent_at + _RETRY_HEARTBEATS * replica.options.heartbeat
         )
         if waiting or core.leader is None:
             return
-        if reason := too_new(membership, wish.kind, wish.name):
-            wish.reason = reason  # the leader may be unable to read the request
+        if reason := too_new(membership, request.kind, request.name):
+            request.reason = reason  # the leader may be unable to read the request
             return
         self._number += 1
-        if wish.kind == REMOVE:
-            wish.before = membership.members.get(wish.name) or wish.before
-        wish.number, wish.term, wish.asked_at, wish.index = self._number, core.term, replica.now, 0
+        if request.kind == REMOVE:
+            request.before = membership.members.get(request.name) or request.before
+        request.number, request.term, request.sent_at, request.index = self._number, core.term, replica.now, 0
         # A leader that never answered may have made the change, even if this member leads now.
-        wish.begun = wish.begun or not wish.answered
-        change = MemberChange(wish.kind, wish.name, index, wish.address, wish.learner, wish.force)
-        wish.asked[index] = change
+        request.started = request.started or not request.answered
+        change = MemberChange(request.kind, request.name, index, request.address, request.learner, request.force)
+        request.attempts[index] = change
         if core.role == LEADER:
-            self._take(wish, self.attempt(change))
+            self._take(request, self.attempt(change))
         else:
-            wish.sent, wish.answered = True, False
-            replica.send(core.leader, ChangeRequest(core.term, wish.number, change))
+            request.sent, request.answered = True, False
+            replica.send(core.leader, ChangeRequest(core.term, request.number, change))
 
     def attempt(self, change: MemberChange) -> Verdict:
         """Start the change on the leader, or return the reason for rejecting it."""
@@ -249,25 +253,27 @@ class MembershipRequests:
             Verdict(0, reason, again=True) if reason else self._replica.core.change_members(self._replica.now, change)
         )
 
-    def _take(self, wish: Wish, verdict: Verdict) -> None:
-        wish.index, wish.reason, wish.answered = verdict.index, verdict.reason, True
+    def _take(self, request: MembershipRequest, verdict: Verdict) -> None:
+        request.index, request.reason, request.answered = verdict.index, verdict.reason, True
         if verdict.index:
-            wish.sent = wish.begun = True
+            request.sent = request.started = True
         elif verdict.again:
             # Retry after one heartbeat, because the cause is unlikely to clear sooner.
-            wish.asked_at = self._replica.now - (_PATIENCE_HEARTBEATS - 1) * self._replica.options.heartbeat
-        elif self._is_in_log(wish, self._replica.core.log.last_index):
+            request.sent_at = self._replica.now - (_RETRY_HEARTBEATS - 1) * self._replica.options.heartbeat
+        elif self._is_in_log(request, self._replica.core.log.last_index):
             return  # the change is already in the log and only has to commit
-        elif wish.begun:
-            self._finish(wish, OutcomeUnknown(f"{wish.kind} {wish.name!r}: {verdict.reason}; {_UNDONE}"))
+        elif request.started:
+            self._finish(request, OutcomeUnknown(f"{request.kind} {request.name!r}: {verdict.reason}; {_UNDONE}"))
         else:
-            self._finish(wish, MembershipError(f"{wish.kind} {wish.name!r}: {verdict.reason}; nothing was changed"))
+            self._finish(
+                request, MembershipError(f"{request.kind} {request.name!r}: {verdict.reason}; nothing was changed")
+            )
 
-    def _is_in_log(self, wish: Wish, upto: int) -> bool:
+    def _is_in_log(self, request: MembershipRequest, upto: int) -> bool:
         """Return whether the log contains the change at or before index `upto`. This is the case if the next membership
         matches the request, regardless of which member proposed it."""
         history = self._replica.core.history
-        for expected, change in wish.asked.items():
+        for expected, change in request.attempts.items():
             index, before = history.at(expected)
             after = history.after(expected)
             if index != expected or after is None or after[0] > upto or objection(before, change):
@@ -276,12 +282,12 @@ class MembershipRequests:
                 return True
         return False
 
-    def _finish(self, wish: Wish, error: CoordError | None) -> None:
-        self.abandon(wish)
-        self._replica.defer(wish.done, error)
+    def _finish(self, request: MembershipRequest, error: CoordError | None) -> None:
+        self.abandon(request)
+        self._replica.defer(request.done, error)
 
 
-def _wrong(kind: str, name: str, address: str) -> str:
+def _validation_error(kind: str, name: str, address: str) -> str:
     """Return the reason why `name` or `address` is invalid, or "" if both are valid. The `cluster` API validates its
     own arguments. Requests from other sources are validated here, because the values end up in every member's log."""
     if not is_name(name):

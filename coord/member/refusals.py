@@ -21,18 +21,18 @@ from coord.wire.peer_codec import encode
 _log = Log("coord.raft")
 
 #: Maximum number of unknown peers in each table.
-_STRANGERS_MAX = 64
+_UNKNOWN_PEERS_MAX = 64
 
 
-class Looking(Protocol):
+class CancellableBootstrap(Protocol):
     """The component that searches for a group to join."""
 
-    def found_nothing(self) -> None: ...
+    def cancel_bootstrap(self) -> None: ...
 
 
-class Refusing(MemberContext, Protocol):
+class RefusalContext(MemberContext, Protocol):
     @property
-    def joining(self) -> Looking: ...
+    def joining(self) -> CancellableBootstrap: ...
 
     def send_frame(self, name: str, frame: bytes, /) -> bool: ...
 
@@ -42,7 +42,7 @@ class Refusing(MemberContext, Protocol):
 
 
 class Refusals:
-    def __init__(self, replica: Refusing, group: str) -> None:
+    def __init__(self, replica: RefusalContext, group: str) -> None:
         self._replica = replica
         self._group = group
         #: The connection of the frame that is being handled.
@@ -50,67 +50,67 @@ class Refusals:
         #: Why this member is rejected and cannot participate, or "" if it is not rejected.
         self.reason = ""
         #: Reasons from members of other groups that this member mistook for its own peers, by name.
-        self.elsewhere: dict[str, str] = {}
+        self.from_other_groups: dict[str, str] = {}
         #: Why there is no connection to a member, if either side does not trust the other's CURVE key.
         self.denied: dict[str, str] = {}
         #: The last reason from each member, so that a repeated reason is logged only once.
         self._logged: dict[str, str] = {}
         #: The incarnation and connection of the last unrecognized sender of each name.
-        self._strangers: dict[str, tuple[int, bytes]] = {}
-        #: Incarnations of the peers from other groups that were sent a response since `_told_since`.
-        self._told: set[int] = set()
-        self._told_since = float("-inf")
+        self._unknown_peers: dict[str, tuple[int, bytes]] = {}
+        #: Incarnations of the peers from other groups that were sent a response since `_answered_since`.
+        self._answered: set[int] = set()
+        self._answered_since = float("-inf")
         self._had_leader = False
         self._yields = False
 
     # ----------------------------------------------------------------------------------------------------------------
     # Rejections that this member sends.
 
-    def spoke(self, sender: Identity) -> None:
+    def record_unknown_peer(self, sender: Identity) -> None:
         """Record that the sender of the current frame is not recognized as the member that it claims to be."""
-        if len(self._strangers) >= _STRANGERS_MAX:
-            self._strangers.clear()
-        self._strangers[sender.name] = sender.incarnation, self.route
+        if len(self._unknown_peers) >= _UNKNOWN_PEERS_MAX:
+            self._unknown_peers.clear()
+        self._unknown_peers[sender.name] = sender.incarnation, self.route
 
     def refuse(self, sender: Identity) -> None:
         """Reject the sender of the current frame, which is using another member's name, and send it the reason."""
         core = self._replica.core
-        self.spoke(sender)
+        self.record_unknown_peer(sender)
         self._replica.send(sender.name, Unknown(core.term, sender_check.why_not(core, sender.name, sender.incarnation)))
 
-    def meant(self, name: str) -> int:
+    def recipient_of(self, name: str) -> int:
         """Return the incarnation to which a rejection for `name` should be addressed.
 
         This is normally the incarnation of the last rejected sender. It is ANY if the committed membership may still
         include that sender, because a directly addressed member may stop itself, and an uncommitted entry may be rolled
         back."""
-        incarnation, _ = self._strangers.get(name, (ANY, b""))
+        incarnation, _ = self._unknown_peers.get(name, (ANY, b""))
         core = self._replica.core
         return ANY if core.history.at(core.commit)[1].has(name, incarnation) else incarnation
 
     def send(self, name: str, frame: bytes) -> bool:
         """Send a frame to the last rejected sender named `name`. If that connection is closed, send the frame to the
         address registered for the name."""
-        replica, stranger = self._replica, self._strangers.get(name)
-        return (stranger is not None and replica.reply(stranger[1], frame)) or replica.send_frame(name, frame)
+        replica, unknown_peer = self._replica, self._unknown_peers.get(name)
+        return (unknown_peer is not None and replica.reply(unknown_peer[1], frame)) or replica.send_frame(name, frame)
 
-    def answer(self, stranger: Identity | None) -> None:
+    def answer(self, unknown_peer: Identity | None) -> None:
         """Reject an unknown peer that mistakes this member for part of its own group, at most once per heartbeat. Do
         nothing until this member belongs to a group.
 
         If the peer's name is available here, the response uses the hash of the group name as its fingerprint. A peer
         that is configured for this group name then knows that it only has to be added, or to wait for the leader.
         """
-        if stranger is None:
+        if unknown_peer is None:
             return
-        replica, name, incarnation = self._replica, stranger.name, stranger.incarnation
+        replica, name, incarnation = self._replica, unknown_peer.name, unknown_peer.incarnation
         identity, core = replica.identity, replica.core
-        if replica.now >= self._told_since + replica.options.heartbeat:
-            self._told_since = replica.now
-            self._told.clear()
-        if not identity.group_number or incarnation in self._told or len(self._told) >= _STRANGERS_MAX:
+        if replica.now >= self._answered_since + replica.options.heartbeat:
+            self._answered_since = replica.now
+            self._answered.clear()
+        if not identity.group_number or incarnation in self._answered or len(self._answered) >= _UNKNOWN_PEERS_MAX:
             return
-        self._told.add(incarnation)
+        self._answered.add(incarnation)
         awaited = core.membership.has(name, incarnation)
         if awaited or name not in core.membership.members:
             identity = identity._replace(fingerprint=group_hash(self._group))
@@ -125,26 +125,26 @@ class Refusals:
     # ----------------------------------------------------------------------------------------------------------------
     # Rejections that this member receives.
 
-    def heard(self, by: str, reason: str) -> None:
+    def on_refusal(self, by: str, reason: str) -> None:
         """Record that a member of this group has rejected this member."""
         # If this member has a leader, the rejection is meant for another process with the same name.
         if self._replica.core.leader is None:
             self.reason = f"refused by its group: {reason}"
             self._log(by, reason)
 
-    def heard_elsewhere(self, sender: Identity, reason: str) -> None:
+    def on_foreign_refusal(self, sender: Identity, reason: str) -> None:
         """Record that a member of another group has rejected this member. One such rejection may be caused by a
         mistyped or reassigned address. Rejections become conclusive once too few peers remain to elect a leader."""
         replica = self._replica
-        if replica.core.leader is not None or len(self.elsewhere) >= _STRANGERS_MAX:
+        if replica.core.leader is not None or len(self.from_other_groups) >= _UNKNOWN_PEERS_MAX:
             return
-        if sender.name not in self.elsewhere:
+        if sender.name not in self.from_other_groups:
             self._log(sender.name, reason)
-        self.elsewhere[sender.name] = reason
+        self.from_other_groups[sender.name] = reason
         may_be_added = sender.fingerprint == group_hash(self._group) and not replica.identity.group_number
         if may_be_added:
-            replica.joining.found_nothing()
-        too_few = any(len(v) - len(self.elsewhere) < majority(len(v)) for v in replica.core.quorums)
+            replica.joining.cancel_bootstrap()
+        too_few = any(len(v) - len(self.from_other_groups) < majority(len(v)) for v in replica.core.quorums)
         if too_few and not may_be_added:
             self.reason = f"refused by {reason}"
         self.yields_to_successor(sender)
@@ -166,11 +166,11 @@ class Refusals:
             )
         return self._yields
 
-    def over(self) -> None:
+    def clear(self) -> None:
         """Clear all rejections, because this member is in contact with a leader."""
         self._had_leader, self._yields = True, False
         self.reason = ""
-        self.elsewhere.clear()
+        self.from_other_groups.clear()
         self.denied.clear()
 
     def _log(self, by: str, reason: str) -> None:

@@ -15,9 +15,9 @@ from coord.member.context import MemberContext
 from coord.member.decision_expiry import DecisionExpiry
 from coord.member.roster_changes import RosterChanges
 from coord.member.snapshots import Background, Snapshots
+from coord.paxos.commit_protocol import Resources
 from coord.paxos.engine import Paxos
-from coord.paxos.operations import SET, SET_EXPIRING, UNSENT, Call
-from coord.paxos.sites import Resources
+from coord.paxos.operations import SET, SET_EXPIRING, UNSENT, RegisterCall
 from coord.raft.batch import encode_entry
 from coord.raft.membership import ANY
 from coord.storage.base import Recovered, Storage
@@ -37,7 +37,7 @@ _KIND = number_of(PaxosMessages)
 _KIND_BYTE = bytes([_KIND])
 
 
-class Member(MemberContext, Protocol):
+class RegisterContext(MemberContext, Protocol):
     failure: CoordError | None
     storage: Storage
     snapshots: Snapshots
@@ -47,7 +47,7 @@ class Member(MemberContext, Protocol):
 class Registers:
     """A member's Paxos registers. Use this class only on the event loop thread."""
 
-    def __init__(self, member: Member, recovered: Recovered, background: Background, volatile: bool) -> None:
+    def __init__(self, member: RegisterContext, recovered: Recovered, background: Background, volatile: bool) -> None:
         self._member, self._storage, self._background = member, member.storage, background
         self.volatile = volatile
         self.paxos: Paxos | None = None
@@ -57,9 +57,9 @@ class Registers:
         #: Runs the resources in three-phase commits. Without it, this member only acts as a witness.
         self.host: Resources | None = None
         self._ways: dict[str, FrameTemplate] = {}
-        self._heard_as: dict[bytes, tuple[tuple[str, int], FrameTemplate]] = {}
+        self._known_headers: dict[bytes, tuple[tuple[str, int], FrameTemplate]] = {}
         self._known: tuple[object, ...] = ()
-        self._look_at = -math.inf
+        self._housekeep_at = -math.inf
         #: No snapshot starts before this time, because one is in progress or has just failed.
         self._save_at = -math.inf
         if recovered.acceptor:
@@ -88,7 +88,7 @@ class Registers:
         """Whether Paxos may start. Starting it makes the log unreadable for releases that do not support registers."""
         return self.paxos is not None or active("registers", self._member.machine.protocol)
 
-    def add(self, call: Call) -> None:
+    def add(self, call: RegisterCall) -> None:
         allowed = self.may_start
         if call.kind == SET_EXPIRING:
             call.kind, allowed = SET, active("decision ttl", self._member.machine.protocol)
@@ -106,11 +106,11 @@ class Registers:
     def take(self, paxos: Paxos, frames: Sequence[Arrival]) -> Sequence[Arrival]:
         """Handle the Paxos frames whose headers are cached, and return the remaining frames. Call this at the start of
         the member's loop iteration."""
-        paxos.post.now = self._member.now
+        paxos.context.now = self._member.now
         others = []
         for arrival in frames:
             frame = arrival[1]
-            found = self._heard_as.get(header_key(frame)) if frame[KIND_AT : KIND_AT + 1] == _KIND_BYTE else None
+            found = self._known_headers.get(header_key(frame)) if frame[KIND_AT : KIND_AT + 1] == _KIND_BYTE else None
             if found is not None and found[1].is_intact(frame, len(frame)):
                 self._member.counters.frames_received += 1
                 self._receive(paxos, found[0], frame[found[1].body :])
@@ -125,8 +125,8 @@ class Registers:
         if self.may_start:
             self._receive(self.start(), who, message.body)
             if member.core.membership.has(*who):
-                begins = common_header(_KIND, sender, member.identity.name, ANY, 0)
-                self._heard_as[begins] = who, FrameTemplate(member.core.membership.protocol, begins)
+                header = common_header(_KIND, sender, member.identity.name, ANY, 0)
+                self._known_headers[header] = who, FrameTemplate(member.core.membership.protocol, header)
 
     def _receive(self, paxos: Paxos, who: tuple[str, int], body: bytes) -> None:
         try:
@@ -141,10 +141,10 @@ class Registers:
         member = self._member
         if member.failure is not None:
             return due
-        if member.machine.roster.epoch > paxos.post.roster.epoch:
+        if member.machine.roster.epoch > paxos.context.roster.epoch:
             paxos.adopt(member.machine.roster)
         # Both may submit commands, which only the next loop iteration sends.
-        submitted = member.now >= self._look_at and self._look(paxos)
+        submitted = member.now >= self._housekeep_at and self._housekeep(paxos)
         if member.now >= self._expiry.due:
             submitted |= self._expiry.run()
         own = paxos.flush()
@@ -154,21 +154,21 @@ class Registers:
             return member.now
         return min(own, due, self._expiry.due)
 
-    def _look(self, paxos: Paxos) -> bool:
+    def _housekeep(self, paxos: Paxos) -> bool:
         """Do the periodic work, about once per heartbeat. Return whether a command was submitted."""
         member = self._member
-        self._look_at = member.now + member.options.heartbeat / 2
+        self._housekeep_at = member.now + member.options.heartbeat / 2
         if (known := (member.identity, member.core.membership)) != self._known:
-            self._known, self._ways, self._heard_as = known, {}, {}
-        if not paxos.post.me and member.core.leader not in (None, member.core.name):
-            paxos.tell_roster(member.core.leader or "")
+            self._known, self._ways, self._known_headers = known, {}, {}
+        if not paxos.context.me and member.core.leader not in (None, member.core.name):
+            paxos.send_roster(member.core.leader or "")
         submitted = self.changes.advance(paxos)
         # Shortening the log takes a snapshot of the config map as well, so its size counts too.
         snapshot_bytes = paxos.acceptor.bytes + member.machine.store.state_bytes
         if member.now >= self._save_at and self._storage.acceptor_backlog > snapshot_bytes:
             paxos.flush()
             self._save_at = math.inf
-            self._background(partial(self._save, paxos.post.written, paxos.cut()))
+            self._background(partial(self._save, paxos.context.written, paxos.cut()))
         return submitted
 
     def _save(self, number: int, pieces: Iterator[bytes]) -> Callable[[], None]:
@@ -190,15 +190,15 @@ class Registers:
             return partial(self._saved, False)
         return partial(self._saved, True)
 
-    def _saved(self, well: bool) -> None:
-        self._save_at = self._member.now + (0.0 if well else _RETRY_SECONDS)
-        if well and self._member.failure is None:
+    def _saved(self, succeeded: bool) -> None:
+        self._save_at = self._member.now + (0.0 if succeeded else _RETRY_SECONDS)
+        if succeeded and self._member.failure is None:
             # A segment is deleted only when the group's snapshots also cover its entries, however few there are.
-            self._member.snapshots.cut_now()
+            self._member.snapshots.take_now()
             # The next snapshot needs a higher log index, even if the group writes nothing but registers.
             self._member.outbox.add(encode_entry(commands.tick()))
 
-    # -- `coord.paxos.engine.Driver`
+    # -- `coord.paxos.engine.PaxosDriver`
 
     def transmit(self, name: str, body: bytes) -> None:
         member, way = self._member, self._ways.get(name)
@@ -220,18 +220,18 @@ class Registers:
     def durable(self) -> int:
         return self._storage.acceptor_durable
 
-    # -- `coord.paxos.sites.Host`
+    # -- `coord.paxos.commit_protocol.CommitHost`
 
     def prepare(self, id: str, work: bytes) -> None:
         name = self._member.identity.name
         if self.volatile:
-            self.start().sites.vote(
+            self.start().commits.vote(
                 id, (), f"member {name!r} voted no: it has no data_dir, so it could forget its vote"
             )
         elif work and self.host is not None:
             self.host.prepare(id, work)
         else:
-            self.start().sites.vote(id, (), f"member {name!r} voted no: no work is registered on it" if work else "")
+            self.start().commits.vote(id, (), f"member {name!r} voted no: no work is registered on it" if work else "")
 
     def finish_branches(self, id: str, committed: bool) -> None:
         if self.host is not None:

@@ -27,12 +27,12 @@ from coord.engine.watches import Watches
 from coord.errors import CoordError, IdentityError, StorageError
 from coord.machine.state_machine import Machine
 from coord.member import joining
-from coord.member.absence import Absence
-from coord.member.applying import Applier
+from coord.member.applier import Applier
 from coord.member.clients.service import Service
-from coord.member.divergence import Comparison
-from coord.member.elastic.manager import Elastic
-from coord.member.elastic.seeking import ElasticSeeking
+from coord.member.discovery import Discovery
+from coord.member.divergence import DivergenceCheck
+from coord.member.elastic.discovery import ElasticDiscovery
+from coord.member.elastic.manager import ElasticManager
 from coord.member.fast_path import FastPath
 from coord.member.freshness import Freshness
 from coord.member.full_disk import FullDisk
@@ -43,15 +43,15 @@ from coord.member.leader_history import LeaderHistory
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.long_log import load_log
 from coord.member.membership_requests import MembershipRequests
-from coord.member.peer_news import PeerNews
+from coord.member.peer_monitor import PeerMonitor
 from coord.member.refusals import Refusals
 from coord.member.registers import Registers
 from coord.member.schedules import ScheduleIndex
 from coord.member.seeds import Seeds
-from coord.member.seeking import Seeking
 from coord.member.shards import ShardIndex
 from coord.member.snapshots import Background, Snapshots
 from coord.member.status import ReplicaStatus
+from coord.member.temporary_demotion import TemporaryDemotion
 from coord.options import Options
 from coord.raft import sender_check
 from coord.raft.core import Core
@@ -156,9 +156,9 @@ class Replica(EngineBase):
         self.job_index = JobIndex(self.machine.store)
         self.schedule_index = ScheduleIndex(self.machine.store)
         self.shard_index = ShardIndex(self.machine)
-        comparison = Comparison(self)
+        divergence = DivergenceCheck(self)
         self.snapshots = Snapshots(
-            identity.name, options, storage, self.machine, self.counters, background, comparison.report
+            identity.name, options, storage, self.machine, self.counters, background, divergence.report
         )
         if start.snapshot is not None:
             self._restore(start.snapshot)
@@ -175,10 +175,15 @@ class Replica(EngineBase):
         self.registers = Registers(self, recovered, background, volatile)
         self.membership_requests, self.service = MembershipRequests(self, self.registers.changes), Service(self, group)
         self.joining = Joining(self, group, addresses, volatile)
-        seeking = ElasticSeeking if self.seeds.voters else Seeking
-        self.seeking, self.absence = seeking(self, group, addresses.get(identity.name, ""), seeds), Absence(self)
-        self.refusals, self.leaders, self.peer_news = Refusals(self, group), LeaderHistory(self), PeerNews(self)
-        self.elastic = Elastic(self, group, addresses.get(identity.name, ""), self.seeds) if self.seeds.voters else None
+        discovery = ElasticDiscovery if self.seeds.voters else Discovery
+        self.discovery, self.temporary_demotion = (
+            discovery(self, group, addresses.get(identity.name, ""), seeds),
+            TemporaryDemotion(self),
+        )
+        self.refusals, self.leaders, self.peer_monitor = Refusals(self, group), LeaderHistory(self), PeerMonitor(self)
+        self.elastic = (
+            ElasticManager(self, group, addresses.get(identity.name, ""), self.seeds) if self.seeds.voters else None
+        )
         self.outbox = Outbox(lambda: rng.getrandbits(64), 4 * options.heartbeat, options.max_batch_bytes)
         self._outbox_term = 0
         self._housekeeping_due = now
@@ -189,7 +194,7 @@ class Replica(EngineBase):
         self._due = now
         self._submitted = False
         self._answers = []
-        self.applier = self.applier_class(self, comparison, self._answers)
+        self.applier = self.applier_class(self, divergence, self._answers)
         self.inbox = self.inbox_class(self)
         self._fast_path = FastPath(self)
         self._handlers = self._command_handlers()
@@ -233,12 +238,12 @@ class Replica(EngineBase):
             own.notify_watchers()  # report the expiry to watchers before a pending response can renew the lease
         fast = bool(has_input) and not (due or events) and now < self._fast_path.until
         if not fast:
-            self._look_at_disk()
+            self._check_disk()
         answered_round = core.answered_round
         if frames and not self.inbox.receive(frames):
             fast = False
         if events:
-            self.peer_news.take(events)
+            self.peer_monitor.take(events)
         if reads:
             self.reads.add(reads)
         if not fast:
@@ -251,7 +256,7 @@ class Replica(EngineBase):
             self._answer_and_send(self._work)
         deadline = self._fast_path.deadline() if fast else None
         if deadline is None:
-            deadline = self._end_full_turn()
+            deadline = self._end_full_iteration()
         self._due = deadline if deadline > now else now
         self._awaits_disk = core.awaits_disk()
         if self._awaits_disk and self.storage.durable() != self._durable:
@@ -261,7 +266,7 @@ class Replica(EngineBase):
     def disk_progressed(self) -> bool:
         """Return whether the loop must be woken when a disk write completes. Any thread may call this."""
         paxos = self.registers.paxos
-        return self._awaits_disk or self.storage.failure is not None or (paxos is not None and bool(paxos.post.held))
+        return self._awaits_disk or self.storage.failure is not None or (paxos is not None and bool(paxos.context.held))
 
     def hand_over(self) -> bool:
         """Start a leadership transfer. Return False if this member is not the leader or no other member can take
@@ -297,7 +302,7 @@ class Replica(EngineBase):
         return max(self.machine.time, core.cluster_time() if core.role == LEADER else core.clock_base)
 
     def close(self, timeout: float = 0.0) -> None:
-        """Close the storage after the last loop iteration. Spend up to `patience` seconds on a snapshot that speeds up
+        """Close the storage after the last loop iteration. Spend up to `timeout` seconds on a snapshot that speeds up
         the next start."""
         self.snapshots.close(0.0 if self.service.clients else timeout)
 
@@ -340,10 +345,10 @@ class Replica(EngineBase):
     # ----------------------------------------------------------------------------------------------------------------
     # One loop iteration.
 
-    def _end_full_turn(self) -> float:
+    def _end_full_iteration(self) -> float:
         """Deliver results to callers, and return the earliest deadline of any component."""
         if self.leader_tasks is not None:
-            self.freshness.note_quorum()
+            self.freshness.record_quorum()
         self.own.notify_watchers()
         self._answer_and_send(self._work)
         deadline = self._deadline()
@@ -366,7 +371,7 @@ class Replica(EngineBase):
             if self.leader_tasks is not None:
                 self.leader_tasks.when_due()
             self.joining.when_due()
-            self.seeking.when_due()
+            self.discovery.when_due()
             if self.elastic is not None:
                 self.elastic.when_due()
             self.own.when_due()
@@ -379,7 +384,7 @@ class Replica(EngineBase):
         """Process commands until none are left. Each pass checks the disk's progress and executes one batch of
         commands."""
         while self.failure is None:
-            self._look_at_disk()
+            self._check_disk()
             if self.storage.failure is not None:
                 self.fail(StorageError(f"this member stopped because the disk failed: {self.storage.failure}"))
                 return
@@ -397,7 +402,7 @@ class Replica(EngineBase):
             if not kinds <= _ROUTINE:
                 self._fast_path.stop()
 
-    def _look_at_disk(self) -> None:
+    def _check_disk(self) -> None:
         durable = self.storage.durable()
         if durable != self._durable:
             self._durable = durable
@@ -430,10 +435,10 @@ class Replica(EngineBase):
         core, service = self.core, self.service
         deadline = min(
             core.deadline(),
-            self.peer_news.look(),
+            self.peer_monitor.check_leader(),
             self.own.deadline(),
             self.snapshots.due(),
-            self.seeking.deadline(),
+            self.discovery.deadline(),
             service.due(),
             self.freshness.deadline() if self.leader_tasks is None else self.leader_tasks.deadline(),
         )
@@ -458,10 +463,10 @@ class Replica(EngineBase):
         # therefore names the recipient's incarnation, and such a member accepts only `Unknown` messages.
         core, send = self.core, self.send_frame
         if type(message) is Unknown:
-            meant, version, send = self.refusals.meant(to), protocol.OLDEST, self.refusals.send
+            recipient, version, send = self.refusals.recipient_of(to), protocol.OLDEST, self.refusals.send
         else:
-            meant, version = sender_check.incarnation_of(core, to), core.membership.protocol
-        if not send(to, encode(self.identity, to, message, recipient_incarnation=meant, version=version)):
+            recipient, version = sender_check.incarnation_of(core, to), core.membership.protocol
+        if not send(to, encode(self.identity, to, message, recipient_incarnation=recipient, version=version)):
             self.counters.frames_unsent += 1
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -478,7 +483,7 @@ class Replica(EngineBase):
             RenewSnapshot: lambda command: self.snapshots.renew(),
             StoreSnapshot: self.snapshots.store,
             ProposalsTaken: self._on_taken,
-            Refused: lambda command: self.refusals.heard(command.by, command.reason),
+            Refused: lambda command: self.refusals.on_refusal(command.by, command.reason),
             Halt: self._on_halt,
         }
 
@@ -494,8 +499,8 @@ class Replica(EngineBase):
     def _on_role(self, command: RoleChange) -> None:
         self.counters.role_changed(self.now, command.role, command.term, command.leader, command.reason)
         role, term, leader = command.role, command.term, command.leader or "unknown"
-        said = (self.identity.name, role, term, leader, command.reason)
-        _raft_log.info("%s: %s in term %d, leader %s: %s", *said, role=role, term=term, leader=command.leader)
+        fields = (self.identity.name, role, term, leader, command.reason)
+        _raft_log.info("%s: %s in term %d, leader %s: %s", *fields, role=role, term=term, leader=command.leader)
         self.leader_tasks = None
         if self.core.provisional_senders:
             self.connect()  # a leader has other addresses for those names: see `sender_check.stand_in`
@@ -503,10 +508,10 @@ class Replica(EngineBase):
             clock = self.wall_clock if self.elastic is not None else None
             self.leader_tasks = LeaderTasks(self.core, self.machine, self.options, self.reads.add, self._epoch, clock)
         if command.leader is not None:
-            self.refusals.over()
+            self.refusals.clear()
             self.own.renew_now()
-            self.membership_requests.look()
-            self.absence.look()
+            self.membership_requests.advance_all()
+            self.temporary_demotion.update()
 
     def _on_membership(self, command: MembershipChange) -> None:
         self.connect()
@@ -518,8 +523,8 @@ class Replica(EngineBase):
             self.elastic.on_membership(command.index, command.membership, command.committed)
         if command.committed:
             self.keep_group(command.membership.group_number, self.identity.fingerprint)
-            self.membership_requests.look()
-            self.absence.look()
+            self.membership_requests.advance_all()
+            self.temporary_demotion.update()
 
     def keep_group(self, number: int, fingerprint: int) -> None:
         """Record durably that this member belongs to the given group."""
@@ -563,14 +568,14 @@ class Replica(EngineBase):
             self.leader_tasks.expire_sessions()
         self.requests.housekeep()
         self.service.housekeep()
-        self.membership_requests.look()
+        self.membership_requests.advance_all()
 
     def connect(self) -> None:
         self.inbox.forget_headers()
-        addresses = self.peers() | self.seeking.dialled
+        addresses = self.peers() | self.discovery.dialled
         if self.elastic is not None:
             addresses |= self.elastic.recovery.dialled
-        self.peer_news.set_peers(addresses)
+        self.peer_monitor.set_peers(addresses)
         self._set_peers(addresses)
 
     def peers(self) -> dict[str, str]:

@@ -12,10 +12,10 @@ from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.lock_table import LockRecord
 from coord.machine.transaction_table import INTENT, Decision
 from coord.member import queries
-from coord.member.elastic.manager import Elastic
+from coord.member.elastic.manager import ElasticManager
 from coord.member.jobs import JobMember, job_summaries
 from coord.member.leader_history import LeaderHistory
-from coord.member.peer_news import PeerNews
+from coord.member.peer_monitor import PeerMonitor
 from coord.member.registers import Registers
 from coord.member.schedules import ScheduleIndex
 from coord.member.shards import ShardIndex
@@ -47,12 +47,12 @@ _LISTS = (
 )
 
 
-class Reported(queries.QueriedMember, JobMember, Protocol):
+class ReportContext(queries.QueriedMember, JobMember, Protocol):
     @property
-    def elastic(self) -> Elastic | None: ...
+    def elastic(self) -> ElasticManager | None: ...
 
     @property
-    def peer_news(self) -> PeerNews: ...
+    def peer_monitor(self) -> PeerMonitor: ...
 
     @property
     def leaders(self) -> LeaderHistory: ...
@@ -67,7 +67,7 @@ class Reported(queries.QueriedMember, JobMember, Protocol):
     def shard_index(self) -> ShardIndex: ...
 
 
-def report_of(replica: Reported) -> dict[str, Any]:
+def report_of(replica: ReportContext) -> dict[str, Any]:
     """Return the data for the status page. Call this on the event loop thread. Durations are in seconds. Lists may be
     truncated, and each field that ends in `_count` gives the full length of the corresponding list."""
     core, machine, counters = replica.core, replica.machine, replica.counters
@@ -78,7 +78,7 @@ def report_of(replica: Reported) -> dict[str, Any]:
     plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
     now = replica.group_time()
     in_doubt, paxos = machine.transactions.unfinished(), replica.registers.paxos
-    at_sites = [] if paxos is None else _at_sites(paxos)
+    three_phase = [] if paxos is None else _three_phase_rows(paxos)
     # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
     jobs = sorted(job_summaries(replica), key=lambda job: not job.failures)
     schedules = sorted(replica.schedule_index.summaries(jobs, time.time()), key=lambda schedule: -schedule.overdue)
@@ -112,8 +112,8 @@ def report_of(replica: Reported) -> dict[str, Any]:
         "lock_count": len(every) - len(first) + len(plain),
         "sessions": [_session(session) for session in queries.sessions(replica, _ROWS_MAX)],
         "session_count": len(machine.sessions),
-        "transactions": [*at_sites[:_ROWS_MAX], *(_transaction(record, now) for record in in_doubt[:_ROWS_MAX])],
-        "transaction_count": len(in_doubt) + len(at_sites),
+        "transactions": [*three_phase[:_ROWS_MAX], *(_transaction(record, now) for record in in_doubt[:_ROWS_MAX])],
+        "transaction_count": len(in_doubt) + len(three_phase),
         "registers": [] if paxos is None else _registers(paxos),
         "register_count": 0 if paxos is None else paxos.acceptor.count,
         "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(_ROWS_MAX)],
@@ -133,7 +133,7 @@ def _shorten(report: dict[str, Any], bytes_max: int) -> None:
         del rows[len(rows) // 2 :]
 
 
-def _elastic(elastic: Elastic, replica: Reported) -> dict[str, Any]:
+def _elastic(elastic: ElasticManager, replica: ReportContext) -> dict[str, Any]:
     """Return the elastic group's status. Only the leader reports the spares. Event times are Unix timestamps, or 0 if
     the event has never happened."""
     gate = replica.machine.locks.gate
@@ -150,13 +150,13 @@ def _elastic(elastic: Elastic, replica: Reported) -> dict[str, Any]:
     }
 
 
-def _member(member: queries.MemberRow, replica: Reported) -> dict[str, Any]:
+def _member(member: queries.MemberRow, replica: ReportContext) -> dict[str, Any]:
     return {
         "name": member.name,
         "address": member.address,
         "voter": member.voter,
         "alive": member.alive,
-        "connected": member.name == replica.core.name or member.name in replica.peer_news.connected,
+        "connected": member.name == replica.core.name or member.name in replica.peer_monitor.connected,
         "lag": member.lag,
         "silence": None if member.last_contact == float("inf") else member.last_contact,
     }
@@ -181,16 +181,16 @@ def _registers(paxos: Paxos) -> list[dict[str, Any]]:
     ]
 
 
-def _at_sites(paxos: Paxos) -> list[dict[str, Any]]:
+def _three_phase_rows(paxos: Paxos) -> list[dict[str, Any]]:
     return [
         {
             "id": one.id,
-            "state": "blocked" if one.blocked else one.site.phase.decode() if one.site.is_decided else "undecided",
-            "owner": paxos.post.names.get(one.participants[0], ""),
-            "age": paxos.post.now - one.since,
+            "state": "blocked" if one.blocked else one.state.phase.decode() if one.state.is_decided else "undecided",
+            "owner": paxos.context.names.get(one.participants[0], ""),
+            "age": paxos.context.now - one.since,
             "awaited": list(one.pending[:_REQUESTS_MAX]),
         }
-        for one in paxos.sites.unfinished()
+        for one in paxos.commits.unfinished()
     ]
 
 

@@ -94,8 +94,8 @@ class RosterChanges:
         return [who for who in voters if who[0] != without]
 
     def _can_decide(self, acceptors: list[MemberId]) -> bool:
-        member, patience = self._member, self._member.options.election_timeout[1]
+        member, timeout = self._member, self._member.options.election_timeout[1]
         there = [who[0] for who in acceptors if member.core.membership.has(*who)]
-        return 2 * sum(name == member.core.name or member.status.silence(name) <= patience for name in there) > len(
+        return 2 * sum(name == member.core.name or member.status.silence(name) <= timeout for name in there) > len(
             acceptors
         )

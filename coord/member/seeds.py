@@ -14,7 +14,7 @@ from coord.storage.promise import Promise, load_promise, save_promise
 from coord.storage.seen_group import has_seen_group, record_seen_group
 
 
-class Answer(NamedTuple):
+class DnsAnswer(NamedTuple):
     """The result of the latest DNS lookup. The default value means that no lookup has finished yet."""
 
     #: As `tcp://IP:PORT`. If the lookup failed, they are empty or outdated.
@@ -41,7 +41,7 @@ class Seeds(NamedTuple):
     recover: bool = False
     #: Returns the latest answer without blocking, and schedules a refresh: about once a second if the argument
     #: (`urgent`) is true, otherwise rarely.
-    dns: Callable[[bool], Answer] | None = None
+    dns: Callable[[bool], DnsAnswer] | None = None
     #: Whether this host has seen the elastic group since its start, and the function that records that on disk.
     seen_group: bool = False
     record_seen_group: Callable[[], None] = lambda: None
@@ -49,7 +49,7 @@ class Seeds(NamedTuple):
     promise: Promise = Promise()
     keep_promise: Callable[[Promise], None] = lambda promise: None
 
-    def kept_in(self, directory: DataDirectory) -> Seeds:
+    def stored_in(self, directory: DataDirectory) -> Seeds:
         """Return a copy of these settings that loads and saves its state in `directory`. Raises StorageError if the
         stored state is corrupt."""
         return self._replace(

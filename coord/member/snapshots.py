@@ -44,9 +44,9 @@ Background = Callable[[Callable[[], Callable[[], None]]], None]
 
 #: Changes delivered at a time (divided by the number of watches), the minimum per delivery, and the seconds between
 #: deliveries. This lets watches keep up, and lets other work run in between.
-_TOLD_AT_A_TIME = 1024
-_TOLD_LEAST = 32
-_TOLD_EVERY = 0.02
+_DELIVERY_CHANGES = 1024
+_DELIVERY_CHANGES_MIN = 32
+_DELIVERY_SECONDS = 0.02
 
 
 #: A clean shutdown takes a final snapshot if at least `_LAST_ENTRIES` were applied since the previous one, and the
@@ -56,7 +56,7 @@ _LAST_ENTRIES, _LAST_BYTES_PER_ENTRY, _LAST_BYTES, _LAST_SECONDS = 2000, 400, 8 
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class _Ready:
+class _PulledSnapshot:
     """A downloaded and decoded snapshot, with its differences from the state that it will replace."""
 
     meta: SnapshotMeta
@@ -91,17 +91,17 @@ class Snapshots:
         self._counters = counters
         self._background = background
         self._core: Core | None = None
-        self._last_cut = 0
+        self._last_index = 0
         #: The log index of the newest snapshot that this process has started to write.
-        self.cut_index = 0
-        #: Bytes of the batches after `_last_cut`, up to the log index `_counted`.
+        self.started_index = 0
+        #: Bytes of the batches after `_last_index`, up to the log index `_counted`.
         self._log_bytes = self._counted = 0
-        self._cutting = False
+        self._taking = False
         self._pulling: tuple[SnapshotMeta, SnapshotSink] | None = None
-        self._ready: _Ready | None = None
+        self._ready: _PulledSnapshot | None = None
         #: Changes not yet delivered to watches: those from an installed snapshot, followed by any later ones.
-        self._untold: deque[Difference | list[KeyChange]] = deque()
-        self._tell_at = float("inf")
+        self._undelivered: deque[Difference | list[KeyChange]] = deque()
+        self._deliver_at = float("inf")
         #: Rows of replaced states. They are kept while a snapshot is being written, because it may still use them.
         self._discarded: list[Frozen] = []
 
@@ -122,15 +122,15 @@ class Snapshots:
         self._machine.install(state)
         self._restored(meta)
 
-    def _install(self, ready: _Ready) -> None:
-        earlier, present = bool(self._untold), self._machine.store
+    def _install(self, ready: _PulledSnapshot) -> None:
+        earlier, present = bool(self._undelivered), self._machine.store
         replaced = ready.replaced
         if replaced.is_of(present):
             ready.difference.settle(present)
             ready.state.store.compared = True
             self._machine.install(ready.state)
-            self._untold.append(ready.difference)
-            self._tell_at = float("-inf")
+            self._undelivered.append(ready.difference)
+            self._deliver_at = float("-inf")
         else:
             # Another snapshot has replaced the state that this one was compared with, which happens when a member falls
             # behind while catching up. The comparison is repeated on the event loop thread, blocking other work.
@@ -143,7 +143,7 @@ class Snapshots:
 
     def _restored(self, meta: SnapshotMeta) -> None:
         self._machine.protocol = meta.membership.protocol
-        self._last_cut = self._counted = meta.index
+        self._last_index = self._counted = meta.index
         self._log_bytes = 0
         if self._core is not None:
             self._counters.snapshots_installed += 1
@@ -154,42 +154,42 @@ class Snapshots:
         from an installed snapshot are returned in chunks, followed by any later changes. Call this method again at the
         time that `due` returns."""
         fresh = self._machine.take_changes()
-        untold = self._untold
-        if not untold:
+        undelivered = self._undelivered
+        if not undelivered:
             return fresh
         if fresh:
-            untold.append(fresh)
-        if now < self._tell_at:
+            undelivered.append(fresh)
+        if now < self._deliver_at:
             return []
-        most = max(_TOLD_LEAST, _TOLD_AT_A_TIME // watches)
-        told: list[KeyChange] = []
-        while untold and len(told) < most:
-            first = untold[0]
-            piece = first.take(most - len(told)) if isinstance(first, Difference) else first
-            told += piece
-            if not isinstance(first, Difference) or len(told) < most:
-                untold.popleft()
-        self._tell_at = now + _TOLD_EVERY if untold else float("inf")
-        return told
+        most = max(_DELIVERY_CHANGES_MIN, _DELIVERY_CHANGES // watches)
+        delivered: list[KeyChange] = []
+        while undelivered and len(delivered) < most:
+            first = undelivered[0]
+            piece = first.take(most - len(delivered)) if isinstance(first, Difference) else first
+            delivered += piece
+            if not isinstance(first, Difference) or len(delivered) < most:
+                undelivered.popleft()
+        self._deliver_at = now + _DELIVERY_SECONDS if undelivered else float("inf")
+        return delivered
 
     def drop_changes(self) -> bool:
         """Discard the pending changes when there are no watches. Return whether there were any."""
-        if not self._untold:
+        if not self._undelivered:
             return self._machine.drop_changes()
-        self._untold.clear()
-        self._tell_at = float("inf")
+        self._undelivered.clear()
+        self._deliver_at = float("inf")
         self._machine.drop_changes()
         return True
 
     def due(self) -> float:
         """Return when more changes are due for delivery to watches."""
-        return self._tell_at
+        return self._deliver_at
 
     @property
-    def next_cut(self) -> int:
+    def next_index(self) -> int:
         """The log index of the next regular snapshot. A replay need not call `applied` for batches before this
         index."""
-        return (self._last_cut // self._every + 1) * self._every
+        return (self._last_index // self._every + 1) * self._every
 
     def applied(self, batch: Batch) -> None:
         """Take a snapshot if one is due, now that the state includes `batch`."""
@@ -201,73 +201,73 @@ class Snapshots:
             )
         self._log_bytes += len(batch.data)
         self._counted = batch.last
-        if batch.last // self._every != self._last_cut // self._every:
-            self._report(self._described(core, batch.last, batch.term))
+        if batch.last // self._every != self._last_index // self._every:
+            self._report(self._metadata(core, batch.last, batch.term))
         elif self._log_bytes < self._every_bytes or self._log_bytes < self._machine.store.state_bytes:
             return
-        self._last_cut, self._log_bytes = batch.last, 0
-        if not self._cutting and not transfer.wanted(core):
-            self._cut(core, batch.last, batch.term)
+        self._last_index, self._log_bytes = batch.last, 0
+        if not self._taking and not transfer.wanted(core):
+            self._take(core, batch.last, batch.term)
 
     def renew(self) -> None:
         """Take a snapshot of the current state at any log index, because the latest stored snapshot is unusable."""
         core = self._core
         assert core is not None
         term = core.log.term_at(core.applied)
-        if not self._cutting and term is not None:
+        if not self._taking and term is not None:
             _log.warning("%s: the newest snapshot is damaged or unreadable. Taking a new snapshot.", self._name)
-            self._cut(core, core.applied, term)
+            self._take(core, core.applied, term)
 
-    def cut_now(self) -> None:
+    def take_now(self) -> None:
         """Take an unscheduled snapshot if there are new entries, so that the log can be compacted."""
         core = self._core
         assert core is not None
         term, newest = core.log.term_at(core.applied), 0 if core.snapshot is None else core.snapshot.index
-        if not self._cutting and term is not None and core.applied > newest and not transfer.wanted(core):
-            self._cut(core, core.applied, term)
+        if not self._taking and term is not None and core.applied > newest and not transfer.wanted(core):
+            self._take(core, core.applied, term)
 
-    def close(self, patience: float) -> None:
+    def close(self, timeout: float) -> None:
         """Close the storage after the last loop iteration. Write a final snapshot first if it would save more time at
-        the next startup than it costs now, and if it can be written within `patience` seconds.
+        the next startup than it costs now, and if it can be written within `timeout` seconds.
 
         The drawback is that the next start has no change history from which watches could resume, because the history
         is rebuilt by applying the log. So this is done only for logs longer than the history, and not for members with
         clients."""
         try:
-            if self._core is not None and self._is_worth_it(self._core):
-                self._take_last(self._core, time.monotonic() + min(patience / 2, _LAST_SECONDS))
+            if self._core is not None and self._needs_final_snapshot(self._core):
+                self._take_final(self._core, time.monotonic() + min(timeout / 2, _LAST_SECONDS))
         finally:
             self._storage.close()
 
-    def _is_worth_it(self, core: Core) -> bool:
+    def _needs_final_snapshot(self, core: Core) -> bool:
         since = core.applied - (0 if core.snapshot is None else core.snapshot.index)
         size, storage = self._machine.store.state_bytes, self._storage
         return (
             since >= self._last_entries
             and size <= min(since * _LAST_BYTES_PER_ENTRY, _LAST_BYTES)
-            and not (self._cutting or storage.full or storage.failure or isinstance(storage, VolatileStorage))
+            and not (self._taking or storage.full or storage.failure or isinstance(storage, VolatileStorage))
         )
 
-    def _take_last(self, core: Core, until: float) -> None:
+    def _take_final(self, core: Core, until: float) -> None:
         term = core.log.term_at(core.applied)
         if term is None or time.monotonic() >= until:
             return
-        meta = self._described(core, core.applied, term)
+        meta = self._metadata(core, core.applied, term)
         try:
             finished = save(self._storage, meta, _until(until, self._machine.cut().chunks(yield_gil)), optional=True)
         except OSError as error:
             _log.info("%s: skipped the final snapshot: %s. The next start will replay the log.", self._name, error)
         else:
-            self._cut_done(finished)
+            self._take_done(finished)
 
-    def _cut(self, core: Core, last: int, term: int) -> None:
-        self._cutting, self.cut_index = True, last
-        meta = self._described(core, last, term)
+    def _take(self, core: Core, last: int, term: int) -> None:
+        self._taking, self.started_index = True, last
+        meta = self._metadata(core, last, term)
         # The reference to the frozen state is released after the last chunk is consumed.
         chunks = self._machine.cut().chunks(yield_gil)
         self._background(lambda: self._write(meta, chunks))
 
-    def _described(self, core: Core, last: int, term: int) -> SnapshotMeta:
+    def _metadata(self, core: Core, last: int, term: int) -> SnapshotMeta:
         """Return the metadata for a snapshot of the current state, without its size and sha256."""
         index, membership = core.history.at(last)
         machine = self._machine
@@ -291,8 +291,8 @@ class Snapshots:
             if not command.data:
                 sink, held = self._storage.resume_snapshot(meta)
                 self._pulling = (meta, sink)
-                came = "" if not held else f" ({held} bytes were already received in an earlier attempt)"
-                _log.info("%s: pulling snapshot %d, %d bytes%s", self._name, meta.index, meta.size, came)
+                resumed = "" if not held else f" ({held} bytes were already received in an earlier attempt)"
+                _log.info("%s: pulling snapshot %d, %d bytes%s", self._name, meta.index, meta.size, resumed)
             assert self._pulling is not None and self._pulling[0] == meta
             sink = self._pulling[1]
             if command.data:
@@ -314,21 +314,21 @@ class Snapshots:
             finished = save(self._storage, meta, chunks)
         except OSError as error:
             problem = str(error)
-            return lambda: self._cut_failed(problem)
-        return lambda: self._cut_done(finished)
+            return lambda: self._take_failed(problem)
+        return lambda: self._take_done(finished)
 
     def _finish_pull(self, meta: SnapshotMeta, sink: SnapshotSink, present: Frozen) -> Callable[[], None]:
         """Verify a completely downloaded snapshot before it replaces any existing state."""
-        doubt = "the downloaded snapshot does not have the expected size or checksum"
+        mismatch = "the downloaded snapshot does not have the expected size or checksum"
         try:
             if sink.finish() == (meta.size, meta.sha256):
                 state = read_state(_pieces(meta.size, sink.read_at, self._chunk_bytes), yield_gil)
-                doubt = ""
+                mismatch = ""
                 if (state.index, state.digest()) != (meta.index, meta.state_hash):
-                    doubt = "the downloaded snapshot does not have the expected log index or state hash"
-            if doubt:
+                    mismatch = "the downloaded snapshot does not have the expected log index or state hash"
+            if mismatch:
                 sink.abandon()
-                return lambda: self._pull_failed(meta, doubt, doubted=True)
+                return lambda: self._pull_failed(meta, mismatch, doubted=True)
             self._storage.save_snapshot(meta)
         except OSError as error:
             problem = str(error)
@@ -341,28 +341,28 @@ class Snapshots:
             return lambda: self._pull_failed(meta, problem, doubted=True)
         difference = Difference(present, state.store)
         difference.compare(yield_gil)
-        ready = _Ready(meta, state, present, difference)
+        ready = _PulledSnapshot(meta, state, present, difference)
         return lambda: self._pull_done(ready)
 
     # On the loop's thread.
 
-    def _cut_done(self, meta: SnapshotMeta) -> None:
+    def _take_done(self, meta: SnapshotMeta) -> None:
         assert self._core is not None
-        self._cutting = False
+        self._taking = False
         self._dismantle()
         self._counters.snapshots_taken += 1
         self._core.snapshot_taken(meta)
         self._storage.compact(meta.index)
 
-    def _cut_failed(self, problem: str) -> None:
-        self._cutting = False
+    def _take_failed(self, problem: str) -> None:
+        self._taking = False
         self._dismantle()
         self._counters.snapshots_failed += 1
         _log.warning(
             "%s: snapshot failed: %s. The log will keep growing until a snapshot succeeds.", self._name, problem
         )
 
-    def _pull_done(self, ready: _Ready) -> None:
+    def _pull_done(self, ready: _PulledSnapshot) -> None:
         core = self._core
         assert core is not None
         self._ready = ready
@@ -374,7 +374,7 @@ class Snapshots:
 
     def _discard(self, rows: Frozen) -> None:
         self._discarded.append(rows)
-        if not self._cutting:
+        if not self._taking:
             self._dismantle()
 
     def _dismantle(self) -> None:

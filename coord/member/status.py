@@ -21,7 +21,7 @@ from coord.raft.roles import LEADER
 FIRST_COPY_SECONDS = 1.0
 
 
-class Owner(Protocol):
+class StatusContext(Protocol):
     """The `Replica` attributes that `ReplicaStatus` reads."""
 
     now: float
@@ -36,7 +36,7 @@ class Owner(Protocol):
 class ReplicaStatus:
     """Answers queries about a replica without changing it."""
 
-    def __init__(self, replica: Owner) -> None:
+    def __init__(self, replica: StatusContext) -> None:
         self._replica = replica
         #: When the last Raft message of each member arrived. The replica records it.
         self.last_contact: dict[str, float] = {}
@@ -63,7 +63,9 @@ class ReplicaStatus:
         if replica.seeds.voters:
             return True  # a spare never gets data, and must not report every key as absent
         is_new = now < replica.freshness.started_at + max(FIRST_COPY_SECONDS, replica.options.election_timeout[1])
-        return is_new or bool(replica.refusals.reason or replica.refusals.elsewhere) or not self.lacks_majority()
+        return (
+            is_new or bool(replica.refusals.reason or replica.refusals.from_other_groups) or not self.lacks_majority()
+        )
 
     def lacks_majority(self) -> bool:
         """Return whether this member has no leader and has not heard from a majority within an election timeout."""

@@ -69,7 +69,7 @@ class WorkerVersions:
             replica.identity = replica.identity._replace(speaks=version)
             replica.core.note_version(replica.identity.name, version)
 
-    def overhear(self, frame: bytes) -> None:
+    def on_rejected_frame(self, frame: bytes) -> None:
         """Advertise a newer version if a rejected frame shows that the group has already upgraded its protocol.
         Otherwise this member could never follow the leader."""
         identity = self._replica.identity

@@ -9,9 +9,9 @@ from __future__ import annotations
 from coord.machine.key_index import KeyIndex
 from coord.machine.limits import RECORD_OVERHEAD_BYTES
 from coord.paxos import synod
+from coord.paxos.context import CELL, DROPPED, PROMISED, PaxosContext, Row
 from coord.paxos.expiring import expires
 from coord.paxos.messages import ACCEPTED, KEYS, PROMISE, REFUSED, VALUE, Message
-from coord.paxos.post import CELL, DROPPED, PROMISED, Post, Row
 from coord.paxos.synod import EMPTY, ZERO, Cell, ballot_of, parts_of
 
 #: Flags for the limits that an acceptor has reached.
@@ -21,8 +21,8 @@ _PAGE_KEYS, _PAGE_BYTES = 100, 256 << 10
 
 
 class Acceptor:
-    def __init__(self, post: Post, max_keys: int, max_bytes: int) -> None:
-        self._post, self._max_keys, self._max_bytes = post, max_keys, max_bytes
+    def __init__(self, context: PaxosContext, max_keys: int, max_bytes: int) -> None:
+        self._context, self._max_keys, self._max_bytes = context, max_keys, max_bytes
         self.floor = 0
         #: Keys whose value has changed, and has or had a ttl. `coord.member.decision_expiry` empties it.
         self.changed_ttls: dict[str, None] = {}
@@ -49,27 +49,27 @@ class Acceptor:
         cell = self.cell(key)
         after = synod.promise(cell, ballot)
         if after is None:
-            self._post.send(sender, (REFUSED, id, key, cell[0]))
+            self._context.send(sender, (REFUSED, id, key, cell[0]))
             return
         if after[0] != cell[0]:
             self._change((PROMISED, key, ballot))
-        self._post.reply(sender, (PROMISE, id, key, *cell[1:], self.floor, self._full()))
+        self._context.reply(sender, (PROMISE, id, key, *cell[1:], self.floor, self._full()))
 
     def on_accept(self, sender: int, message: Message) -> None:
-        key, post = message[2], self._post
+        key, context = message[2], self._context
         cell = self.cell(key)
         after = synod.accept(cell, message[3:])
         if after is None:
-            post.send(sender, (REFUSED, message[1], key, cell[0]))
+            context.send(sender, (REFUSED, message[1], key, cell[0]))
             return
         if after is not cell:
             self._keep(key, after)
-            post.rows.append((CELL, key, *after))
-        post.reply(sender, (ACCEPTED, message[1], key, self._full()))
+            context.rows.append((CELL, key, *after))
+        context.reply(sender, (ACCEPTED, message[1], key, self._full()))
 
     def on_read(self, sender: int, message: Message) -> None:
         _, id, key = message
-        self._post.reply(sender, (VALUE, id, key, *self.cell(key)[1:4]))
+        self._context.reply(sender, (VALUE, id, key, *self.cell(key)[1:4]))
 
     def on_scan(self, sender: int, message: Message) -> None:
         _, id, prefix, after, floor = message
@@ -83,7 +83,7 @@ class Acceptor:
             size += len(cell[2])
             if size >= _PAGE_BYTES:
                 break
-        self._post.reply(sender, (KEYS, id, tuple(rows), len(rows) < len(keys) + rest, self.floor))
+        self._context.reply(sender, (KEYS, id, tuple(rows), len(rows) < len(keys) + rest, self.floor))
 
     def on_drop(self, sender: int, message: Message) -> None:
         _, key, ballot = message
@@ -106,7 +106,7 @@ class Acceptor:
 
     def _change(self, row: Row) -> None:
         self.apply(row)
-        self._post.rows.append(row)
+        self._context.rows.append(row)
 
     def _keep(self, key: str, cell: Cell) -> None:
         before = self.cells.get(key)

@@ -16,12 +16,12 @@ import msgpack
 from coord.machine.roster import MemberId, Roster, read_roster
 from coord.paxos import messages
 from coord.paxos.acceptor import Acceptor
+from coord.paxos.commit_protocol import CommitHost, CommitProtocol
+from coord.paxos.context import ADOPTED, CELL, COMMIT_ROW, DROPPED, STARTED, PaxosContext, Row
 from coord.paxos.messages import ARRAY_MAX, ROSTER, Message
-from coord.paxos.operations import LIST, Call
-from coord.paxos.post import ADOPTED, CELL, DROPPED, SITE_ROW, STARTED, Post, Row
+from coord.paxos.operations import LIST, RegisterCall
 from coord.paxos.proposer import Proposer
 from coord.paxos.scans import Collector, Pages, Rescan
-from coord.paxos.sites import Host, Sites
 
 if TYPE_CHECKING:
     import random
@@ -33,7 +33,7 @@ _HELD_MAX = 2000
 _ROWS_PER_PIECE = 64
 
 
-class Driver(Protocol):
+class PaxosDriver(Protocol):
     def transmit(self, name: str, body: bytes) -> None: ...
 
     def write(self, number: int, rows: bytes) -> None:
@@ -48,8 +48,8 @@ class Paxos:
     def __init__(
         self,
         who: MemberId,
-        driver: Driver,
-        host: Host,
+        driver: PaxosDriver,
+        host: CommitHost,
         rng: random.Random,
         *,
         max_keys: int,
@@ -58,11 +58,11 @@ class Paxos:
     ) -> None:
         """Create the components. Call `start` before using them."""
         self._who, self._driver = who, driver
-        self.post = post = Post(rng)
-        self.acceptor = acceptor = Acceptor(post, max_keys, max_bytes)
-        self.proposer = proposer = Proposer(post, acceptor)
-        self.sites, self.pages = Sites(post, host), Pages(post)
-        self._collector = Collector(post, acceptor, proposer, tombstones)
+        self.context = context = PaxosContext(rng)
+        self.acceptor = acceptor = Acceptor(context, max_keys, max_bytes)
+        self.proposer = proposer = Proposer(context, acceptor)
+        self.commits, self.pages = CommitProtocol(context, host), Pages(context)
+        self._collector = Collector(context, acceptor, proposer, tombstones)
         self._rescan: Rescan | None = None
         self._numbers: dict[MemberId, int] = {}
         self._started = False
@@ -81,7 +81,7 @@ class Paxos:
             messages.FORWARD: proposer.on_forward,
             messages.RESULT: proposer.on_result,
             messages.KEYS: self.pages.on_keys,
-            messages.SITE: self.sites.on_message,
+            messages.COMMIT_STEP: self.commits.on_message,
         }
 
     # -- on disk
@@ -89,14 +89,14 @@ class Paxos:
     def start(self, now: float, pieces: Iterable[bytes], written: int) -> None:
         """Restore the state from a snapshot and the writes up to number `written`, and increment the restart
         counter."""
-        post = self.post
-        post.now, post.written = now, written
+        context = self.context
+        context.now, context.written = now, written
         for piece in pieces:
             for row in msgpack.unpackb(piece, use_list=False):
                 self._apply(row)
-        post.start += 1
-        post.rows.append((STARTED, post.start))
-        post.when_durable(self._on_started)
+        context.start += 1
+        context.rows.append((STARTED, context.start))
+        context.when_durable(self._on_started)
 
     def _on_started(self) -> None:
         self._started = True
@@ -104,17 +104,17 @@ class Paxos:
 
     def _apply(self, row: Row) -> None:
         if row[0] == STARTED:
-            self.post.start = row[1]
+            self.context.start = row[1]
         elif row[0] == ADOPTED:
             self._take(read_roster(row[1]))
         else:
-            (self.sites if row[0] >= SITE_ROW else self.acceptor).apply(row)
+            (self.commits if row[0] >= COMMIT_ROW else self.acceptor).apply(row)
 
     def cut(self) -> Iterator[bytes]:
         """Return a snapshot of the state in chunks. Call this after `flush`. Any thread may consume the chunks."""
-        post, cells = self.post, self.acceptor.cells.copy()
-        first: list[Row] = [(ADOPTED, post.roster)] if post.roster.epoch else []
-        first += [(STARTED, post.start), (DROPPED, "", self.acceptor.floor), *self.sites.rows()]
+        context, cells = self.context, self.acceptor.cells.copy()
+        first: list[Row] = [(ADOPTED, context.roster)] if context.roster.epoch else []
+        first += [(STARTED, context.start), (DROPPED, "", self.acceptor.floor), *self.commits.rows()]
         rows = chain(first, ((CELL, key, *cell) for key, cell in cells.items()))
         return map(msgpack.packb, iter(lambda: list(islice(rows, _ROWS_PER_PIECE)), []))
 
@@ -122,116 +122,116 @@ class Paxos:
 
     def adopt(self, roster: Roster) -> None:
         """Switch to a committed roster (the set of acceptors) if it is newer than the current roster."""
-        post, me = self.post, self.post.me
-        if roster.epoch > post.roster.epoch:
+        context, me = self.context, self.context.me
+        if roster.epoch > context.roster.epoch:
             self._take(roster)
-            post.rows.append((ADOPTED, roster))
-            post.out.clear()  # otherwise these messages would be sent under the new roster version
-            if me not in (0, post.me):
+            context.rows.append((ADOPTED, roster))
+            context.out.clear()  # otherwise these messages would be sent under the new roster version
+            if me not in (0, context.me):
                 self.proposer.end()
             self._restart()
 
     def _take(self, roster: Roster) -> None:
-        post = self.post
+        context = self.context
         self._numbers = {(seat.name, seat.incarnation): seat.number for seat in roster.seats}
-        post.me = self._numbers.get(self._who, 0)
-        if any(seat.number == post.me and seat.since > post.roster.epoch for seat in roster.seats):
+        context.me = self._numbers.get(self._who, 0)
+        if any(seat.number == context.me and seat.since > context.roster.epoch for seat in roster.seats):
             self.acceptor.clear()
-        post.roster, post.names = roster, {seat.number: seat.name for seat in roster.seats}
-        post.acceptors = tuple(sorted({*roster.acceptors, *roster.incoming}))
+        context.roster, context.names = roster, {seat.number: seat.name for seat in roster.seats}
+        context.acceptors = tuple(sorted({*roster.acceptors, *roster.incoming}))
 
     def _restart(self) -> None:
-        self.post.ready = self._started and bool(self.post.me)
+        self.context.ready = self._started and bool(self.context.me)
         self.proposer.restart()
         self.pages.restart()
 
     def rescanned(self, epoch: int) -> bool:
         """Return whether this member has rewritten every key for the acceptor change with roster version `epoch`. Start
         rewriting the keys if necessary."""
-        if self._rescan is None or self._rescan.epoch != self.post.roster.epoch:
-            self._rescan = Rescan(self.post, self.pages, self.proposer)
+        if self._rescan is None or self._rescan.epoch != self.context.roster.epoch:
+            self._rescan = Rescan(self.context, self.pages, self.proposer)
         return self._rescan.is_done and self._rescan.epoch == epoch
 
-    def tell_roster(self, name: str) -> None:
+    def send_roster(self, name: str) -> None:
         """Send this member's roster of acceptors to `name`, which replies with its own roster if the two differ."""
-        roster = self.post.roster
+        roster = self.context.roster
         self._driver.transmit(name, self._pack((roster.epoch, [(ROSTER, roster if roster.epoch else ())])))
 
     # -- a loop iteration
 
-    def add(self, call: Call) -> None:
+    def add(self, call: RegisterCall) -> None:
         (self.pages if call.kind == LIST else self.proposer).add(call)
 
     def receive(self, sender: MemberId, body: bytes) -> None:
-        """Handle a frame body from `Driver.transmit`. If it is invalid, raise ValueError without changing any state."""
+        """Handle a frame body from another member. If it is invalid, raise ValueError without changing any state."""
         epoch, received = messages.decode(body)
-        post = self.post
-        if epoch != post.roster.epoch:
-            if received and received[0][0] == ROSTER and epoch > post.roster.epoch:
+        context = self.context
+        if epoch != context.roster.epoch:
+            if received and received[0][0] == ROSTER and epoch > context.roster.epoch:
                 self.adopt(read_roster(received[0][1]))
             else:
-                self.tell_roster(sender[0])
+                self.send_roster(sender[0])
         elif number := self._numbers.get(sender):
-            post.suspects.discard(number)
+            context.suspects.discard(number)
             self._handle(number, received)
 
     def _handle(self, sender: int, received: Sequence[Message]) -> None:
-        if len(self.post.held) > _HELD_MAX:
-            received = [one for one in received if one[0] not in _NEED_THE_DISK]
+        if len(self.context.held) > _HELD_MAX:
+            received = [one for one in received if one[0] not in _DURABLE_REQUESTS]
         for message in received:
             self._handlers[message[0]](sender, message)
 
     def flush(self) -> float:
         """Process all pending work, and return when `flush` is next due. Messages are sent before waiting for the local
         disk, and callers are woken last."""
-        post, proposer, driver, held = self.post, self.proposer, self._driver, self.post.held
+        context, proposer, driver, held = self.context, self.proposer, self._driver, self.context.held
         while True:
             if proposer.ready:
                 proposer.begin_all()
-            elif post.out:
+            elif context.out:
                 self._send()
-            elif post.rows:
-                rows, post.rows = post.rows, []
-                post.written += 1
-                driver.write(post.written, self._pack(rows))
+            elif context.rows:
+                rows, context.rows = context.rows, []
+                context.written += 1
+                driver.write(context.written, self._pack(rows))
             elif held and held[0][0] <= (durable := driver.durable()):
                 while held and held[0][0] <= durable:
                     _, function, arguments = held.popleft()
                     function(*arguments)
-            elif post.answers:
+            elif context.answers:
                 self._answer()
-            elif post.now >= post.due:
-                post.due = math.inf
-                for part in (proposer, self.pages, self.sites):
+            elif context.now >= context.due:
+                context.due = math.inf
+                for part in (proposer, self.pages, self.commits):
                     part.tick()
             else:
-                if not (proposer.active or self.pages.open or self.sites.records):
-                    post.due = math.inf
+                if not (proposer.active or self.pages.open or self.commits.records):
+                    context.due = math.inf
                 if len(self.acceptor.tombstones) > self._collector.keep:
-                    self._collector.look()
+                    self._collector.collect()
                 if not proposer.ready:
-                    return post.due
+                    return context.due
 
     def _send(self) -> None:
-        post = self.post
-        out, post.out = post.out, {}
-        own = out.pop(post.me, None)
-        for number, some in out.items():
-            if number in post.names:
-                self._transmit(post.names[number], some)
+        context = self.context
+        out, context.out = context.out, {}
+        own = out.pop(context.me, None)
+        for number, batch in out.items():
+            if number in context.names:
+                self._transmit(context.names[number], batch)
         if own is not None:
-            self._handle(post.me, own)
+            self._handle(context.me, own)
 
-    def _transmit(self, name: str, some: list[Message]) -> None:
-        body = self._pack((self.post.roster.epoch, some))
-        if len(some) == 1 or (len(body) <= _FRAME_BYTES and len(some) <= ARRAY_MAX):
+    def _transmit(self, name: str, batch: list[Message]) -> None:
+        body = self._pack((self.context.roster.epoch, batch))
+        if len(batch) == 1 or (len(body) <= _FRAME_BYTES and len(batch) <= ARRAY_MAX):
             self._driver.transmit(name, body)
         else:
-            self._transmit(name, some[: len(some) // 2])
-            self._transmit(name, some[len(some) // 2 :])
+            self._transmit(name, batch[: len(batch) // 2])
+            self._transmit(name, batch[len(batch) // 2 :])
 
     def _answer(self) -> None:
-        answers, self.post.answers = self.post.answers, []
+        answers, self.context.answers = self.context.answers, []
         for done, answer in answers:
             done(answer)
 
@@ -239,8 +239,15 @@ class Paxos:
         """Complete all pending calls, because this member is stopping."""
         self.proposer.end()
         self.pages.end()
-        self.sites.end()
+        self.commits.end()
         self._answer()
 
 
-_NEED_THE_DISK = (messages.PREPARE, messages.ACCEPT, messages.READ, messages.SCAN, messages.DROP, messages.SITE)
+_DURABLE_REQUESTS = (
+    messages.PREPARE,
+    messages.ACCEPT,
+    messages.READ,
+    messages.SCAN,
+    messages.DROP,
+    messages.COMMIT_STEP,
+)

@@ -33,8 +33,8 @@ FORWARD, RESULT = 8, 9
 SCAN, KEYS = 10, 11
 #: (DROP, key, ballot): all acceptors have this tombstone.
 DROP = 12
-#: (SITE, step, transaction, order, participants, ballot, accepted, value): see `coord.paxos.sites`.
-SITE = 13
+#: (COMMIT_STEP, step, transaction, order, participants, ballot, accepted, value): see `coord.paxos.commit_protocol`.
+COMMIT_STEP = 13
 
 _SHAPES: dict[int, tuple[tuple[type, ...], Callable[[Message], object]]] = {
     ROSTER: ((int, tuple), lambda m: not m[1] or read_roster(m[1])),
@@ -56,7 +56,7 @@ _SHAPES: dict[int, tuple[tuple[type, ...], Callable[[Message], object]]] = {
     SCAN: ((int, int, str, str, int), lambda m: 0 <= m[4] < LIMIT),
     KEYS: ((int, int, tuple, bool, int), lambda m: _all(m[2], str, bytes, bool) and (m[2] or not m[3])),
     DROP: ((int, str, bytes), bool),
-    SITE: (
+    COMMIT_STEP: (
         (int, int, str, int, tuple, bytes, bytes, bytes),
         lambda m: is_ballot(m[5]) and is_ballot(m[6]) and set(map(type, m[4])) == {int},
     ),

@@ -23,7 +23,7 @@ from coord.paxos.messages import unpack
 VALUE_BYTES_MAX = (64 << 10) + 5
 #: Key prefixes, which precede the name.
 REGISTER, DECISION = "r", "d"
-#: As the `Call.number` of a SET, matches any version. 0 matches only a missing value.
+#: As the `RegisterCall.number` of a SET, matches any version. 0 matches only a missing value.
 ANY = -1
 #: Kinds of calls. SETTLE is a GET that rewrites the value. COLLECT is a SETTLE that then drops a tombstone. A SET of
 #: b"" deletes the value. LIST returns a page of the keys with a prefix, after the key in `value`. SET_EXPIRING is a SET
@@ -41,7 +41,7 @@ Operation = tuple[int, bytes, int]
 Result = tuple[int, int]
 
 
-class Call:
+class RegisterCall:
     """One caller's register operation. `done` is called with (status, number, value, version). The value and version
     describe the register at the end of the Paxos round."""
 
@@ -70,7 +70,7 @@ class Call:
         return True
 
 
-class Batch(NamedTuple):
+class WriteBatch(NamedTuple):
     """A batch of writes from one member to one key. The writes take effect together."""
 
     id: int
@@ -79,7 +79,7 @@ class Batch(NamedTuple):
     operations: tuple[Operation, ...]
 
 
-class State:
+class RegisterState:
     """The state of a register while a proposer modifies it."""
 
     __slots__ = ("birth", "done", "value", "version")
@@ -97,7 +97,7 @@ class State:
     def prune(self, members: Container[int]) -> None:
         self.done = {origin: row for origin, row in self.done.items() if origin in members}
 
-    def apply(self, origin: int, batch: Batch, full: int, fresh: bool) -> tuple[Result, ...]:
+    def apply(self, origin: int, batch: WriteBatch, full: int, fresh: bool) -> tuple[Result, ...]:
         """Apply a batch unless it was already applied, and return its results. `fresh` means that the batch has never
         been sent before."""
         last = self.done.get(origin)

@@ -12,15 +12,27 @@ from collections import deque
 from operator import itemgetter
 
 from coord.paxos.acceptor import Acceptor
+from coord.paxos.context import PaxosContext
 from coord.paxos.messages import ACCEPT, DROP, FORWARD, PREPARE, READ, REFUSED, RESULT, Message
-from coord.paxos.operations import COLLECT, GET, LOST, OK, SET, UNSENT, VALUE_BYTES_MAX, Batch, Call, Result, State
-from coord.paxos.post import Post
+from coord.paxos.operations import (
+    COLLECT,
+    GET,
+    LOST,
+    OK,
+    SET,
+    UNSENT,
+    VALUE_BYTES_MAX,
+    RegisterCall,
+    RegisterState,
+    Result,
+    WriteBatch,
+)
 from coord.paxos.synod import ZERO, Ballot, parts_of
 
 COUNTED = ("reads", "prepares", "accepts", "forwards", "conflicts", "lost")
 _BATCH_CALLS = 64
 #: Maximum number of idle keys for which the promise for the next round is cached.
-_RESTING_MAX = 1000
+_IDLE_KEYS_MAX = 1000
 #: Seconds for which a key is considered contended, and for which its last known owner is trusted.
 _CONTENDED_SECONDS = 0.1
 #: Phases other than the request kinds. WAIT waits for a seat or backs off after a conflict. GATHER waits for callers.
@@ -30,14 +42,14 @@ _IDLE, _WAIT, _GATHER = -1, -2, -3
 class _Key:
     #: The request of the current round.
     request: Message
-    state: State
+    state: RegisterState
     ballot = ZERO
-    began = 0.0
+    started_at = 0.0
     phase, due, failures = _IDLE, math.inf, 0
     #: The ballot that is promised for the next round, on top of `state`. It is used once.
-    warm: Ballot | None = None
+    next_ballot: Ballot | None = None
     #: This member's sent writes. They are retried until their outcome is known, even if no caller is still waiting.
-    batch: Batch | None = None
+    batch: WriteBatch | None = None
     #: A ballot of the member to forward to, and until when.
     owner, owner_until = ZERO, -math.inf
     #: The member whose batch was applied last, and until when the key is considered contended.
@@ -47,59 +59,61 @@ class _Key:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.waiting: deque[Call] = deque()
+        self.waiting: deque[RegisterCall] = deque()
         #: The calls in `batch`, or in the read that is in flight.
-        self.calls: list[Call] = []
+        self.calls: list[RegisterCall] = []
         #: Forwarded batches that wait, by their member; and (member, id, results) of all batches in this round.
-        self.guests: dict[int, Batch] = {}
+        self.forwarded: dict[int, WriteBatch] = {}
         self.served: list[tuple[int, int, tuple[Result, ...]]] = []
         self.answers: dict[int, Message] = {}
 
 
 class Proposer:
-    def __init__(self, post: Post, acceptor: Acceptor) -> None:
-        self._post, self._acceptor = post, acceptor
+    def __init__(self, context: PaxosContext, acceptor: Acceptor) -> None:
+        self._context, self._acceptor = context, acceptor
         self.counts = dict.fromkeys(COUNTED, 0)
         self.active: dict[str, _Key] = {}
-        self._resting: dict[str, _Key] = {}
+        self._idle: dict[str, _Key] = {}
         #: Keys that need a new round, which starts after all received input has been handled.
         self.ready: list[_Key] = []
         #: Tombstones that a quorum has accepted, by round: the DROP, and the acceptors that it still waits for.
         self.collecting: dict[int, tuple[Message, set[int]]] = {}
         self._full = 0
 
-    def add(self, call: Call) -> None:
+    def add(self, call: RegisterCall) -> None:
         key = self._key(call.key)
         key.waiting.append(call)
         if key.phase == _GATHER and len(key.waiting) >= key.expected:
-            self._again(key)
+            self._schedule_round(key)
 
     def _key(self, name: str) -> _Key:
         key = self.active.get(name)
         if key is None:
-            key = self.active[name] = self._resting.pop(name) if name in self._resting else _Key(name)
+            key = self.active[name] = self._idle.pop(name) if name in self._idle else _Key(name)
             self.ready.append(key)
         return key
 
-    def _again(self, key: _Key) -> None:
+    def _schedule_round(self, key: _Key) -> None:
         if key.phase != _IDLE:
             key.phase = _IDLE
             self.ready.append(key)
 
     def restart(self) -> None:
         """Restart all rounds after a roster change, which invalidates all earlier promises and responses."""
-        self._resting.clear()
+        self._idle.clear()
         self.collecting.clear()
         for key in self.active.values():
-            key.warm, key.guests, key.owner_until, key.failures = None, {}, -math.inf, 0
-            self._unread(key)
-            self._again(key)
+            key.next_ballot, key.forwarded, key.owner_until, key.failures = None, {}, -math.inf, 0
+            self._requeue_reads(key)
+            self._schedule_round(key)
 
     def end(self) -> None:
         """Complete all calls, because this member is stopping or its roster number has changed."""
         for key in self.active.values():
-            self._post.answers += [(call.done, (LOST if call.kind >= SET else UNSENT, 0, b"", 0)) for call in key.calls]
-            self._post.answers += [(call.done, (UNSENT, 0, b"", 0)) for call in key.waiting]
+            self._context.answers += [
+                (call.done, (LOST if call.kind >= SET else UNSENT, 0, b"", 0)) for call in key.calls
+            ]
+            self._context.answers += [(call.done, (UNSENT, 0, b"", 0)) for call in key.waiting]
         self.active, self.ready = {}, []
 
     # -- starting a round
@@ -110,39 +124,39 @@ class Proposer:
             self._begin(key)
 
     def _begin(self, key: _Key) -> None:
-        post = self._post
-        if not (key.waiting or key.batch or key.guests):
-            self._resting[key.name] = self.active.pop(key.name)
-            if len(self._resting) > _RESTING_MAX:
-                del self._resting[next(iter(self._resting))]
-        elif not post.ready:
-            key.phase, key.due = _WAIT, post.after(_CONTENDED_SECONDS)
-        elif post.now < key.owner_until and (owner := self._owner(key)):
+        context = self._context
+        if not (key.waiting or key.batch or key.forwarded):
+            self._idle[key.name] = self.active.pop(key.name)
+            if len(self._idle) > _IDLE_KEYS_MAX:
+                del self._idle[next(iter(self._idle))]
+        elif not context.ready:
+            key.phase, key.due = _WAIT, context.after(_CONTENDED_SECONDS)
+        elif context.now < key.owner_until and (owner := self._owner(key)):
             self._forward(key, owner)
-        elif not (key.batch or key.guests or key.failures or key.waiting[0].kind != GET):
+        elif not (key.batch or key.forwarded or key.failures or key.waiting[0].kind != GET):
             while key.waiting and key.waiting[0].kind == GET:
                 key.calls.append(key.waiting.popleft())
-            self._ask(key, "reads", (READ, post.new_id(), key.name))
+            self._send_request(key, "reads", (READ, context.new_id(), key.name))
         else:
             promised = self._acceptor.cell(key.name)[0]
-            warm, key.warm = key.warm, None
-            if warm is not None and warm >= promised and not self._full:
-                self._propose(key, warm)
+            next_ballot, key.next_ballot = key.next_ballot, None
+            if next_ballot is not None and next_ballot >= promised and not self._full:
+                self._propose(key, next_ballot)
             else:
-                post.see(parts_of(promised)[0])
-                key.ballot = post.new_ballot()
-                self._ask(key, "prepares", (PREPARE, post.new_id(), key.name, key.ballot))
+                context.see(parts_of(promised)[0])
+                key.ballot = context.new_ballot()
+                self._send_request(key, "prepares", (PREPARE, context.new_id(), key.name, key.ballot))
 
     def _owner(self, key: _Key) -> int:
-        post, owner = self._post, parts_of(key.owner)[1]
-        return owner if owner != post.me and owner in post.names and owner not in post.suspects else 0
+        context, owner = self._context, parts_of(key.owner)[1]
+        return owner if owner != context.me and owner in context.names and owner not in context.suspects else 0
 
-    def _ask(self, key: _Key, counted: str, request: Message, to: tuple[int, ...] = ()) -> None:
-        post = self._post
+    def _send_request(self, key: _Key, counted: str, request: Message, to: tuple[int, ...] = ()) -> None:
+        context = self._context
         self.counts[counted] += 1
-        key.phase, key.request, key.answers, key.began = request[0], request, {}, post.now
-        key.due = post.after(post.patience(key.failures))
-        post.send_all(to or post.acceptors, request)
+        key.phase, key.request, key.answers, key.started_at = request[0], request, {}, context.now
+        key.due = context.after(context.response_timeout(key.failures))
+        context.send_all(to or context.acceptors, request)
 
     def _make_batch(self, key: _Key, bound: int) -> None:
         """Build a batch from the waiting calls. From this point on, their writes may take effect."""
@@ -155,29 +169,29 @@ class Proposer:
                 operations.append((call.kind, call.value, call.number))
                 size += len(call.value)
             key.calls.append(call)
-        key.batch = Batch(self._post.new_id(), bound, tuple(operations))
+        key.batch = WriteBatch(self._context.new_id(), bound, tuple(operations))
 
     def _forward(self, key: _Key, owner: int) -> None:
-        self._turn_away(key)
+        self._redirect_forwarded(key)
         if key.batch is None:
             self._make_batch(key, parts_of(key.owner)[0])
         assert key.batch is not None
-        key.warm = None
-        self._ask(key, "forwards", (FORWARD, key.batch.id, key.name, *key.batch[1:]), (owner,))
+        key.next_ballot = None
+        self._send_request(key, "forwards", (FORWARD, key.batch.id, key.name, *key.batch[1:]), (owner,))
 
     def _propose(self, key: _Key, ballot: Ballot) -> None:
-        post, state, counter = self._post, key.state, parts_of(ballot)[0]
+        context, state, counter = self._context, key.state, parts_of(ballot)[0]
         fresh, key.served, key.ballot = key.batch is None, [], ballot
         if fresh and key.waiting:
             self._make_batch(key, counter)
         if key.batch is not None:
-            key.served.append((post.me, key.batch.id, state.apply(post.me, key.batch, self._full, fresh)))
-        if key.guests:
-            for origin in [origin for origin, batch in key.guests.items() if batch.bound <= counter]:
-                batch = key.guests.pop(origin)
+            key.served.append((context.me, key.batch.id, state.apply(context.me, key.batch, self._full, fresh)))
+        if key.forwarded:
+            for origin in [origin for origin, batch in key.forwarded.items() if batch.bound <= counter]:
+                batch = key.forwarded.pop(origin)
                 key.served.append((origin, batch.id, state.apply(origin, batch, self._full, False)))
-        cell = post.new_ballot(), ballot, state.value, state.version, state.notes()
-        self._ask(key, "accepts", (ACCEPT, post.new_id(), key.name, *cell))
+        cell = context.new_ballot(), ballot, state.value, state.version, state.notes()
+        self._send_request(key, "accepts", (ACCEPT, context.new_id(), key.name, *cell))
 
     # -- answers
 
@@ -189,24 +203,24 @@ class Proposer:
         if (key := self._awaits(message, PREPARE)) is None:
             return
         key.answers[sender] = message
-        if self._post.roster.is_quorum(key.answers):
+        if self._context.roster.is_quorum(key.answers):
             # An acceptor that missed deletes may wrongly report being full. If the acceptors disagree, wait for all.
-            differ = self._what_is_full(key) and not all(promise[8] for promise in key.answers.values())
-            if not differ or len(key.answers) >= len(self._post.acceptors):
+            differ = self._limits_reached(key) and not all(promise[8] for promise in key.answers.values())
+            if not differ or len(key.answers) >= len(self._context.acceptors):
                 self._when_promised(key)
 
-    def _what_is_full(self, key: _Key) -> int:
+    def _limits_reached(self, key: _Key) -> int:
         full = [promise[8] for promise in key.answers.values() if promise[8]]
-        if not full or self._post.roster.is_quorum([one for one, promise in key.answers.items() if not promise[8]]):
+        if not full or self._context.roster.is_quorum([one for one, promise in key.answers.items() if not promise[8]]):
             return 0
         return int(max(full))
 
     def _when_promised(self, key: _Key) -> None:
         promises = key.answers.values()
         _, _, _, _, value, version, notes, _, _ = max(promises, key=itemgetter(3))
-        self._full = self._what_is_full(key)
-        key.state = State(value, version, notes, max(promise[7] for promise in promises))
-        key.state.prune(self._post.names)
+        self._full = self._limits_reached(key)
+        key.state = RegisterState(value, version, notes, max(promise[7] for promise in promises))
+        key.state.prune(self._context.names)
         self._propose(key, key.ballot)
 
     def on_accepted(self, sender: int, message: Message) -> None:
@@ -214,25 +228,27 @@ class Proposer:
             self._collect(message[1], {sender})
         if (key := self._awaits(message, ACCEPT)) is None:
             return
-        post, state, self._full = self._post, key.state, message[3]
+        context, state, self._full = self._context, key.state, message[3]
         key.answers[sender] = message
-        if not post.roster.is_quorum(key.answers):
+        if not context.roster.is_quorum(key.answers):
             return
         # Cap the sample, so that a single stall does not delay the detection of an unresponsive owner.
-        post.round_time += (min(post.now - key.began, 3 * post.round_time + 0.001) - post.round_time) / 8
-        if not state.value and not post.roster.incoming and any(call.kind == COLLECT for call in key.calls):
-            self.collecting[message[1]] = (DROP, key.name, key.ballot), set(post.acceptors)
+        context.round_time += (
+            min(context.now - key.started_at, 3 * context.round_time + 0.001) - context.round_time
+        ) / 8
+        if not state.value and not context.roster.incoming and any(call.kind == COLLECT for call in key.calls):
+            self.collecting[message[1]] = (DROP, key.name, key.ballot), set(context.acceptors)
             self._collect(message[1], set(key.answers))
         for origin, id, results in key.served:
             if origin != key.last_origin:
-                key.last_origin, key.contended_until = origin, post.now + _CONTENDED_SECONDS
-            if origin == post.me:
+                key.last_origin, key.contended_until = origin, context.now + _CONTENDED_SECONDS
+            if origin == context.me:
                 self._answer(key, state.value, state.version, results)
             else:
-                contended = post.now < key.contended_until
-                post.send(origin, (RESULT, id, key.name, key.ballot, state.value, state.version, results, contended))
-        key.warm, key.failures = key.request[3], 0
-        self._again(key)
+                contended = context.now < key.contended_until
+                context.send(origin, (RESULT, id, key.name, key.ballot, state.value, state.version, results, contended))
+        key.next_ballot, key.failures = key.request[3], 0
+        self._schedule_round(key)
 
     def _collect(self, id: int, accepted: set[int]) -> None:
         if id in self.collecting:
@@ -240,21 +256,21 @@ class Proposer:
             missing -= accepted
             if not missing:
                 del self.collecting[id]
-                self._post.send_all(self._post.acceptors, drop)
+                self._context.send_all(self._context.acceptors, drop)
 
     def on_value(self, sender: int, message: Message) -> None:
         if (key := self._awaits(message, READ)) is None:
             return
         key.answers[sender] = message
-        is_quorum = self._post.roster.is_quorum
+        is_quorum = self._context.roster.is_quorum
         if is_quorum([number for number, answer in key.answers.items() if answer[3] == message[3]]):
             self._answer(key, message[4], message[5], ())
-            self._again(key)
+            self._schedule_round(key)
         elif is_quorum(key.answers):
-            self._unread(key)
+            self._requeue_reads(key)
             self._yield_to(key, max(answer[3] for answer in key.answers.values()))
 
-    def _unread(self, key: _Key) -> None:
+    def _requeue_reads(self, key: _Key) -> None:
         if key.phase == READ:
             key.waiting.extendleft(reversed(key.calls))
             key.calls = []
@@ -262,31 +278,31 @@ class Proposer:
     def on_forward(self, sender: int, message: Message) -> None:
         _, id, name, bound, operations = message
         key = self._key(name)
-        self._post.see(bound)
-        if sender not in key.guests or key.guests[sender].id < id:
-            key.guests[sender] = Batch(id, bound, operations)
+        self._context.see(bound)
+        if sender not in key.forwarded or key.forwarded[sender].id < id:
+            key.forwarded[sender] = WriteBatch(id, bound, operations)
         if key.phase in (FORWARD, _GATHER):
-            self._turn_away(key)
+            self._redirect_forwarded(key)
 
-    def _turn_away(self, key: _Key) -> None:
-        for origin, batch in key.guests.items():
-            self._post.send(origin, (REFUSED, batch.id, key.name, key.owner))
-        key.guests = {}
+    def _redirect_forwarded(self, key: _Key) -> None:
+        for origin, batch in key.forwarded.items():
+            self._context.send(origin, (REFUSED, batch.id, key.name, key.owner))
+        key.forwarded = {}
 
     def on_result(self, sender: int, message: Message) -> None:
         _, _, _, ballot, value, version, results, contended = message
-        key, post = self._awaits(message, FORWARD), self._post
+        key, context = self._awaits(message, FORWARD), self._context
         if key is None or len(results) != len(key.request[4]):
             return
-        post.see(parts_of(ballot)[0])
-        key.owner, key.owner_until = ballot, post.now + contended * _CONTENDED_SECONDS
+        context.see(parts_of(ballot)[0])
+        key.owner, key.owner_until = ballot, context.now + contended * _CONTENDED_SECONDS
         key.expected = min(len(key.calls) + len(key.waiting), _BATCH_CALLS)
         self._answer(key, value, version, results)
         if 0 < len(key.waiting) < key.expected:
             # Otherwise this member's callers alternate in two batches, and get half the throughput of the owner's.
-            key.phase, key.due = _GATHER, post.after(min(post.now - key.began, post.round_time) / 2)
+            key.phase, key.due = _GATHER, context.after(min(context.now - key.started_at, context.round_time) / 2)
         else:
-            self._again(key)
+            self._schedule_round(key)
 
     def on_refused(self, sender: int, message: Message) -> None:
         key = self.active.get(message[2])
@@ -295,21 +311,24 @@ class Proposer:
         self.counts["conflicts"] += 1
         if key.phase == ACCEPT:
             for origin, id, _ in key.served:
-                if origin != self._post.me:
-                    self._post.send(origin, (REFUSED, id, key.name, message[3]))
+                if origin != self._context.me:
+                    self._context.send(origin, (REFUSED, id, key.name, message[3]))
         # Redirect only to higher ballots, so that a batch is never forwarded in a cycle.
         self._yield_to(key, ZERO if key.phase == FORWARD and message[3] <= key.owner else message[3])
 
     def _yield_to(self, key: _Key, ballot: Ballot) -> None:
         """Retry by forwarding to the member that owns `ballot`. If that is not possible, start a new round locally."""
-        post = self._post
-        post.see(parts_of(ballot)[0])
-        key.owner, key.owner_until = ballot, post.now + _CONTENDED_SECONDS
+        context = self._context
+        context.see(parts_of(ballot)[0])
+        key.owner, key.owner_until = ballot, context.now + _CONTENDED_SECONDS
         key.failures += 1
         if key.failures > 2 and not self._owner(key):
-            key.phase, key.due = _WAIT, post.after(post.rng.uniform(0, post.round_time * 2 ** min(key.failures - 2, 6)))
+            key.phase, key.due = (
+                _WAIT,
+                context.after(context.rng.uniform(0, context.round_time * 2 ** min(key.failures - 2, 6))),
+            )
         else:
-            self._again(key)
+            self._schedule_round(key)
 
     def _answer(self, key: _Key, value: bytes, version: int, results: tuple[Result, ...]) -> None:
         """Complete the calls of a round. Reads are ordered after the round's writes."""
@@ -318,36 +337,36 @@ class Proposer:
             status, number = next(written, (LOST, 0)) if call.kind >= SET else (OK, 0)
             if status == LOST:
                 self.counts["lost"] += 1
-            self._post.answers.append((call.done, (status, number, value, version)))
+            self._context.answers.append((call.done, (status, number, value, version)))
         key.calls, key.batch, key.failures = [], None, 0
 
     # -- time
 
     def tick(self) -> None:
-        post = self._post
+        context = self._context
         for key in self.active.values():
-            if key.phase != _IDLE and post.now >= key.due:
+            if key.phase != _IDLE and context.now >= key.due:
                 self._time_out(key)
             if key.phase != _IDLE:
-                post.after(key.due - post.now)
+                context.after(key.due - context.now)
 
     def _time_out(self, key: _Key) -> None:
-        post = self._post
-        over = [call for call in key.waiting if call.expires_at <= post.now]
-        key.waiting = deque(call for call in key.waiting if call.expires_at > post.now)
-        if all(call.kind < SET and call.expires_at <= post.now for call in key.calls) and key.phase != ACCEPT:
-            over += key.calls
+        context = self._context
+        expired = [call for call in key.waiting if call.expires_at <= context.now]
+        key.waiting = deque(call for call in key.waiting if call.expires_at > context.now)
+        if all(call.kind < SET and call.expires_at <= context.now for call in key.calls) and key.phase != ACCEPT:
+            expired += key.calls
             key.calls, key.batch = [], None
-        post.answers += [(call.done, (UNSENT, 0, b"", 0)) for call in over]
+        context.answers += [(call.done, (UNSENT, 0, b"", 0)) for call in expired]
         if key.phase == FORWARD:
-            post.suspects.add(parts_of(key.owner)[1])
+            context.suspects.add(parts_of(key.owner)[1])
             self._yield_to(key, ZERO)
-        elif key.phase in (_WAIT, _GATHER) or not (key.calls or key.waiting or key.guests or key.phase == ACCEPT):
-            self._again(key)
-        elif key.phase == PREPARE and post.roster.is_quorum(key.answers):
+        elif key.phase in (_WAIT, _GATHER) or not (key.calls or key.waiting or key.forwarded or key.phase == ACCEPT):
+            self._schedule_round(key)
+        elif key.phase == PREPARE and context.roster.is_quorum(key.answers):
             self._when_promised(key)
         else:
             # Resend the same request, because a new ballot would invalidate what a slow disk is about to confirm.
             key.failures += 1
-            key.due = post.now + post.patience(key.failures)
-            post.send_all([number for number in post.acceptors if number not in key.answers], key.request)
+            key.due = context.now + context.response_timeout(key.failures)
+            context.send_all([number for number in context.acceptors if number not in key.answers], key.request)

@@ -1,8 +1,8 @@
 """The decision rules of three-phase commit, implemented as Paxos with the transaction's participants as acceptors.
 
 The transaction coordinator owns the first ballot and needs no promises for it. Only the coordinator may propose COMMIT
-without having found it already accepted, and only after all participants have voted yes. A site that has voted yes
-never decides because of a timeout.
+without having found it already accepted, and only after all participants have voted yes. A participant that has voted
+yes never decides because of a timeout.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from coord.paxos import synod
 from coord.paxos.synod import EMPTY, ZERO, Ballot, Cell, ballot_of
 
 FIRST = ballot_of(0, 0, 1)
-#: Phases of a site. The last two are also the values that are proposed.
+#: Phases of a participant. The last two are also the values that are proposed.
 ASKED, YES, NO, COMMIT, ABORT = b"asked", b"yes", b"no", b"committed", b"aborted"
 
 
-class Site(NamedTuple):
+class ParticipantState(NamedTuple):
     """The decision state that one participant keeps on disk."""
 
     phase: bytes = ASKED
@@ -30,25 +30,25 @@ class Site(NamedTuple):
         return self.phase in (COMMIT, ABORT)
 
 
-def vote(site: Site, yes: bool) -> Site | None:
+def vote(state: ParticipantState, yes: bool) -> ParticipantState | None:
     """Return the participant's new state after voting, or None if it is too late to vote."""
-    return Site(YES if yes else NO, site.cell) if site.phase == ASKED and site.cell[0] <= FIRST else None
+    return ParticipantState(YES if yes else NO, state.cell) if state.phase == ASKED and state.cell[0] <= FIRST else None
 
 
-def promise(site: Site, ballot: Ballot) -> Site | None:
+def promise(state: ParticipantState, ballot: Ballot) -> ParticipantState | None:
     """Return the participant's new state after promising `ballot`, or None if the ballot is rejected. A participant
     that has not voted yes aborts."""
-    cell = synod.promise(site.cell, ballot)
-    return None if cell is None else Site(ABORT if site.phase in (ASKED, NO) else site.phase, cell)
+    cell = synod.promise(state.cell, ballot)
+    return None if cell is None else ParticipantState(ABORT if state.phase in (ASKED, NO) else state.phase, cell)
 
 
-def accept(site: Site, ballot: Ballot, value: bytes) -> Site | None:
-    cell = synod.accept(site.cell, (ballot, ballot, value, 0, b""))
-    return None if cell is None else Site(site.phase, cell)
+def accept(state: ParticipantState, ballot: Ballot, value: bytes) -> ParticipantState | None:
+    cell = synod.accept(state.cell, (ballot, ballot, value, 0, b""))
+    return None if cell is None else ParticipantState(state.phase, cell)
 
 
-def learn(site: Site, outcome: bytes) -> Site:
-    return site if site.is_decided else Site(outcome, site.cell)
+def learn(state: ParticipantState, outcome: bytes) -> ParticipantState:
+    return state if state.is_decided else ParticipantState(outcome, state.cell)
 
 
 def may_precommit(votes: Mapping[int, bytes], participants: Sequence[int]) -> bool:

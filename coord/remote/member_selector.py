@@ -19,7 +19,7 @@ import random
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
-from coord.member.seeds import Answer
+from coord.member.seeds import DnsAnswer
 from coord.wire.client_messages import Declined
 
 #: Seconds after which the next address is dialled too, and how long each may take to answer with Welcome.
@@ -51,7 +51,7 @@ class MemberSelector:
         rng: random.Random,
         *,
         prefer_leader: bool = False,
-        dns: Callable[[bool], Answer] | None = None,
+        dns: Callable[[bool], DnsAnswer] | None = None,
     ) -> None:
         """Create the selector. `addresses` may be empty if the resolver `dns` is set (see `Seeds.dns`)."""
         self._dns = dns
@@ -121,7 +121,7 @@ class MemberSelector:
         elif self._dns is not None and not self.dialled:
             self._wait(now)
 
-    def _follow(self, answer: Answer) -> None:
+    def _follow(self, answer: DnsAnswer) -> None:
         """Record a DNS response. New addresses are tried first, because the older addresses may no longer exist."""
         if answer.error:
             self._dns_error = answer.error

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from coord.errors import ConfigurationError
-from coord.member.seeds import Answer
+from coord.member.seeds import DnsAnswer
 from coord.system.clock import clock
 from coord.system.logs import Log
 from coord.system.strings import split_list
@@ -75,8 +75,8 @@ def parse_dns(given: object, field: str) -> DnsSeeds | None:
     return DnsSeeds(match["host"], int(match["port"]))
 
 
-def look_up_seeds(seeds: DnsSeeds, family: int = socket.AF_UNSPEC) -> Answer:
-    """Resolve `seeds` once. Blocks for as long as the name server takes. A failure is returned in `Answer.error`.
+def look_up_seeds(seeds: DnsSeeds, family: int = socket.AF_UNSPEC) -> DnsAnswer:
+    """Resolve `seeds` once. Blocks for as long as the name server takes. A failure is returned in `DnsAnswer.error`.
 
     The answer has one address family, so that a dual-stack host is listed once: `family`, or if that is unspecified,
     IPv4 if there is an A record and otherwise IPv6.
@@ -85,16 +85,16 @@ def look_up_seeds(seeds: DnsSeeds, family: int = socket.AF_UNSPEC) -> Answer:
     try:
         rows = socket.getaddrinfo(seeds.host, seeds.port, family, socket.SOCK_STREAM)
     except OSError as error:
-        return Answer((), f"the DNS name {seeds.host} does not resolve ({error.strerror or error})", started)
+        return DnsAnswer((), f"the DNS name {seeds.host} does not resolve ({error.strerror or error})", started)
     if family == socket.AF_UNSPEC:
         family = socket.AF_INET if any(row[0] == socket.AF_INET for row in rows) else socket.AF_INET6
     hosts = sorted({ipaddress.ip_address(row[4][0]) for row in rows if row[0] == family}, key=int)
     if not hosts:
         kind = "IPv4" if family == socket.AF_INET else "IPv6"
-        return Answer((), f"the DNS name {seeds.host} has no {kind} address", started)
+        return DnsAnswer((), f"the DNS name {seeds.host} has no {kind} address", started)
     if len(hosts) > ADDRESSES_MAX:
-        return Answer((), f"the DNS name {seeds.host} has more than {ADDRESSES_MAX} addresses", started)
-    return Answer(tuple(endpoint_of(str(host), seeds.port) for host in hosts), "", started)
+        return DnsAnswer((), f"the DNS name {seeds.host} has more than {ADDRESSES_MAX} addresses", started)
+    return DnsAnswer(tuple(endpoint_of(str(host), seeds.port) for host in hosts), "", started)
 
 
 class DnsResolver:
@@ -108,14 +108,14 @@ class DnsResolver:
         self.seeds = seeds
         #: Passed to `look_up_seeds`.
         self.family = family
-        self._answer = Answer()
+        self._answer = DnsAnswer()
         self._thread: threading.Thread | None = None
 
     def __str__(self) -> str:
         """Return the seeds as the user wrote them. The control socket reports this to `coord doctor`."""
         return str(self.seeds)
 
-    def __call__(self, urgent: bool) -> Answer:
+    def __call__(self, urgent: bool) -> DnsAnswer:
         """Return the latest DNS result, and start a lookup if one is due. This never waits for a name server."""
         idle = self._thread is None or not self._thread.is_alive()
         answer = self._answer
@@ -125,10 +125,10 @@ class DnsResolver:
                 thread.start()
                 self._thread = thread
             except RuntimeError as error:  # there are too many threads, or the interpreter is exiting
-                self._answer = Answer((), f"the DNS name {self.seeds.host} cannot be looked up ({error})", clock())
+                self._answer = DnsAnswer((), f"the DNS name {self.seeds.host} cannot be looked up ({error})", clock())
         return answer
 
-    def wait(self, timeout: float) -> Answer:
+    def wait(self, timeout: float) -> DnsAnswer:
         """Start a lookup if one is due, wait up to `timeout` seconds for it, and return the latest DNS result."""
         self(True)
         if self._thread is not None:

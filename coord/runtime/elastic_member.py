@@ -64,15 +64,15 @@ def _declined(replica: Replica, hashed_group: int) -> Declined | None:
     """Return the message that declines a client, or None if this member has the group's data and can serve clients."""
     if replica.identity.group_number and not replica.freshness.is_blank:
         return None
-    seeking = replica.seeking
-    reason = "it is a spare" if seeking.spare else why_not_ready(replica) or "it is catching up"
-    known = (*replica.peers().values(), *seeking.member_addresses())
+    discovery = replica.discovery
+    reason = "it is a spare" if discovery.spare else why_not_ready(replica) or "it is catching up"
+    known = (*replica.peers().values(), *discovery.member_addresses())
     addresses = [address for address in dict.fromkeys(known) if 0 < len(address.encode()) <= ADDRESS_BYTES_MAX]
     return Declined(
         hashed_group,
         reason.encode(errors="replace")[:REASON_BYTES_MAX].decode(errors="ignore"),
-        seeking.spare,
-        replica.identity.group_number or seeking.heard_group,
+        discovery.spare,
+        replica.identity.group_number or discovery.found_group,
         addresses[:REFERRALS_MAX],
     )
 

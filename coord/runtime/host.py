@@ -108,7 +108,7 @@ class HostMember(MemberBackend):
         versions = WorkerVersions(replica, directory.path, loop.transport.is_worker, lowest)
         versions.update()  # before the first loop iteration, which may raise the cluster protocol version
         loop.periodic_tasks.append(versions.update)
-        replica.inbox.overhearers.append(versions.overhear)
+        replica.inbox.rejected_frame_hooks.append(versions.on_rejected_frame)
         return replica
 
     def _leave(self, loop: Loop, timeout: float, end_session: bool) -> None:

@@ -26,8 +26,8 @@ from coord.errors import ClosedError, ConfigurationError, CoordError, IdentityEr
 from coord.health import Health, MemberHealth
 from coord.member import queries
 from coord.member.conflict_file import read_conflict, record_conflict
-from coord.member.epoch import founding_epoch
-from coord.member.promised_leases import promised
+from coord.member.epoch import initial_epoch
+from coord.member.lease_file import read_leases
 from coord.member.replica import Replica, member_of
 from coord.metrics.export import expose, load, parse_metrics_address
 from coord.metrics.local import LocalSource
@@ -338,28 +338,28 @@ class MemberBackend:
                 background=loop.background,
                 rng=rng,
                 now=clock(),
-                epoch=founding_epoch(directory is None),
+                epoch=initial_epoch(directory is None),
                 alone=self._is_alone(directory),
                 group=self.group,
                 expect=self._expect or 0,
                 join=self.config.join,
                 volatile=directory is None,
-                seeds=self._seeds.kept_in(directory) if self._seeds and directory else self._seeds,
+                seeds=self._seeds.stored_in(directory) if self._seeds and directory else self._seeds,
             )
         except BaseException:
             storage.close()
             raise
         replica.service.reply = loop.transport.reply
-        replica.peer_news.doubt = loop.transport.check_paused
+        replica.peer_monitor.doubt = loop.transport.check_paused
         if directory is not None:
-            replica.own.wait_until(promised(directory.path).undelayed)
+            replica.own.wait_until(read_leases(directory.path).undelayed)
             conflict = read_conflict(directory.files, directory.path)
-            replica.seeking.rivals.remember(conflict, partial(record_conflict, directory))
+            replica.discovery.split_brain.remember(conflict, partial(record_conflict, directory))
         loop.periodic_tasks.append(partial(_check_files, replica, directory, loop.transport))
         if isinstance(storage, DiskStorage):
             storage.timed = replica.counters.fsync.add
         if self._keys is not None:
-            replica.service.key_of, replica.service.rights_of = loop.transport.key_of, self._keys.rights
+            replica.service.key_of, replica.service.permissions_of = loop.transport.key_of, self._keys.rights
         self._watch_deaths(loop, replica, directory)
         return replica
 
@@ -368,7 +368,7 @@ class MemberBackend:
             return replica.lease.session if replica.session_open else 0
 
         owners = replica.service.dead_owners
-        deaths = ExitWatcher(loop.transport.watch, loop.transport.forget, owners.bury)
+        deaths = ExitWatcher(loop.transport.watch, loop.transport.forget, owners.on_process_death)
         loop.at_end.append(deaths.close)
         path = os.path.abspath(directory.path) if directory is not None else None
         owners.watch(deaths, loop.background, path, session)
@@ -393,7 +393,7 @@ class MemberBackend:
         if isinstance(directory.files, OsFiles):
             self._life, another = acquire_member_lock(directory.path)
             lives_on = lives_on or another
-        return same_machine and not lives_on and not promised(directory.path).until
+        return same_machine and not lives_on and not read_leases(directory.path).until
 
     def _place(self) -> str:
         return os.path.realpath(self._data_dir) if self._data_dir is not None else ""
@@ -428,9 +428,9 @@ def _give_up_vote(loop: Loop, timeout: float) -> None:
     """Demote the member to a learner. The member remains a voter if this times out or the member has already ended."""
     deadline = loop.clock() + timeout
     with suppress(CoordError):
-        loop.call(lambda: member_of(loop).absence.leave(), max(0.0, timeout))
+        loop.call(lambda: member_of(loop).temporary_demotion.leave(), max(0.0, timeout))
         replica = member_of(loop)
-        loop.when(lambda: not (replica.absence.busy and replica.may_decide()) or None, deadline)
+        loop.when(lambda: not (replica.temporary_demotion.busy and replica.may_decide()) or None, deadline)
 
 
 def _stop_forgotten(

@@ -17,8 +17,8 @@ from coord.calls.status import Status
 from coord.engine.counters import Counters
 from coord.engine.loop import Loop
 from coord.errors import CoordError, QueueFull, Unavailable
-from coord.member.figures import figures_of, round_trips_of
 from coord.member.jobs import job_summaries
+from coord.member.metric_values import metric_values_of, round_trips_of
 from coord.member.replica import member_of
 from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import Sample, activity_sample, client_sample, member_sample
@@ -174,5 +174,5 @@ class MemberReader(WorkerReader):
     def current_counters(self) -> Counters:
         counters = self.counters
         counters.proposals_given_up = self._loop.engine.numbering.given_up
-        counters.metric_values, counters.round_trips = figures_of(self._loop), round_trips_of(self._loop)
+        counters.metric_values, counters.round_trips = metric_values_of(self._loop), round_trips_of(self._loop)
         return counters

@@ -13,7 +13,7 @@ from coord.backup.automatic import finish_recovery
 from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read
 from coord.errors import ClosedError, CoordError
-from coord.member.applying import Applier
+from coord.member.applier import Applier
 from coord.member.inbox import Inbox
 from coord.member.replica import Replica
 from coord.options import Options
@@ -113,8 +113,8 @@ class WatchedReplica(Replica):
     inbox_class = WatchedInbox
     process: SimProcess
 
-    def _look_at_disk(self) -> None:
-        super()._look_at_disk()
+    def _check_disk(self) -> None:
+        super()._check_disk()
         self.process.watcher.after_disk(self.process)
 
     def _perform(self, command: Command) -> None:
@@ -234,10 +234,10 @@ class SimProcess:
             group=simulation.group,
             expect=self.start.expect,
             join=self.start.join,
-            seeds=self.start.seeds and self.start.seeds.kept_in(self._directory),
+            seeds=self.start.seeds and self.start.seeds.stored_in(self._directory),
             wall_clock=lambda: simulation.wall_time(self.name),
         )
-        self.replica.service.reply, self.replica.peer_news.doubt = self._reply, self._probe
+        self.replica.service.reply, self.replica.peer_monitor.doubt = self._reply, self._probe
 
     def _open(self) -> SimStorage:
         simulation, hardware = self.simulation, self.simulation.hardware

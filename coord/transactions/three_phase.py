@@ -20,8 +20,8 @@ from coord.errors import (
 )
 from coord.machine.values import Value, decode_value, encode_value
 from coord.member.replica import Replica
+from coord.paxos.commit_protocol import RECORDS_MAX
 from coord.paxos.operations import VALUE_BYTES_MAX
-from coord.paxos.sites import RECORDS_MAX
 from coord.paxos.three_phase import ABORT, COMMIT, YES
 from coord.system.logs import Log, clean_up
 from coord.system.strings import plain
@@ -181,8 +181,8 @@ class ThreePhaseTransaction:
                 "the participants are not in the roster yet; updating the roster of members requires a leader and "
                 "protocol version 2"
             )
-        sites, started, decision = self._registers.start().sites, loop.waiter(), loop.waiter()
-        if len(sites.records) >= RECORDS_MAX:
+        commits, started, decision = self._registers.start().commits, loop.waiter(), loop.waiter()
+        if len(commits.records) >= RECORDS_MAX:
             raise QuotaExceeded(
                 f"{RECORDS_MAX} transactions are waiting for participants that are unreachable and have not been "
                 "removed from the group."
@@ -190,7 +190,7 @@ class ThreePhaseTransaction:
         try:
             loop.post(
                 partial(
-                    sites.begin,
+                    commits.begin,
                     self.id,
                     work,
                     _VOTING_FRACTION * (deadline - loop.clock()),
@@ -203,10 +203,10 @@ class ThreePhaseTransaction:
             for branch in self._branches:
                 branch.participant.tpc_prepare()
         except BaseException:
-            loop.post(partial(sites.vote, self.id, (), "its coordinator voted no"))
+            loop.post(partial(commits.vote, self.id, (), "its coordinator voted no"))
             raise
         self._state = YES
-        loop.post(partial(sites.vote, self.id, tuple(branch.key for branch in self._branches)))
+        loop.post(partial(commits.vote, self.id, tuple(branch.key for branch in self._branches)))
         if decision.wait(deadline - loop.clock()) and decision.answer[0] in (COMMIT, ABORT):
             self._state = decision.answer[0]
             return str(decision.answer[1])
@@ -234,4 +234,4 @@ class ThreePhaseTransaction:
     def _finish(self, branch: Branch) -> None:
         (branch.participant.tpc_commit if self._state == COMMIT else branch.participant.tpc_rollback)()
         if (paxos := self._registers.paxos) is not None:
-            self._loop.post(partial(paxos.sites.finished, self.id, (branch.key,)))
+            self._loop.post(partial(paxos.commits.finished, self.id, (branch.key,)))

@@ -52,22 +52,22 @@ def is_retryable(error: Exception) -> bool:
 def status_at(loop: Loop, id: str) -> TransactionStatus:
     """Return this member's view of a three-phase commit. Thread-safe."""
     paxos = member_of(loop).registers.paxos
-    record = paxos.sites.records.get(id) if paxos is not None else None
-    phase = paxos.sites.outcome(id) if paxos is not None else None
+    record = paxos.commits.records.get(id) if paxos is not None else None
+    phase = paxos.commits.outcome(id) if paxos is not None else None
     state = phase.decode() if phase is not None and phase in (COMMIT, ABORT) else UNDECIDED if phase else FORGOTTEN
     if paxos is None or record is None:
         return TransactionStatus(id, state)
-    owner, age = paxos.post.names.get(record.participants[0], ""), loop.clock() - record.since
+    owner, age = paxos.context.names.get(record.participants[0], ""), loop.clock() - record.since
     return TransactionStatus(id, BLOCKED if record.blocked else state, owner, age, pending=record.pending)
 
 
 def unfinished_at(loop: Loop) -> list[TransactionStatus]:
     paxos = member_of(loop).registers.paxos
-    return [status_at(loop, record.id) for record in (paxos.sites.unfinished() if paxos is not None else ())]
+    return [status_at(loop, record.id) for record in (paxos.commits.unfinished() if paxos is not None else ())]
 
 
 class ThreePhaseParticipant:
-    """Implements `coord.paxos.sites.Resources`. Its threads start with the first three-phase commit."""
+    """Implements `coord.paxos.commit_protocol.Resources`. Its threads start with the first three-phase commit."""
 
     def __init__(self, loop: Loop, resources: Mapping[tuple[str, Mode], Resource]) -> None:
         self._loop, self._resources, self._registers = loop, resources, member_of(loop).registers
@@ -87,7 +87,7 @@ class ThreePhaseParticipant:
 
         def vote(branches: tuple[str, ...], refusal: str) -> None:
             self._workers[worker] -= 1
-            self._registers.start().sites.vote(id, branches, refusal)
+            self._registers.start().commits.vote(id, branches, refusal)
 
         worker.run(lambda: self._loop.post(partial(vote, *self._work(id, work))))
 
@@ -102,7 +102,7 @@ class ThreePhaseParticipant:
 
     def _finished(self, decided: dict[str, bool], branches: tuple[str, ...]) -> None:
         for id in decided:
-            self._registers.start().sites.finished(id, branches)
+            self._registers.start().commits.finished(id, branches)
         self._finishing = False
         self._finish_next()
 
@@ -182,5 +182,5 @@ class ThreePhaseParticipant:
         """Return whether a branch is so old that this member may have forgotten its outcome. This uses the same clock
         margin as `Outcomes.covers`. A branch of unknown age is presumed to be recent."""
         paxos = self._registers.paxos
-        horizon = max(self._started, paxos.sites.horizon) if paxos is not None else self._started
+        horizon = max(self._started, paxos.commits.horizon) if paxos is not None else self._started
         return age is not None and 2 * age >= self._loop.clock() - horizon

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections import deque
 
 from coord.machine import replies
-from coord.member.clients.side_calls import SideCall
+from coord.member.clients.inline_calls import PendingInlineCall
 from coord.security.permissions import Permissions
 from coord.system.processes import ProcessIdentity
 from coord.wire.client_messages import Attach
 from coord.wire.frame import Identity
 
 
-class Client:
+class AttachedClient:
     """The state of one client connection.
 
     Invariant: `in_flight` lists the client's entries that were added to the outbox since its last restart and have not
@@ -22,28 +22,28 @@ class Client:
     __slots__ = (
         "attach",
         "bytes",
-        "heard_at",
+        "last_contact",
         "in_flight",
         "incarnation",
         "key",
         "name",
-        "news",
+        "lock_update_index",
         "outcomes",
         "pinged_revision",
         "process",
         "queries",
-        "rights",
+        "permissions",
         "route",
         "seen_open",
         "session",
-        "side",
-        "subscriptions",
+        "inline_call",
+        "accepted_by_stream",
         "taken_at",
-        "told_bytes",
+        "unacked_bytes",
         "version",
-        "wants_room",
+        "awaits_window",
         "watches",
-        "welcomed_as",
+        "welcome_fingerprint",
     )
 
     def __init__(self, route: bytes, sender: Identity, now: float) -> None:
@@ -56,12 +56,12 @@ class Client:
         #: Its connection's public key, or b"". Kept here because the transport's cache of keys is bounded.
         self.key = b""
         #: The client's permissions, or None if it is unrestricted.
-        self.rights: Permissions | None = None
+        self.permissions: Permissions | None = None
         #: The client's process, if it runs on this member's machine.
         self.process: ProcessIdentity | None = None
-        self.heard_at = now
+        self.last_contact = now
         #: The group fingerprint in the last `Welcome` sent to the client.
-        self.welcomed_as = 0
+        self.welcome_fingerprint = 0
         #: The ID of the attached session, or 0 if there is none.
         self.session = 0
         #: Whether the session was open at the last check.
@@ -69,9 +69,9 @@ class Client:
         #: An `Attach` that is still pending, because this member's state is behind what the client has seen.
         self.attach: Attach | None = None
         #: The log index of the last lock update sent to the client.
-        self.news = 0
+        self.lock_update_index = 0
         #: The number of entries accepted from each of the client's command streams, by stream ID.
-        self.subscriptions: dict[int, int] = {}
+        self.accepted_by_stream: dict[int, int] = {}
         #: When the client's acknowledgement in `SessionReports.taken` was deferred.
         self.taken_at = now
         #: (sequence, size)
@@ -80,7 +80,7 @@ class Client:
         #: (sequence, reply) pairs to send once the current entries have been applied.
         self.outcomes: list[tuple[int, replies.Reply]] = []
         #: The client's pending inline call.
-        self.side: SideCall | None = None
+        self.inline_call: PendingInlineCall | None = None
         #: The latest config map revision that the client has echoed in a ping.
         self.pinged_revision = 0
         #: The number of the client's pending queries.
@@ -88,5 +88,5 @@ class Client:
         #: Numbers of its watches and observations.
         self.watches: set[int] = set()
         #: Unacknowledged bytes sent for these watches, and whether more data is waiting for the window to open.
-        self.told_bytes = 0
-        self.wants_room = False
+        self.unacked_bytes = 0
+        self.awaits_window = False

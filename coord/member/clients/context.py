@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
-from coord.member.clients.connections import Client
+from coord.member.clients.connections import AttachedClient
 from coord.wire.client_messages import ClientMessage
 
 
 class ClientService(Protocol):
     @property
-    def clients(self) -> Mapping[bytes, Client]:
+    def clients(self) -> Mapping[bytes, AttachedClient]:
         """The clients, keyed by connection."""
         ...
 
     @property
-    def sessions(self) -> Mapping[int, Client]:
+    def sessions(self) -> Mapping[int, AttachedClient]:
         """The clients, keyed by attached session."""
         ...
 
@@ -24,12 +24,12 @@ class ClientService(Protocol):
         """Return the reason why the member is not ready, or "" if it is ready."""
         ...
 
-    def send(self, client: Client, message: ClientMessage) -> bool: ...
+    def send(self, client: AttachedClient, message: ClientMessage) -> bool: ...
 
-    def refuse(self, client: Client, what: str, number: int, reason: str) -> None:
+    def refuse(self, client: AttachedClient, what: str, number: int, reason: str) -> None:
         """Notify the client that its request `number` was rejected because of a limit or a missing permission."""
         ...
 
-    def forget(self, client: Client) -> None:
+    def forget(self, client: AttachedClient) -> None:
         """Remove a disconnected client and all its pending requests."""
         ...

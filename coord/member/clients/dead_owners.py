@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from coord.machine import commands
-from coord.member import promised_leases
+from coord.member import lease_file
 from coord.member.clients.context import ClientService
 from coord.member.context import MemberContext
 from coord.member.snapshots import Background
@@ -31,18 +31,18 @@ from coord.wire.peer_messages import MemberAlive
 from coord.wire.version import active
 
 if TYPE_CHECKING:
-    from coord.member.clients.connections import Client
+    from coord.member.clients.connections import AttachedClient
 
 _log = Log("coord.session")
 
 #: The file in a data directory that lists the processes attached to the member.
 CLIENTS = "clients"
 #: Seconds for which ending a dead owner's session is retried. This is the maximum session TTL.
-_PATIENCE = 300.0
+_RETRY_SECONDS = 300.0
 #: Heartbeats until the close is proposed again, because a failing leader may lose a proposal.
-_AGAIN = 4
+_RETRY_HEARTBEATS = 4
 #: Seconds between announcements of this member's process to the others, some of which may have restarted since.
-_TELL_AGAIN = 5.0
+_ANNOUNCE_SECONDS = 5.0
 
 
 class _Neighbour(NamedTuple):
@@ -56,36 +56,36 @@ class _Neighbour(NamedTuple):
     directory: str
 
 
-class _Remains(NamedTuple):
+class _DeadMemberState(NamedTuple):
     """The state that a dead member left in its data directory."""
 
     #: Programs may rely on its locks until this time on `coord.system.clock`.
-    promised: float
+    leases_until: float
     #: The processes that were attached to it, by owner.
     attached: Mapping[str, ProcessIdentity]
 
 
 class DeadOwners:
-    """Ends the sessions of owners whose processes have died. This member's state may lag, so for `_PATIENCE` seconds
-    after a death, the close command is retried whenever the state contains a session of that owner."""
+    """Ends the sessions of owners whose processes have died. This member's state may lag, so for `_RETRY_SECONDS` after
+    a death, the close command is retried whenever the state contains a session of that owner."""
 
-    def __init__(self, replica: MemberContext, serving: ClientService) -> None:
-        self._replica, self._serving = replica, serving
+    def __init__(self, replica: MemberContext, service: ClientService) -> None:
+        self._replica, self._service = replica, service
         #: None until `watch` is called. No death is detected before that.
         self._deaths: ExitWatcher | None = None
         self._background: Background | None = None
-        self._book = ProcessRegistry(None)
+        self._attached = ProcessRegistry(None)
         #: The member's data directory, and the system's boot ID.
         self._directory: str | None = None
         self._boot = ""
         #: The processes of clients that disconnected while their session was open, by owner.
-        self._left: dict[str, ProcessIdentity] = {}
+        self._disconnected: dict[str, ProcessIdentity] = {}
         #: By name.
         self._neighbours: dict[str, _Neighbour] = {}
         #: The process details that this member announces to the others, or None if it announces nothing.
-        self._place: tuple[int, int, str] | None = None
+        self._announcement: tuple[int, int, str] | None = None
         self._own_session: Callable[[], int] = int
-        self._told, self._tell_at = 0, 0.0
+        self._announced_session, self._announce_at = 0, 0.0
         #: The time to give up and the time of the next attempt, by (owner, session). Session 0 matches any session.
         self._owners: dict[tuple[str, int], list[float]] = {}
 
@@ -101,74 +101,79 @@ class DeadOwners:
         `directory` is the absolute path of the member's data directory. If it is None, nothing is announced to other
         members. `own_session` returns the member's open session, or 0 if there is none."""
         self._deaths, self._background, self._own_session = deaths, background, own_session
-        self._book = ProcessRegistry(os.path.join(directory, CLIENTS) if directory is not None else None)
+        self._attached = ProcessRegistry(os.path.join(directory, CLIENTS) if directory is not None else None)
         process = this_process()
         self._directory, self._boot = directory, _boot_of(process)
         if directory is not None and process is not None:
-            self._place = process.pid, process.started, f"{process.host} {directory}"
-        for process in self._book.begin():
-            self._end_former_lives(process)
+            self._announcement = process.pid, process.started, f"{process.host} {directory}"
+        for process in self._attached.begin():
+            self._end_earlier_sessions(process)
             deaths.watch(process)
         if directory is not None:
             sweep(directory)
 
     # -- clients
 
-    def alive(self, client: Client, message: Alive) -> None:
+    def alive(self, client: AttachedClient, message: Alive) -> None:
         """Start monitoring the process that the client reports, if it runs on this machine. Runs once per
         connection."""
         process = ProcessIdentity(message.host, message.pid, message.started)
         if self._deaths is not None and client.process is None and self._deaths.is_running(process):
             client.process = process
-            self._end_former_lives(process)
-            self._left.pop(client.name, None)
-            self._book.add(client.name, process)
+            self._end_earlier_sessions(process)
+            self._disconnected.pop(client.name, None)
+            self._attached.add(client.name, process)
             self._deaths.watch(process)
 
-    def _end_former_lives(self, process: ProcessIdentity) -> None:
+    def _end_earlier_sessions(self, process: ProcessIdentity) -> None:
         """End the sessions that the process had before it called exec, or before its container was restarted."""
         if self._directory is None or _boot_of(process) != self._boot:
             return
-        for owner in self._book.of(process):
+        for owner in self._attached.of(process):
             if is_dead(self._directory, owner.rpartition("~")[2]):
-                self._book.remove(owner)
-                self._left.pop(owner, None)
+                self._attached.remove(owner)
+                self._disconnected.pop(owner, None)
                 self.add(owner)
 
-    def forget(self, client: Client) -> None:
+    def forget(self, client: AttachedClient) -> None:
         """Record that the client has disconnected. The client's process is monitored until the session ends, because an
         exiting process may disconnect before releasing its locks."""
         if client.process is not None:
-            self._left[client.name] = client.process
-            self._let_go()
+            self._disconnected[client.name] = client.process
+            self._release_disconnected()
 
-    def _let_go(self) -> None:
+    def _release_disconnected(self) -> None:
         """Stop monitoring the processes whose clients have disconnected and no longer have a session."""
-        for owner, process in list(self._left.items()):
+        for owner, process in list(self._disconnected.items()):
             if not self._replica.machine.session_of(owner):
-                del self._left[owner]
-                self._book.remove(owner)
-                self._let_go_of(process)
+                del self._disconnected[owner]
+                self._attached.remove(owner)
+                self._release_process(process)
 
-    def _let_go_of(self, process: ProcessIdentity) -> None:
+    def _release_process(self, process: ProcessIdentity) -> None:
         """Stop monitoring the process unless a session owner or another member still runs in it."""
         assert self._deaths is not None, "watch() has not been called"
-        if not self._book.of(process) and all(process != other.process for other in self._neighbours.values()):
+        if not self._attached.of(process) and all(process != other.process for other in self._neighbours.values()):
             self._deaths.unwatch(process)
 
     # -- members
 
-    def _tell(self) -> None:
+    def _announce(self) -> None:
         """Announce this member's process to the other members."""
         replica, session = self._replica, self._own_session()
-        due = replica.now >= self._tell_at or session != self._told
-        if self._place is None or not session or not due or not active("member processes", replica.machine.protocol):
+        due = replica.now >= self._announce_at or session != self._announced_session
+        if (
+            self._announcement is None
+            or not session
+            or not due
+            or not active("member processes", replica.machine.protocol)
+        ):
             return
-        self._told, self._tell_at = session, replica.now + _TELL_AGAIN
+        self._announced_session, self._announce_at = session, replica.now + _ANNOUNCE_SECONDS
         for name, record in replica.core.membership.members.items():
             # A member that has never connected does not know yet which group it belongs to.
             if record.incarnation and name != replica.identity.name:
-                replica.send(name, MemberAlive(0, session, *self._place))
+                replica.send(name, MemberAlive(0, session, *self._announcement))
 
     def member_alive(self, sender: Identity, message: MemberAlive) -> None:
         """Handle another member's process announcement, and monitor that process if it runs on this machine."""
@@ -181,19 +186,19 @@ class DeadOwners:
             return
         self._neighbours[sender.name] = _Neighbour(sender.incarnation, process, message.session, directory)
         if before is not None and before.process != process:
-            self._let_go_of(before.process)
+            self._release_process(before.process)
         self._deaths.watch(process)
 
-    def _succeed(self, name: str, member: _Neighbour) -> None:
+    def _on_member_death(self, name: str, member: _Neighbour) -> None:
         """Read a dead member's data directory, then do the cleanup that the member would do if it restarted."""
         assert self._background is not None, "watch() has not been called"
         # Read on a background thread, because a disk problem may be what killed the other member.
-        self._background(lambda: partial(self._take_over, name, member, _remains_of(member)))
+        self._background(lambda: partial(self._take_over, name, member, _read_dead_member(member)))
 
-    def _take_over(self, name: str, member: _Neighbour, remains: _Remains | None) -> None:
-        """Clean up after a dead member. `remains` is None if its data directory is unreadable by this process."""
+    def _take_over(self, name: str, member: _Neighbour, state: _DeadMemberState | None) -> None:
+        """Clean up after a dead member. `state` is None if its data directory is unreadable by this process."""
         assert self._deaths is not None, "watch() has not been called"
-        if remains is None:
+        if state is None:
             own = self._replica.identity.name
             _log.info(
                 "%s: member %s appears dead, but its data directory is unreadable. Its session will expire normally.",
@@ -201,51 +206,51 @@ class DeadOwners:
                 name,
             )
             return
-        self.add(name, member.session, remains.promised)
-        for owner, process in remains.attached.items():
+        self.add(name, member.session, state.leases_until)
+        for owner, process in state.attached.items():
             # A client's owner name is unique to one process, but a member's is not.
             if "~" in owner and process.host == member.process.host:
-                self._left[owner] = process
-                self._book.add(owner, process)
+                self._disconnected[owner] = process
+                self._attached.add(owner, process)
                 self._deaths.watch(process)
 
     # -- dead processes
 
-    def bury(self, process: ProcessIdentity) -> None:
+    def on_process_death(self, process: ProcessIdentity) -> None:
         """End the sessions of a process that is known to be dead, and remove its clients."""
-        for owner in self._book.of(process):
-            self._book.remove(owner)
-            self._left.pop(owner, None)
+        for owner in self._attached.of(process):
+            self._attached.remove(owner)
+            self._disconnected.pop(owner, None)
             self.add(owner)
             if self._directory is not None:
                 is_dead(self._directory, owner.rpartition("~")[2])  # also removes the liveness lock file
-        for client in [client for client in self._serving.clients.values() if client.process == process]:
-            self._serving.forget(client)
+        for client in [client for client in self._service.clients.values() if client.process == process]:
+            self._service.forget(client)
         for name, member in list(self._neighbours.items()):
             if member.process == process:
                 del self._neighbours[name]
-                self._succeed(name, member)
+                self._on_member_death(name, member)
 
     def add(self, owner: str, session: int = 0, not_before: float = 0.0) -> None:
         """End the session of the dead `owner`. Pass `session` if other processes may use the same owner name."""
         now = self._replica.now
-        self._owners.setdefault((owner, session), [now + _PATIENCE, max(now, not_before)])
-        self.look()
+        self._owners.setdefault((owner, session), [now + _RETRY_SECONDS, max(now, not_before)])
+        self.housekeep()
 
-    def look(self) -> None:
+    def housekeep(self) -> None:
         """Propose closing the sessions of dead owners, and announce this member's process to the other members. Called
         once per heartbeat, and whenever a monitored process dies."""
         replica = self._replica
         now = replica.now
-        if self._left:
-            self._let_go()
+        if self._disconnected:
+            self._release_disconnected()
         if replica.core.leader is None:
             return
-        self._tell()
+        self._announce()
         for (owner, only), times in list(self._owners.items()):
             session = replica.machine.session_of(owner)
             if session and only in (0, session) and now >= times[1]:
-                times[1] = now + _AGAIN * replica.options.heartbeat
+                times[1] = now + _RETRY_HEARTBEATS * replica.options.heartbeat
                 _log.info("%s: ending the session of %s because its process has died", replica.identity.name, owner)
                 # Use a sequence number higher than any that the owner can have used.
                 most = commands.SIGNED_MAX
@@ -258,9 +263,9 @@ def _boot_of(process: ProcessIdentity | None) -> str:
     return process.host.partition("/")[0] if process is not None else ""
 
 
-def _remains_of(member: _Neighbour) -> _Remains | None:
+def _read_dead_member(member: _Neighbour) -> _DeadMemberState | None:
     """Return the state that a dead member left on disk, or None if it is unreadable. Blocks on disk I/O."""
     directory = member.directory
-    if not belongs_to(directory, member.incarnation) or not promised_leases.can_tell(directory):
+    if not belongs_to(directory, member.incarnation) or not lease_file.is_readable(directory):
         return None
-    return _Remains(promised_leases.promised(directory).until, attached(os.path.join(directory, CLIENTS)))
+    return _DeadMemberState(lease_file.read_leases(directory).until, attached(os.path.join(directory, CLIENTS)))

@@ -24,10 +24,10 @@ from coord.member.clients.context import ClientService
 from coord.member.clients.register_calls import RegisterCalls, is_allowed, readable_by
 from coord.member.context import MemberContext
 from coord.member.leader_tasks import LeaderTasks
-from coord.member.membership_requests import FORCE, LEARNER, MembershipRequests, Wish
-from coord.member.report import Reported, report_of
+from coord.member.membership_requests import FORCE, LEARNER, MembershipRequest, MembershipRequests
+from coord.member.report import ReportContext, report_of
 from coord.member.snapshots import Snapshots
-from coord.paxos.operations import Call
+from coord.paxos.operations import RegisterCall
 from coord.raft.membership import CHANGES
 from coord.raft.roles import LEADER
 from coord.wire.client_messages import (
@@ -49,13 +49,13 @@ from coord.wire.client_messages import (
 )
 
 if TYPE_CHECKING:
-    from coord.member.clients.connections import Client
+    from coord.member.clients.connections import AttachedClient
 
 #: A generous estimate of a row's size in a message, excluding its key and value.
 ROW_BYTES = 64
 #: A register call is abandoned after this fraction of its timeout, so that its client still learns that it had no
 #: effect.
-_IN_TIME = 0.8
+_CALL_TIMEOUT_FRACTION = 0.8
 #: Queries that read the copy, and wait while the member is loading its first data.
 _READS = frozenset(("revision", "get", "count", "range", "lock", "locks", "leader", "hold", "pins"))
 
@@ -70,20 +70,20 @@ class _Malformed(Exception):
 class _Pending:
     """A query that has not been answered yet."""
 
-    __slots__ = ("ask", "client", "deadline", "over", "read", "waits")
+    __slots__ = ("query", "client", "deadline", "finished", "read", "poll")
 
-    def __init__(self, client: Client, ask: QueryRequest, deadline: float) -> None:
+    def __init__(self, client: AttachedClient, query: QueryRequest, deadline: float) -> None:
         self.client = client
-        self.ask = ask
+        self.query = query
         self.deadline = deadline
-        self.over = False
+        self.finished = False
         #: The linearizable read that it waits for, if any.
         self.read: Read | None = None
         #: Polls the transfer or membership change that the query started. Returns the reply, or None while in progress.
-        self.waits: Callable[[], Reply | None] | None = None
+        self.poll: Callable[[], Reply | None] | None = None
 
 
-class Asked(Reported, Protocol):
+class ServiceContext(ReportContext, Protocol):
     """The `Replica` interface that is needed to answer queries and to change the membership."""
 
     @property
@@ -116,9 +116,9 @@ class QueryService:
     client.
     """
 
-    def __init__(self, replica: Asked, serving: ClientService) -> None:
+    def __init__(self, replica: ServiceContext, service: ClientService) -> None:
         self._replica = replica
-        self._serving = serving
+        self._service = service
         self._pending: dict[tuple[bytes, int], _Pending] = {}
         #: A heap of (log index that must be applied, tie-breaker, query).
         self._waiting: list[tuple[int, int, _Pending]] = []
@@ -130,7 +130,7 @@ class QueryService:
     def __len__(self) -> int:
         return len(self._pending)
 
-    def ask(self, client: Client, message: QueryRequest) -> None:
+    def handle(self, client: AttachedClient, message: QueryRequest) -> None:
         """Answer the query now, or as soon as possible."""
         place = (client.route, message.number)
         if place in self._pending:
@@ -139,40 +139,40 @@ class QueryService:
         if message.number > PINGS:
             client.pinged_revision = max(client.pinged_revision, message.min_index)
         if client.queries >= replica.options.max_client_questions:
-            self._serving.refuse(client, QUERY, message.number, QUERIES)
+            self._service.refuse(client, QUERY, message.number, QUERIES)
             return
         pending = _Pending(client, message, replica.now + message.patience / 1000)
         if not message.linearizable and message.min_index <= replica.machine.applied_index:
             self._try(pending)
-            if pending.over:
+            if pending.finished:
                 return
         self._pending[place] = pending
         client.queries += 1
         if message.linearizable:
             pending.read = Read(partial(self._confirmed, pending))
             replica.reads.add([pending.read])
-        elif pending.waits is None:
+        elif pending.poll is None:
             self._wait(pending)
 
     def _confirmed(self, pending: _Pending, error: CoordError | None) -> None:
         """Continue a linearizable query once the local state is confirmed to be up to date. `error` is set if this
         member has stopped."""
         pending.read = None
-        if error is None and not pending.over:
+        if error is None and not pending.finished:
             self._wait(pending)
 
     def _wait(self, pending: _Pending) -> None:
-        if pending.ask.min_index <= self._replica.machine.applied_index:
+        if pending.query.min_index <= self._replica.machine.applied_index:
             self._try(pending)
         else:
-            heapq.heappush(self._waiting, (pending.ask.min_index, next(self._tickets), pending))
+            heapq.heappush(self._waiting, (pending.query.min_index, next(self._tickets), pending))
 
     def applied(self) -> None:
         """Answer the queries that were waiting for the newly applied log index."""
         index = self._replica.machine.applied_index
         while self._waiting and self._waiting[0][0] <= index:
             pending = heapq.heappop(self._waiting)[2]
-            if not pending.over:
+            if not pending.finished:
                 self._try(pending)
         if self._held:
             self._release()
@@ -190,54 +190,54 @@ class QueryService:
         now = self._replica.now
         self._release()
         for pending in list(self._pending.values()):
-            found = pending.waits() if pending.waits is not None else None
+            found = pending.poll() if pending.poll is not None else None
             if found is not None:
                 self._answer(pending, *found)
             elif now >= pending.deadline:
                 self._answer(pending, LATE, None)
         if len(self._waiting) > 2 * len(self._pending) + 64:
-            self._waiting = [entry for entry in self._waiting if not entry[2].over]
+            self._waiting = [entry for entry in self._waiting if not entry[2].finished]
             heapq.heapify(self._waiting)
 
-    def forget(self, client: Client) -> None:
+    def forget(self, client: AttachedClient) -> None:
         """Drop the queries of a disconnected client."""
         for place, pending in list(self._pending.items()):
             if pending.client is client:
                 self._end(place, pending)
 
     def _try(self, pending: _Pending) -> None:
-        ask, rights = pending.ask, pending.client.rights
-        denied = rights.denies_query(ask.question, ask.arguments) if rights is not None else ""
+        query, permissions = pending.query, pending.client.permissions
+        denied = permissions.denies_query(query.question, query.arguments) if permissions is not None else ""
         if denied:
             self._answer(pending, DENIED, denied)
             return
-        is_plain_read = ask.question in _READS and ask.number <= PINGS and not ask.linearizable
+        is_plain_read = query.question in _READS and query.number <= PINGS and not query.linearizable
         if is_plain_read and self._replica.status.is_loading(self._replica.now):
             self._held[pending] = None
             return
-        answer = _ANSWERS.get(ask.question)
+        answer = _ANSWERS.get(query.question)
         if answer is None:
             self._answer(pending, UNSUPPORTED, None)
             return
         try:
-            if len(ask.arguments) != _ARGUMENTS[ask.question]:
+            if len(query.arguments) != _ARGUMENTS[query.question]:
                 raise _Malformed
-            found = answer(self, pending, *ask.arguments)
+            found = answer(self, pending, *query.arguments)
         except _Malformed:
-            self._answer(pending, REFUSED, f"invalid arguments for the query {ask.question!r}")
+            self._answer(pending, REFUSED, f"invalid arguments for the query {query.question!r}")
             return
         if found is not None:
             self._answer(pending, *found)
 
     def _answer(self, pending: _Pending, status: str, value: Any) -> None:
-        if pending.over:
+        if pending.finished:
             return
-        self._end((pending.client.route, pending.ask.number), pending)
+        self._end((pending.client.route, pending.query.number), pending)
         index = self._replica.machine.applied_index
-        self._serving.send(pending.client, QueryResponse(pending.ask.number, index, status, value))
+        self._service.send(pending.client, QueryResponse(pending.query.number, index, status, value))
 
     def _end(self, place: tuple[bytes, int], pending: _Pending) -> None:
-        pending.over = True
+        pending.finished = True
         self._held.pop(pending, None)
         if pending.read is not None:
             pending.read.abandoned = True
@@ -319,7 +319,7 @@ class QueryService:
         """Answer the query once the transaction `id` has been decided."""
         if queries.is_decided(self._replica, _id(id)):
             return OK, None
-        pending.waits = lambda: None
+        pending.poll = lambda: None
         heapq.heappush(self._waiting, (self._replica.machine.applied_index + 1, next(self._tickets), pending))
         return None
 
@@ -331,16 +331,16 @@ class QueryService:
     ) -> None:
         if type(value) is not bytes or type(number) is not int:
             raise _Malformed
-        expires_at = self._replica.now + _IN_TIME * (pending.deadline - self._replica.now)
+        expires_at = self._replica.now + _CALL_TIMEOUT_FRACTION * (pending.deadline - self._replica.now)
         done = readable_by(pending.client.version, partial(self._answer, pending, OK))
-        call = Call(_number(kind), _text(key), done, value, number, expires_at)
+        call = RegisterCall(_number(kind), _text(key), done, value, number, expires_at)
         if not is_allowed(call):
             raise _Malformed
-        pending.waits = lambda: None
+        pending.poll = lambda: None
         self._calls.add(self._replica.registers, (pending.client.name, _number(ticket)), call)
 
     def _outcome(self, pending: _Pending, ticket: object) -> None:
-        pending.waits = lambda: None
+        pending.poll = lambda: None
         self._calls.outcome((pending.client.name, _number(ticket)), partial(self._answer, pending, OK))
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -352,7 +352,7 @@ class QueryService:
         return OK, (
             *(core.name, core.role, core.term, core.leader or "", core.commit, machine.applied_index),
             *(core.log.last_index, core.log.first_index, machine.state_hash, replica.status.quorum_ok(), self.age()),
-            len(self._serving.clients),
+            len(self._service.clients),
         )
 
     def _members(self, pending: _Pending) -> Reply:
@@ -362,7 +362,7 @@ class QueryService:
         return OK, json.dumps(report_of(self._replica))
 
     def _readiness(self, pending: _Pending) -> Reply:
-        return OK, self._serving.readiness()
+        return OK, self._service.readiness()
 
     def _history(self, pending: _Pending) -> Reply:
         return OK, tuple(
@@ -380,13 +380,13 @@ class QueryService:
         if problem:
             return REFUSED, problem
 
-        def look() -> Reply | None:
+        def poll_transfer() -> Reply | None:
             outcome = replica.handed_over()
             if outcome is None:
                 return None
             return (REFUSED, outcome) if outcome else (OK, None)
 
-        pending.waits = look
+        pending.poll = poll_transfer
         return None
 
     def _change(self, pending: _Pending, kind: object, name: object, address: object, flags: object) -> Reply | None:
@@ -400,9 +400,11 @@ class QueryService:
             outcome.append((OK, None) if error is None else (REFUSED, str(error)))
             self._answer(pending, *outcome[0])
 
-        wish = Wish(_text(kind), _text(name), _text(address), bool(given & LEARNER), bool(given & FORCE), done)
-        pending.waits = lambda: outcome[0] if outcome else None
-        self._replica.membership_requests.begin(wish)
+        request = MembershipRequest(
+            _text(kind), _text(name), _text(address), bool(given & LEARNER), bool(given & FORCE), done
+        )
+        pending.poll = lambda: outcome[0] if outcome else None
+        self._replica.membership_requests.begin(request)
         return None
 
 

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterator
 
 #: Sustained frames per second for one connection (more than a busy process sends), and the burst size.
-FRAMES_PER_SECOND, FRAMES_AT_ONCE = 8000, 500
+FRAMES_PER_SECOND, BURST_FRAMES = 8000, 500
 #: A frame costs one token, and one more for each FRAME_BYTES; a damaged or forged one costs BAD_FRAME more.
 FRAME_BYTES, BAD_FRAME = 4096, 64
 #: Maximum queued frames per connection (more than a client may have in flight), and queued bytes over all connections.
@@ -20,21 +20,21 @@ WAITING_MAX, WAITING_BYTES_MAX = 4096, 16 << 20
 PAUSE = 0.002
 
 
-class Allowance:
+class TokenBucket:
     """The token bucket of one connection, and the frames that are queued until it refills."""
 
     __slots__ = ("_at", "_left", "waiting")
 
     def __init__(self, now: float) -> None:
         self._at = now
-        self._left: float = FRAMES_AT_ONCE
+        self._left: float = BURST_FRAMES
         #: Oldest first.
         self.waiting: deque[bytes] = deque()
 
     def take(self, now: float, tokens: int) -> bool:
         """Take `tokens` from the bucket, or return False if the bucket is empty. A frame is admitted whenever the
         balance is positive, so the balance can become negative."""
-        self._left = min(FRAMES_AT_ONCE, self._left + (now - self._at) * FRAMES_PER_SECOND)
+        self._left = min(BURST_FRAMES, self._left + (now - self._at) * FRAMES_PER_SECOND)
         self._at = now
         if self._left <= 0.0:
             return False
@@ -43,38 +43,38 @@ class Allowance:
 
     def is_new(self, now: float) -> bool:
         """Return whether the bucket is full and no frame is queued, which makes it equivalent to a new bucket."""
-        return not self.waiting and self._left + (now - self._at) * FRAMES_PER_SECOND >= FRAMES_AT_ONCE
+        return not self.waiting and self._left + (now - self._at) * FRAMES_PER_SECOND >= BURST_FRAMES
 
 
-class Admission:
+class RateLimiter:
     """The rate limits of all connections to one member, including those of unknown clients."""
 
     def __init__(self) -> None:
-        self._allowances: dict[bytes, Allowance] = {}
+        self._buckets: dict[bytes, TokenBucket] = {}
         #: By connection, the allowances with waiting frames.
-        self._waiting: dict[bytes, Allowance] = {}
+        self._waiting: dict[bytes, TokenBucket] = {}
         self._bytes = 0
         self._due = float("inf")
 
     def admit(self, now: float, route: bytes, frame: bytes) -> bool | None:
         """Return True if the frame may be processed now, False if it was queued, or None if it was dropped."""
-        allowance = self._allowances.get(route)
-        if allowance is None:
-            allowance = self._allowances[route] = Allowance(now)
-        if not allowance.waiting and allowance.take(now, 1 + len(frame) // FRAME_BYTES):
+        bucket = self._buckets.get(route)
+        if bucket is None:
+            bucket = self._buckets[route] = TokenBucket(now)
+        if not bucket.waiting and bucket.take(now, 1 + len(frame) // FRAME_BYTES):
             return True
-        if len(allowance.waiting) >= WAITING_MAX or self._bytes + len(frame) > WAITING_BYTES_MAX:
+        if len(bucket.waiting) >= WAITING_MAX or self._bytes + len(frame) > WAITING_BYTES_MAX:
             return None
         if not self._waiting:
             self._due = now + PAUSE
-        allowance.waiting.append(frame)
-        self._waiting[route] = allowance
+        bucket.waiting.append(frame)
+        self._waiting[route] = bucket
         self._bytes += len(frame)
         return False
 
-    def was_bad(self, now: float, route: bytes) -> None:
+    def penalize(self, now: float, route: bytes) -> None:
         """Charge a connection for an admitted frame that turned out to be corrupt or forged."""
-        self._allowances.setdefault(route, Allowance(now)).take(now, BAD_FRAME)
+        self._buckets.setdefault(route, TokenBucket(now)).take(now, BAD_FRAME)
 
     def due(self) -> float:
         """Return the time at which `ready` should next be called."""
@@ -84,9 +84,9 @@ class Admission:
         """Yield the queued frames that may be read now, as (connection, frame)."""
         if now < self._due:
             return
-        for route, allowance in list(self._waiting.items()):
-            waiting = allowance.waiting
-            while waiting and allowance.take(now, 1 + len(waiting[0]) // FRAME_BYTES):
+        for route, bucket in list(self._waiting.items()):
+            waiting = bucket.waiting
+            while waiting and bucket.take(now, 1 + len(waiting[0]) // FRAME_BYTES):
                 frame = waiting.popleft()
                 self._bytes -= len(frame)
                 yield route, frame
@@ -96,4 +96,4 @@ class Admission:
 
     def housekeep(self, now: float) -> None:
         """Discard the buckets that are full and have no queued frames."""
-        self._allowances = {route: one for route, one in self._allowances.items() if not one.is_new(now)}
+        self._buckets = {route: one for route, one in self._buckets.items() if not one.is_new(now)}

@@ -9,17 +9,27 @@ from coord.engine.view import Answered
 from coord.machine.commands import KEY_BYTES_MAX, SIGNED_MAX, is_text
 from coord.member.registers import Registers
 from coord.paxos import expiring
-from coord.paxos.operations import DECISION, GET, LIST, LOST, SET_EXPIRING, SETTLE, VALUE_BYTES_MAX, WRITES, Call
+from coord.paxos.operations import (
+    DECISION,
+    GET,
+    LIST,
+    LOST,
+    SET_EXPIRING,
+    SETTLE,
+    VALUE_BYTES_MAX,
+    WRITES,
+    RegisterCall,
+)
 from coord.wire.version import active
 
 _REMEMBERED_MAX = 10_000
 
 #: (client, its number for the write)
 Ticket = tuple[str, int]
-Tell = Callable[[Answered], None]
+AnswerCallback = Callable[[Answered], None]
 
 
-def is_allowed(call: Call) -> bool:
+def is_allowed(call: RegisterCall) -> bool:
     if call.kind == LIST:  # a nonzero number would raise the floor
         fits = call.number == 0 and len(call.value) <= KEY_BYTES_MAX
     else:
@@ -28,14 +38,14 @@ def is_allowed(call: Call) -> bool:
     return fits and is_text(call.key, KEY_BYTES_MAX) and abs(call.number) <= SIGNED_MAX
 
 
-def readable_by(version: int, tell: Tell) -> Tell:
-    """Wrap the callback `tell` so that it strips the TTL from decisions if the client's `version` predates TTLs."""
+def readable_by(version: int, callback: AnswerCallback) -> AnswerCallback:
+    """Wrap the callback `callback` so that it strips the TTL from decisions if the client's `version` predates TTLs."""
     if active("decision ttl", version):
-        return tell
+        return callback
 
     def without_ttl(answer: Answered) -> None:
         status, number, value, last = answer
-        tell((status, number, expiring.value_of(value) if type(value) is bytes else value, last))
+        callback((status, number, expiring.value_of(value) if type(value) is bytes else value, last))
 
     return without_ttl
 
@@ -43,9 +53,9 @@ def readable_by(version: int, tell: Tell) -> Tell:
 class RegisterCalls:
     def __init__(self) -> None:
         #: The result of each write, or its callback while it is pending.
-        self._writes: dict[Ticket, Answered | Tell] = {}
+        self._writes: dict[Ticket, Answered | AnswerCallback] = {}
 
-    def add(self, registers: Registers, ticket: Ticket, call: Call) -> None:
+    def add(self, registers: Registers, ticket: Ticket, call: RegisterCall) -> None:
         if ticket in self._writes:
             self.outcome(ticket, call.done)
             return
@@ -55,14 +65,14 @@ class RegisterCalls:
                 del self._writes[next(iter(self._writes))]
         registers.add(call)
 
-    def outcome(self, ticket: Ticket, tell: Tell) -> None:
+    def outcome(self, ticket: Ticket, callback: AnswerCallback) -> None:
         found = self._writes.get(ticket, (LOST, 0, b"", 0))
         if callable(found):
-            self._writes[ticket] = tell
+            self._writes[ticket] = callback
         else:
-            tell(found)
+            callback(found)
 
     def _done(self, ticket: Ticket, with_value: bool, answer: Answered) -> None:
-        if callable(tell := self._writes.get(ticket)):
+        if callable(callback := self._writes.get(ticket)):
             self._writes[ticket] = short = (answer[0], answer[1], b"", 0)
-            tell(answer if with_value else short)
+            callback(answer if with_value else short)

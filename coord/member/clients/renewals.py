@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from coord.member.clients.context import ClientService
-from coord.member.clients.queries import Asked
+from coord.member.clients.queries import ServiceContext
 from coord.raft.roles import LEADER
 from coord.wire.client_messages import Renew, Renewed, RenewedWithAge
 from coord.wire.peer_messages import KeepaliveResponses, Keepalives
@@ -19,9 +19,9 @@ from coord.wire.version import active
 
 
 class Renewals:
-    def __init__(self, replica: Asked, serving: ClientService, age: Callable[[], int]) -> None:
+    def __init__(self, replica: ServiceContext, service: ClientService, age: Callable[[], int]) -> None:
         """`age` returns the staleness of this member's state in nanoseconds."""
-        self._replica, self._serving, self._age = replica, serving, age
+        self._replica, self._service, self._age = replica, service, age
         #: The number of each session's latest renewal that has yet to be forwarded. Nothing is sent before `_due`.
         self.waiting: dict[int, int] = {}
         self._due = 0.0
@@ -42,32 +42,32 @@ class Renewals:
         elif replica.leader_tasks is not None:
             replica.leader_tasks.renew_all(list(numbers), partial(self._acknowledge, None, numbers))
 
-    def on_keepalives(self, home: str, message: Keepalives) -> None:
+    def on_keepalives(self, follower: str, message: Keepalives) -> None:
         replica = self._replica
         if message.term == replica.core.term and replica.leader_tasks is not None:
             numbers = dict(message.renewals)
-            replica.leader_tasks.note_follower(numbers, home)
-            replica.leader_tasks.renew_all(list(numbers), partial(self._acknowledge, home, numbers))
+            replica.leader_tasks.record_follower(numbers, follower)
+            replica.leader_tasks.renew_all(list(numbers), partial(self._acknowledge, follower, numbers))
 
     def on_responses(self, sender: str, message: KeepaliveResponses) -> None:
         self._replica.core.note_cluster_time(sender, message.term, message.time)
-        self._tell(message.time, message.renewals)
+        self._notify_clients(message.time, message.renewals)
 
-    def _acknowledge(self, home: str | None, numbers: dict[int, int], alive: dict[int, bool]) -> None:
-        """Acknowledge the renewals that the member `home` forwarded. If `home` is None, the renewals came from the
+    def _acknowledge(self, follower: str | None, numbers: dict[int, int], alive: dict[int, bool]) -> None:
+        """Acknowledge the renewals that `follower` forwarded. If `follower` is None, the renewals came from the
         leader's own clients."""
         core = self._replica.core
-        rows = [(session, numbers[session], lives) for session, lives in alive.items()]
-        if home is None:
-            self._tell(core.cluster_time(), rows)
+        rows = [(session, numbers[session], is_alive) for session, is_alive in alive.items()]
+        if follower is None:
+            self._notify_clients(core.cluster_time(), rows)
         else:
-            self._replica.send(home, KeepaliveResponses(core.term, core.cluster_time(), rows))
+            self._replica.send(follower, KeepaliveResponses(core.term, core.cluster_time(), rows))
 
-    def _tell(self, time: int, renewals: Iterable[tuple[int, int, bool]]) -> None:
+    def _notify_clients(self, time: int, renewals: Iterable[tuple[int, int, bool]]) -> None:
         age, version = self._age(), self._replica.core.membership.protocol
         for session, number, alive in renewals:
-            if (client := self._serving.sessions.get(session)) is not None:
-                told = session, number, alive, time, client.news
+            if (client := self._service.sessions.get(session)) is not None:
+                fields = session, number, alive, time, client.lock_update_index
                 with_age = active("renewals with age", min(client.version, version))
                 with_age = with_age and client.pinged_revision >= self._replica.machine.store.revision
-                self._serving.send(client, RenewedWithAge(*told, age) if with_age else Renewed(*told))
+                self._service.send(client, RenewedWithAge(*fields, age) if with_age else Renewed(*fields))

@@ -20,13 +20,13 @@ from coord.machine import command_checks, commands, replies
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.commands import BadCommand
 from coord.machine.lock_table import LockEvent
-from coord.member.clients.connections import Client
+from coord.member.clients.connections import AttachedClient
 from coord.member.clients.dead_owners import DeadOwners
-from coord.member.clients.queries import Asked, QueryService
-from coord.member.clients.rate_limit import Admission
+from coord.member.clients.inline_calls import PendingInlineCall
+from coord.member.clients.queries import QueryService, ServiceContext
+from coord.member.clients.rate_limit import RateLimiter
 from coord.member.clients.renewals import Renewals
 from coord.member.clients.session_reports import SessionReports
-from coord.member.clients.side_calls import SideCall
 from coord.member.clients.subscriptions import SubscriptionService
 from coord.member.clients.welcome import members_of, welcome
 from coord.options import Options
@@ -78,7 +78,7 @@ _log = Log("coord.net")
 #: Command streams tracked for each client, as a leader does for each member.
 _STREAMS_KEPT = 4
 #: Maximum number of unknown senders that are asked to send a `Hello` per heartbeat.
-_STRANGERS_TOLD = 256
+_HELLO_REQUESTS_MAX = 256
 #: Maximum size of a `Hello` in bytes. A client that sends a larger one is rejected.
 _HELLO_BYTES_MAX = 1024
 #: The minimum and maximum TTL of a client's session in nanoseconds, matching the range of `Options.session_ttl`.
@@ -92,23 +92,23 @@ SHED = (*REASONS, "flood", "silent", "unsent")
 class Service:
     """Serves all clients that are attached to one member."""
 
-    def __init__(self, replica: Asked, group: str) -> None:
+    def __init__(self, replica: ServiceContext, group: str) -> None:
         self._replica = replica
         self._options: Options = replica.options
         self._group_hash = group_hash(group)
         #: Sends a frame back over the given connection. Set by the replica's driver.
-        self.reply: Callable[[bytes, bytes], bool] = _nobody
+        self.reply: Callable[[bytes, bytes], bool] = _drop_frame
         #: Also set by the driver: look up the public key of a connection that has just sent a frame, and a client's
         #: permissions by key and name.
         self.key_of: Callable[[bytes], bytes | None] = lambda route: b""
-        self.rights_of: Callable[[bytes, str], Permissions | None] = lambda key, name: None
+        self.permissions_of: Callable[[bytes, str], Permissions | None] = lambda key, name: None
         #: Also set by the driver: the response to `Hello` while this member accepts no clients, and why it is not
         #: ready.
         self.declined: Callable[[], Declined | None] = lambda: None
         self.readiness: Callable[[], str] = str
-        self.clients: dict[bytes, Client] = {}
-        #: Clients by their attached session. The replies to a session's commands go to `Client.outcomes`.
-        self.sessions: dict[int, Client] = {}
+        self.clients: dict[bytes, AttachedClient] = {}
+        #: Clients by their attached session. The replies to a session's commands go to `AttachedClient.outcomes`.
+        self.sessions: dict[int, AttachedClient] = {}
         #: Counted since the start; see SHED.
         self.shed = dict.fromkeys(SHED, 0)
         replica.counters.clients_shed = self.shed
@@ -120,9 +120,9 @@ class Service:
         #: Total bytes of all clients' entries that are in the outbox or in flight.
         self._bytes = 0
         #: The leader, term and membership index that were last sent to clients.
-        self._told: tuple[str, int, int] = ("", 0, 0)
-        self._strangers = 0
-        self._admission = Admission()
+        self._sent_leader_info: tuple[str, int, int] = ("", 0, 0)
+        self._hello_requests = 0
+        self._rate_limiter = RateLimiter()
         self._installed = 0
         self._silence_due = 0.0
         self._full_logged = False
@@ -132,7 +132,10 @@ class Service:
         if not self.clients:
             return bool(len(self.dead_owners))
         waiting = self.renewals.waiting or self.queries.is_busy() or self.subscriptions.is_busy()
-        return bool(waiting or len(self.dead_owners) or self.reports.taken) or self._told != self._news()
+        return (
+            bool(waiting or len(self.dead_owners) or self.reports.taken)
+            or self._sent_leader_info != self._leader_info()
+        )
 
     # ----------------------------------------------------------------------------------------------------------------
     # Incoming frames.
@@ -142,7 +145,7 @@ class Service:
         if not is_client_kind(kind_number(frame)):
             return False
         self._replica.counters.frames_received += 1
-        admitted = self._admission.admit(self._replica.now, route, frame)
+        admitted = self._rate_limiter.admit(self._replica.now, route, frame)
         if admitted:
             self._read(route, frame)
         elif admitted is None:
@@ -151,12 +154,12 @@ class Service:
 
     def catch_up(self) -> None:
         """Read the frames that were queued by the rate limit and may now be processed."""
-        for route, frame in self._admission.ready(self._replica.now):
+        for route, frame in self._rate_limiter.ready(self._replica.now):
             self._read(route, frame)
 
     def due(self) -> float:
         """Return the time at which `catch_up` should next be called."""
-        return self._admission.due()
+        return self._rate_limiter.due()
 
     def _read(self, route: bytes, frame: bytes) -> None:
         replica, client = self._replica, self.clients.get(route)
@@ -164,21 +167,21 @@ class Service:
             sender, message = decode_from_client(frame, replica.identity)
         except BadFrame as error:
             # This is expected from a client that connected before this member joined a group. It will resend `Hello`.
-            is_early = client is not None and client.welcomed_as != replica.identity.fingerprint
+            is_early = client is not None and client.welcome_fingerprint != replica.identity.fingerprint
             # A client also sends `Bye` to the other addresses that it was dialing, which may be in no group.
             is_early = is_early or self.declined() is not None
             if not (is_early and error.reason == "cluster") and replica.counters.dropped(error.reason):
                 _log.warning("%s: dropped a client's frame: %s (logged only once)", replica.identity.name, error)
-            self._admission.was_bad(replica.now, route)
+            self._rate_limiter.penalize(replica.now, route)
             return
         if type(message) is Hello:
             self._hello(route, sender, message, len(frame))
         elif type(message) is InlineSubmit or type(message) is InlineQueryRequest:
-            self._side_call(route, sender, message)
+            self._on_inline_call(route, sender, message)
         elif client is None or (client.name, client.incarnation) != (sender.name, sender.incarnation):
-            self._stranger(route, sender)
+            self._request_hello(route, sender)
         else:
-            client.heard_at = replica.now
+            client.last_contact = replica.now
             _HANDLERS[type(message)](self, client, message)
 
     def step(self, sender: Identity, message: AnyMessage) -> bool:
@@ -204,7 +207,7 @@ class Service:
         if message.group_hash != self._group_hash:
             state = OTHER_GROUP
         elif known is None and (declined := self.declined()) is not None:
-            self._decline(Client(route, sender, self._replica.now), declined)
+            self._decline(AttachedClient(route, sender, self._replica.now), declined)
             return
         elif known is None:
             # A known client on a new connection: it has left the old one.
@@ -219,15 +222,15 @@ class Service:
                     _log.warning(
                         "%s: rejected client %s (max_clients reached)", self._replica.identity.name, sender.name
                     )
-        client = known or Client(route, sender, self._replica.now)
-        client.heard_at, client.welcomed_as = self._replica.now, self._replica.identity.fingerprint
+        client = known or AttachedClient(route, sender, self._replica.now)
+        client.last_contact, client.welcome_fingerprint = self._replica.now, self._replica.identity.fingerprint
         client.key = key
-        client.rights = self.rights_of(client.key, client.name)
+        client.permissions = self.permissions_of(client.key, client.name)
         if state == ATTACHED:
             self.clients[route] = client
         self.send(client, welcome(self._replica, self._group_hash, state))
 
-    def _decline(self, client: Client, message: Declined) -> None:
+    def _decline(self, client: AttachedClient, message: Declined) -> None:
         identity, version = self._replica.identity, features["elastic groups"]
         if min(client.version, identity.speaks) < version:
             self.send(client, welcome(self._replica, self._group_hash, FULL))  # which makes it try another member
@@ -235,49 +238,49 @@ class Service:
             frame = encode(identity, client.name, message, recipient_incarnation=client.incarnation, version=version)
             self.reply(client.route, frame)
 
-    def _stranger(self, route: bytes, sender: Identity) -> None:
+    def _request_hello(self, route: bytes, sender: Identity) -> None:
         """Ask an unknown client to send a `Hello`. Either it has not sent one on this connection, or it was dropped."""
-        self._strangers += 1
-        if self._strangers <= _STRANGERS_TOLD:
+        self._hello_requests += 1
+        if self._hello_requests <= _HELLO_REQUESTS_MAX:
             self.shed[HELLO] += 1
-            self.send(Client(route, sender, self._replica.now), Busy(FRAME, 0, HELLO))
+            self.send(AttachedClient(route, sender, self._replica.now), Busy(FRAME, 0, HELLO))
 
-    def _side_call(self, route: bytes, sender: Identity, message: InlineSubmit | InlineQueryRequest) -> None:
+    def _on_inline_call(self, route: bytes, sender: Identity, message: InlineSubmit | InlineQueryRequest) -> None:
         client = self.sessions.get(message.session)
         is_known = client is not None and (client.name, client.incarnation) == (sender.name, sender.incarnation)
         # The client's own permissions apply below, so a more restricted connection must not act on its behalf.
         key = self.key_of(route)
-        if client is None or not is_known or key is None or self.rights_of(key, client.name) is not None:
-            self._stranger(route, sender)
+        if client is None or not is_known or key is None or self.permissions_of(key, client.name) is not None:
+            self._request_hello(route, sender)
             return
-        self._send_back(client)
+        self._reject_inline_call(client)
         if isinstance(message, InlineQueryRequest):
-            client.side = SideCall(route, number=message.number)
-            self.queries.ask(client, message)
+            client.inline_call = PendingInlineCall(route, number=message.number)
+            self.queries.handle(client, message)
             return
         session, sequence = self._sender(client, message.entry)
-        client.side = SideCall(route, sequence)
+        client.inline_call = PendingInlineCall(route, sequence)
         if self._take(client, message.entry, session, sequence):
-            self._send_back(client)
+            self._reject_inline_call(client)
 
-    def _send_back(self, client: Client) -> None:
+    def _reject_inline_call(self, client: AttachedClient) -> None:
         """Reject the client's pending inline call, so that the client immediately retries on its main connection."""
-        side, client.side = client.side, None
-        if side is not None:
-            self._send(side.route, client, Busy(FRAME, 0, HELLO))
+        inline_call, client.inline_call = client.inline_call, None
+        if inline_call is not None:
+            self._send(inline_call.route, client, Busy(FRAME, 0, HELLO))
 
-    def _bye(self, client: Client, message: Bye) -> None:
+    def _bye(self, client: AttachedClient, message: Bye) -> None:
         self.forget(client)
 
     # ----------------------------------------------------------------------------------------------------------------
     # Commands.
 
-    def _submit(self, client: Client, message: Submit) -> None:
+    def _submit(self, client: AttachedClient, message: Submit) -> None:
         """Accept the client's entries in order and without gaps, as a leader does for a member."""
         if not client.session:
             self.send(client, Busy(FRAME, 0, HELLO))  # its Attach was lost
             return
-        streams = client.subscriptions
+        streams = client.accepted_by_stream
         before = expected = streams.get(message.stream, 0)
         refused = ""
         if message.number <= expected < message.number + len(message.entries):
@@ -298,13 +301,13 @@ class Service:
         if refused or message.number != before:
             self.reports.flush_taken(client)
 
-    def _take(self, client: Client, entry: bytes, session: int, sequence: int) -> str:
+    def _take(self, client: AttachedClient, entry: bytes, session: int, sequence: int) -> str:
         """Add one entry to the outbox, or return why it was rejected. `session` and `sequence` come from `_sender`."""
         if not session:
             return FORBIDDEN
         if session != client.session:
             return ""  # the command is from a session that has ended, so it would have no effect anyway
-        if client.rights is not None and (denied := client.rights.denies(entry[ENTRY_OVERHEAD_BYTES:])):
+        if client.permissions is not None and (denied := client.permissions.denies(entry[ENTRY_OVERHEAD_BYTES:])):
             answer = (sequence, (replies.NOT_ALLOWED, denied))
             self.send(client, Replies(session, self._replica.machine.applied_index, [answer]))
             return ""
@@ -323,7 +326,7 @@ class Service:
         self._replica.outbox.add(entry)
         return ""
 
-    def _sender(self, client: Client, entry: bytes) -> tuple[int, int]:
+    def _sender(self, client: AttachedClient, entry: bytes) -> tuple[int, int]:
         """Return the command's session and sequence number, or (0, 0) if the client is not allowed to send the command.
         Other errors in the command are detected and reported when it is applied."""
         payload = entry[ENTRY_OVERHEAD_BYTES:]
@@ -347,15 +350,15 @@ class Service:
         when the leader or this member's session changes."""
         for client in self.clients.values():
             self.reports.flush_taken(client)
-            self._send_back(client)
-            streams, client.subscriptions = client.subscriptions, {}
+            self._reject_inline_call(client)
+            streams, client.accepted_by_stream = client.accepted_by_stream, {}
             client.in_flight.clear()
             client.bytes = 0
             if streams:
                 self.send(client, Taken(next(reversed(streams)), 0, True))
         self._bytes = 0
 
-    def _settle(self, client: Client) -> None:
+    def _settle(self, client: AttachedClient) -> None:
         """Remove the client's commands that now have an outcome from its in-flight list."""
         in_flight = client.in_flight
         for sequence, _ in client.outcomes:
@@ -364,7 +367,7 @@ class Service:
             if in_flight and in_flight[0][0] == sequence:
                 self._release(client)
 
-    def _release(self, client: Client) -> None:
+    def _release(self, client: AttachedClient) -> None:
         size = client.in_flight.popleft()[1]
         client.bytes -= size
         self._bytes -= size
@@ -372,7 +375,7 @@ class Service:
     # ----------------------------------------------------------------------------------------------------------------
     # Sessions.
 
-    def _attach(self, client: Client, message: Attach) -> None:
+    def _attach(self, client: AttachedClient, message: Attach) -> None:
         live = self._replica.machine.sessions.get(message.session)
         if live is not None and live.owner != client.name:
             # The session belongs to another client, so report it to this client as ended.
@@ -388,19 +391,19 @@ class Service:
         client.attach = message
         self.reports.answer_attach(client)
 
-    def _detach(self, client: Client) -> None:
+    def _detach(self, client: AttachedClient) -> None:
         if self.sessions.get(client.session) is client:
             del self.sessions[client.session]
-        self._send_back(client)
+        self._reject_inline_call(client)
         # The client's entries stay in the outbox, and `_bytes` counts them until `housekeep` finds them gone.
-        client.session = client.bytes = client.news = 0
+        client.session = client.bytes = client.lock_update_index = 0
         client.attach, client.seen_open = None, False
-        client.subscriptions.clear()
+        client.accepted_by_stream.clear()
         client.in_flight.clear()
         client.outcomes.clear()
         self.reports.taken.pop(client, None)
 
-    def _renew(self, client: Client, message: Renew) -> None:
+    def _renew(self, client: AttachedClient, message: Renew) -> None:
         if message.session != client.session:
             return
         self.renewals.add(message)
@@ -440,10 +443,10 @@ class Service:
 
     def housekeep(self) -> None:
         """Run the periodic work. Called once per heartbeat."""
-        self._strangers = 0
-        self._admission.housekeep(self._replica.now)
-        self.dead_owners.look()
-        self._tell_leader()
+        self._hello_requests = 0
+        self._rate_limiter.housekeep(self._replica.now)
+        self.dead_owners.housekeep()
+        self._send_leader_info()
         if not self.clients:
             return
         replica = self._replica
@@ -453,19 +456,19 @@ class Service:
             self._bytes = min(self._bytes, attached + replica.outbox.encoded_bytes())
         if replica.now >= self._silence_due:
             self._silence_due = replica.now + self._options.keepalive
-            self._look_after_sessions()
+            self._check_sessions()
         self.queries.housekeep()
         self.subscriptions.housekeep()
 
-    def _look_after_sessions(self) -> None:
+    def _check_sessions(self) -> None:
         """Remove unresponsive clients, and notify clients whose session has ended."""
         replica = self._replica
         machine = replica.machine
         for client in list(self.clients.values()):
-            client.rights = self.rights_of(client.key, client.name)  # permissions may have changed
+            client.permissions = self.permissions_of(client.key, client.name)  # permissions may have changed
             session = machine.sessions.get(client.session)
-            patience = self._options.session_ttl if session is None else session.ttl / NANOSECONDS
-            if replica.now - client.heard_at > max(patience, self._options.session_ttl):
+            timeout = self._options.session_ttl if session is None else session.ttl / NANOSECONDS
+            if replica.now - client.last_contact > max(timeout, self._options.session_ttl):
                 self.shed["silent"] += 1
                 self.forget(client)
             elif session is not None:
@@ -474,14 +477,14 @@ class Service:
                 client.seen_open = False
                 self.send(client, AttachResponse(client.session, machine.applied_index, OVER, [], []))
 
-    def _news(self) -> tuple[str, int, int]:
+    def _leader_info(self) -> tuple[str, int, int]:
         core = self._replica.core
         return core.leader or "", core.term, core.history.latest_index
 
-    def _tell_leader(self) -> None:
-        now = self._news()
-        if now != self._told:
-            self._told = now
+    def _send_leader_info(self) -> None:
+        now = self._leader_info()
+        if now != self._sent_leader_info:
+            self._sent_leader_info = now
             if self.clients:
                 hint = LeaderUpdate(now[0], now[1], members_of(self._replica))
                 for client in list(self.clients.values()):
@@ -489,7 +492,7 @@ class Service:
 
     # ----------------------------------------------------------------------------------------------------------------
 
-    def forget(self, client: Client) -> None:
+    def forget(self, client: AttachedClient) -> None:
         """Remove the client and all its pending requests."""
         self._detach(client)
         self.queries.forget(client)
@@ -498,16 +501,18 @@ class Service:
             del self.clients[client.route]
         self.dead_owners.forget(client)
 
-    def send(self, client: Client, message: ClientMessage) -> bool:
+    def send(self, client: AttachedClient, message: ClientMessage) -> bool:
         """Send a message to the client. Return False if it was dropped, in which case the client will retry."""
-        side = client.side
-        if side is not None and side.is_answered_by(message):
-            client.side = None
-            if self._send(side.route, client, message) and (type(message) is not Replies or len(message.replies) == 1):
+        inline_call = client.inline_call
+        if inline_call is not None and inline_call.is_answered_by(message):
+            client.inline_call = None
+            if self._send(inline_call.route, client, message) and (
+                type(message) is not Replies or len(message.replies) == 1
+            ):
                 return True
         return self._send(client.route, client, message)
 
-    def _send(self, route: bytes, client: Client, message: ClientMessage) -> bool:
+    def _send(self, route: bytes, client: AttachedClient, message: ClientMessage) -> bool:
         replica = self._replica
         frame = encode(
             replica.identity,
@@ -522,27 +527,27 @@ class Service:
             self.shed["unsent"] += 1
         return sent
 
-    def refuse(self, client: Client, what: str, number: int, reason: str) -> None:
+    def refuse(self, client: AttachedClient, what: str, number: int, reason: str) -> None:
         """Notify the client that its request `number` was rejected, and why."""
         self.shed[reason] += 1
         self.send(client, Busy(what, number, reason))
 
 
-def _nobody(route: bytes, frame: bytes) -> bool:
+def _drop_frame(route: bytes, frame: bytes) -> bool:
     """Drop the frame. This is the default for `Service.reply` until the driver sets it."""
     return False
 
 
-_HANDLERS: dict[type[FromClient], Callable[[Service, Client, Any], None]] = {
-    Alive: lambda serving, client, message: serving.dead_owners.alive(client, message),
+_HANDLERS: dict[type[FromClient], Callable[[Service, AttachedClient, Any], None]] = {
+    Alive: lambda service, client, message: service.dead_owners.alive(client, message),
     Bye: Service._bye,
     Submit: Service._submit,
     Attach: Service._attach,
     Renew: Service._renew,
-    QueryRequest: lambda serving, client, message: serving.queries.ask(client, message),
-    LongQueryRequest: lambda serving, client, message: serving.queries.ask(client, message),
-    WatchRequest: lambda serving, client, message: serving.subscriptions.watch(client, message),
-    Observe: lambda serving, client, message: serving.subscriptions.observe(client, message),
-    WatchAck: lambda serving, client, message: serving.subscriptions.seen(client, message),
-    Unwatch: lambda serving, client, message: serving.subscriptions.unwatch(client, message),
+    QueryRequest: lambda service, client, message: service.queries.handle(client, message),
+    LongQueryRequest: lambda service, client, message: service.queries.handle(client, message),
+    WatchRequest: lambda service, client, message: service.subscriptions.watch(client, message),
+    Observe: lambda service, client, message: service.subscriptions.observe(client, message),
+    WatchAck: lambda service, client, message: service.subscriptions.seen(client, message),
+    Unwatch: lambda service, client, message: service.subscriptions.unwatch(client, message),
 }

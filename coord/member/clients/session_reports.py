@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 from coord.machine import replies
 from coord.machine.lock_table import LockEvent
-from coord.member.clients.connections import Client
+from coord.member.clients.connections import AttachedClient
 from coord.member.clients.context import ClientService
-from coord.member.clients.queries import Asked
+from coord.member.clients.queries import ServiceContext
 from coord.wire.client_messages import (
     GONE,
     HELD,
@@ -31,12 +31,12 @@ from coord.wire.version import active
 class SessionReports:
     """Sends each attached client the messages that concern its session."""
 
-    def __init__(self, replica: Asked, service: ClientService) -> None:
+    def __init__(self, replica: ServiceContext, service: ClientService) -> None:
         self._replica, self._service = replica, service
         #: Acknowledgements held back for the client's next reply, which saves a frame and a wake-up.
-        self.taken: dict[Client, Taken] = {}
+        self.taken: dict[AttachedClient, Taken] = {}
 
-    def defer_taken(self, client: Client, taken: Taken) -> None:
+    def defer_taken(self, client: AttachedClient, taken: Taken) -> None:
         """Delay the acknowledgement `taken` until the client's next reply or the next `housekeep` call. It replaces any
         pending acknowledgement for the same stream."""
         pending = self.taken.get(client)
@@ -52,15 +52,15 @@ class SessionReports:
         for client in [client for client in self.taken if client.taken_at <= before]:
             self.flush_taken(client)
 
-    def flush_taken(self, client: Client) -> None:
+    def flush_taken(self, client: AttachedClient) -> None:
         """Send the client's pending acknowledgement, if any."""
         if (taken := self.taken.pop(client, None)) is not None:
             self._service.send(client, taken)
 
-    def lock_changes(self, events: Sequence[LockEvent]) -> dict[Client, list[LockRow]]:
+    def lock_changes(self, events: Sequence[LockEvent]) -> dict[AttachedClient, list[LockRow]]:
         """Return the current state of the lock requests that `events` changed, grouped by client."""
         clients, sessions = self._service.sessions, self._replica.machine.sessions
-        changed: dict[Client, set[int]] = {}
+        changed: dict[AttachedClient, set[int]] = {}
         # Newest first: a grant follows the release that caused it, and the lock is idle until the new holder knows.
         for event in reversed(events):
             client = clients.get(event.session)
@@ -73,7 +73,7 @@ class SessionReports:
                 client.attach = Attach(event.session, 0)
         return {client: self._lock_rows(client.session, sorted(requests)) for client, requests in changed.items()}
 
-    def report(self, client: Client, rows: list[LockRow]) -> None:
+    def report(self, client: AttachedClient, rows: list[LockRow]) -> None:
         """Send the lock updates in `rows`, followed by `client.outcomes`. Use a single frame if the client supports
         it."""
         index, send = self._replica.machine.applied_index, self._service.send
@@ -81,29 +81,34 @@ class SessionReports:
         if len(pages) == 1 and len(rows) <= ROWS_MAX and self._accepts_outcomes(client):
             taken = self.taken.pop(client, None)
             stream, expected = (0, 0) if taken is None else (taken.stream, taken.expected)
-            send(client, CommandResults(client.session, index, client.news, rows, pages[0], stream, expected))
+            send(
+                client,
+                CommandResults(client.session, index, client.lock_update_index, rows, pages[0], stream, expected),
+            )
             if rows:
-                client.news = index
+                client.lock_update_index = index
             return
         for start in range(0, len(rows), ROWS_MAX):
-            after, client.news = client.news, index
+            after, client.lock_update_index = client.lock_update_index, index
             send(client, LockUpdate(client.session, after, index, rows[start : start + ROWS_MAX]))
         for page in pages:
             send(client, Replies(client.session, index, page))
         if pages:
             self.flush_taken(client)
 
-    def _accepts_outcomes(self, client: Client) -> bool:
+    def _accepts_outcomes(self, client: AttachedClient) -> bool:
         # The caller of an inline call reads only Replies.
-        return client.side is None and active("outcomes", min(client.version, self._replica.core.membership.protocol))
+        return client.inline_call is None and active(
+            "outcomes", min(client.version, self._replica.core.membership.protocol)
+        )
 
-    def answer_attach(self, client: Client) -> None:
+    def answer_attach(self, client: AttachedClient) -> None:
         """Send the full state of the client's session, once this member has caught up with the client's log index."""
         machine, message = self._replica.machine, client.attach
         if message is None or machine.applied_index < message.applied_index:
             return
         client.attach = None
-        client.news = machine.applied_index
+        client.lock_update_index = machine.applied_index
         session = machine.sessions.get(client.session)
         if session is None:
             self._service.send(client, AttachResponse(client.session, machine.applied_index, OVER, [], []))

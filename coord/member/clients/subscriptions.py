@@ -25,7 +25,7 @@ from coord.engine.prefixes import PrefixIndex
 from coord.machine.lock_table import LockEvent
 from coord.machine.records import KeyChange
 from coord.member.clients.context import ClientService
-from coord.member.clients.queries import ROW_BYTES, Asked, key_row, page
+from coord.member.clients.queries import ROW_BYTES, ServiceContext, key_row, page
 from coord.member.queries import election_leader
 from coord.wire.client_messages import (
     FORBIDDEN,
@@ -45,21 +45,21 @@ from coord.wire.client_messages import (
 )
 
 if TYPE_CHECKING:
-    from coord.member.clients.connections import Client
+    from coord.member.clients.connections import AttachedClient
 
 #: Maximum unacknowledged messages and bytes in flight for one watch.
 _MESSAGES_MAX = 8
 _BYTES_MAX = 4 * PAGE_BYTES
 #: Initial and maximum number of heartbeats before unacknowledged messages are resent. The delay doubles each time.
-_PATIENCE, _PATIENCE_MAX = 4, 64
+_RETRY_HEARTBEATS, _RETRY_HEARTBEATS_MAX = 4, 64
 
 #: Maximum number of messages cached for other watches of the same prefix while the state is unchanged.
-_FOUND_MAX = 256
+_CACHED_MAX = 256
 #: Watches are advanced once this fraction of the history has been replaced.
 _TURNOVER = 0.5
 
 
-class _Told(NamedTuple):
+class _WatchMessage(NamedTuple):
     """The contents of one watch message."""
 
     rows: list[KeyRow]
@@ -68,48 +68,48 @@ class _Told(NamedTuple):
     #: Bytes of the rows.
     size: int
     #: Whether the rows are the first page of all current keys, in which case the client starts from scratch.
-    anew: bool = False
+    is_reset: bool = False
 
 
-class _Watching:
+class _Subscription:
     """The delivery state of one key watch or election observation."""
 
-    __slots__ = ("client", "number", "on_the_way", "patience", "retry_at", "seen", "went_back_at")
+    __slots__ = ("client", "number", "in_flight", "retry_heartbeats", "retry_at", "seen", "rewound_at")
 
-    def __init__(self, client: Client, number: int, now: float) -> None:
+    def __init__(self, client: AttachedClient, number: int, now: float) -> None:
         self.client = client
         self.number = number
         #: The last position that the client has acknowledged.
         self.seen: WatchPosition = (0, "", False)
         #: (position, bytes) of each unacknowledged message, oldest first.
-        self.on_the_way: deque[tuple[WatchPosition, int]] = deque()
-        self.patience = _PATIENCE
+        self.in_flight: deque[tuple[WatchPosition, int]] = deque()
+        self.retry_heartbeats = _RETRY_HEARTBEATS
         self.retry_at = float("inf")
-        self.went_back_at = now
+        self.rewound_at = now
 
 
-class _Keys(_Watching):
+class _KeyWatch(_Subscription):
     """A watch on all keys with a given prefix.
 
-    Invariant: `told` is the last position in `on_the_way`, or `seen` if that is empty. No key with the prefix changed
-    between `told` and `scanned`. If `is_current` is set, none changed up to the last published revision either.
+    Invariant: `sent` is the last position in `in_flight`, or `seen` if that is empty. No key with the prefix changed
+    between `sent` and `scanned`. If `is_current` is set, none changed up to the last published revision either.
     """
 
-    __slots__ = ("is_current", "prefix", "scanned", "told")
+    __slots__ = ("is_current", "prefix", "scanned", "sent")
 
-    def __init__(self, client: Client, message: WatchRequest, now: float) -> None:
+    def __init__(self, client: AttachedClient, message: WatchRequest, now: float) -> None:
         super().__init__(client, message.number, now)
         self.prefix = message.prefix
-        self.seen = self.told = self.scanned = message.place
+        self.seen = self.sent = self.scanned = message.place
         self.is_current = False
 
 
-class _Lock(_Watching):
+class _LockWatch(_Subscription):
     """A client's subscription to changes of a lock's holder."""
 
     __slots__ = ("holder", "name")
 
-    def __init__(self, client: Client, message: Observe, now: float) -> None:
+    def __init__(self, client: AttachedClient, message: Observe, now: float) -> None:
         super().__init__(client, message.number, now)
         self.name = message.name
         #: The holder that was last sent, or "" before the first message.
@@ -119,24 +119,24 @@ class _Lock(_Watching):
 class SubscriptionService:
     """Manages the watches of all clients that are attached to one member."""
 
-    def __init__(self, replica: Asked, serving: ClientService) -> None:
+    def __init__(self, replica: ServiceContext, service: ClientService) -> None:
         self._replica = replica
-        self._serving = serving
-        self._watches: dict[tuple[bytes, int], _Keys] = {}
-        self._by_prefix: PrefixIndex[_Keys] = PrefixIndex()
+        self._service = service
+        self._watches: dict[tuple[bytes, int], _KeyWatch] = {}
+        self._by_prefix: PrefixIndex[_KeyWatch] = PrefixIndex()
         #: The revision of the last `publish`.
         self._published = 0
         #: All watches are advanced at this time, at this `History.turnover`, and at a snapshot after this log index.
         self._advance_at, self._advance_by, self._advanced_index = 0.0, 0.0, 0
-        self._locks: dict[tuple[bytes, int], _Lock] = {}
+        self._locks: dict[tuple[bytes, int], _LockWatch] = {}
         #: Requests that wait while the member is loading its first data.
         self._held: dict[tuple[bytes, int], Callable[[], None]] = {}
         #: Observations by the lock's name.
-        self._by_name: dict[str, dict[_Lock, None]] = {}
+        self._by_name: dict[str, dict[_LockWatch, None]] = {}
         #: The next message by prefix and position. Watches of the same prefix share it until the state changes.
-        self._found: dict[tuple[str, WatchPosition], _Told | None] = {}
-        #: The log index as of which `_found` is valid.
-        self._found_at = -1
+        self._cache: dict[tuple[str, WatchPosition], _WatchMessage | None] = {}
+        #: The log index as of which `_cache` is valid.
+        self._cache_index = -1
 
     def __len__(self) -> int:
         return len(self._watches) + len(self._locks)
@@ -144,72 +144,72 @@ class SubscriptionService:
     # ----------------------------------------------------------------------------------------------------------------
     # Messages from clients.
 
-    def watch(self, client: Client, message: WatchRequest) -> None:
+    def watch(self, client: AttachedClient, message: WatchRequest) -> None:
         """Start or restart a watch."""
         self._end(client, message.number)
-        if client.rights is not None and client.rights.denies_watch(message.prefix):
-            self._serving.refuse(client, WATCH, message.number, FORBIDDEN)
+        if client.permissions is not None and client.permissions.denies_watch(message.prefix):
+            self._service.refuse(client, WATCH, message.number, FORBIDDEN)
         elif self._admit(client, message.number, partial(self.watch, client, message)):
             if not self._watches:
                 self._published = self._replica.machine.store.revision
                 self._plan_advance()
-            watch = self._watches[client.route, message.number] = _Keys(client, message, self._replica.now)
+            watch = self._watches[client.route, message.number] = _KeyWatch(client, message, self._replica.now)
             self._by_prefix.add(watch.prefix, watch)
-            if not self._feed(watch) and not watch.on_the_way:
-                self._tell(watch, _Told([], watch.scanned, 0))
+            if not self._feed(watch) and not watch.in_flight:
+                self._send(watch, _WatchMessage([], watch.scanned, 0))
 
-    def observe(self, client: Client, message: Observe) -> None:
+    def observe(self, client: AttachedClient, message: Observe) -> None:
         """Start or restart observing an election for the client."""
         self._end(client, message.number)
-        if client.rights is not None and client.rights.denies_observing(message.name):
-            self._serving.refuse(client, WATCH, message.number, FORBIDDEN)
+        if client.permissions is not None and client.permissions.denies_observing(message.name):
+            self._service.refuse(client, WATCH, message.number, FORBIDDEN)
         elif self._admit(client, message.number, partial(self.observe, client, message)):
-            lock = _Lock(client, message, self._replica.now)
+            lock = _LockWatch(client, message, self._replica.now)
             self._locks[client.route, message.number] = lock
             self._by_name.setdefault(lock.name, {})[lock] = None
-            self._sight(lock)
+            self._send_holder(lock)
 
-    def seen(self, client: Client, message: WatchAck) -> None:
+    def seen(self, client: AttachedClient, message: WatchAck) -> None:
         """Handle a `WatchAck` message, which either acknowledges a position or reports that later messages were
         lost."""
         place = (client.route, message.number)
-        watch: _Watching | None = self._watches.get(place) or self._locks.get(place)
+        watch: _Subscription | None = self._watches.get(place) or self._locks.get(place)
         if watch is None:
             return
-        told = [number for number, (there, _) in enumerate(watch.on_the_way) if there == message.place]
-        if told:
-            for _ in range(told[-1] + 1):
-                client.told_bytes -= watch.on_the_way.popleft()[1]
+        sent = [number for number, (there, _) in enumerate(watch.in_flight) if there == message.place]
+        if sent:
+            for _ in range(sent[-1] + 1):
+                client.unacked_bytes -= watch.in_flight.popleft()[1]
             watch.seen = message.place
-            watch.patience = _PATIENCE
+            watch.retry_heartbeats = _RETRY_HEARTBEATS
             self._set_retry(watch)
-        elif isinstance(watch, _Keys) and message.place != watch.told:
-            self._go_back(watch, message.place)
-        if isinstance(watch, _Keys):
+        elif isinstance(watch, _KeyWatch) and message.place != watch.sent:
+            self._rewind(watch, message.place)
+        if isinstance(watch, _KeyWatch):
             self._feed(watch)
-        if client.wants_room:
-            client.wants_room = False
+        if client.awaits_window:
+            client.awaits_window = False
             self._feed_all(client)
 
-    def _feed_all(self, client: Client) -> None:
+    def _feed_all(self, client: AttachedClient) -> None:
         for number in client.watches:
             watch = self._watches.get((client.route, number))
             if watch is not None:
                 self._feed(watch)
 
-    def unwatch(self, client: Client, message: Unwatch) -> None:
+    def unwatch(self, client: AttachedClient, message: Unwatch) -> None:
         """End a watch or observation."""
         self._end(client, message.number)
 
-    def forget(self, client: Client) -> None:
+    def forget(self, client: AttachedClient) -> None:
         """End all watches and observations of the client."""
         for number in list(client.watches):
             self._end(client, number)
 
-    def _admit(self, client: Client, number: int, retry: Callable[[], None]) -> bool:
+    def _admit(self, client: AttachedClient, number: int, retry: Callable[[], None]) -> bool:
         """Return whether the watch may start now. If it has to wait for this member's data, `retry` is called later."""
         if len(client.watches) >= WATCHES_MAX:
-            self._serving.refuse(client, WATCH, number, WATCHES)
+            self._service.refuse(client, WATCH, number, WATCHES)
             return False
         client.watches.add(number)
         if self._replica.status.is_loading(self._replica.now):
@@ -222,7 +222,7 @@ class SubscriptionService:
             for retry in list(self._held.values()):
                 retry()
 
-    def _end(self, client: Client, number: int) -> None:
+    def _end(self, client: AttachedClient, number: int) -> None:
         client.watches.discard(number)
         self._held.pop((client.route, number), None)
         watch = self._watches.pop((client.route, number), None)
@@ -249,7 +249,7 @@ class SubscriptionService:
         if self._by_name:
             for name in {event.name for event in events if event.name in self._by_name}:
                 for lock in self._by_name[name]:
-                    self._sight(lock)
+                    self._send_holder(lock)
         if self._held:
             self._release()
 
@@ -271,7 +271,7 @@ class SubscriptionService:
         replica = self._replica
         return (
             replica.now >= self._advance_at
-            or replica.snapshots.cut_index > self._advanced_index
+            or replica.snapshots.started_index > self._advanced_index
             or self._turnover() >= self._advance_by
         )
 
@@ -279,13 +279,13 @@ class SubscriptionService:
         self._plan_advance()
         for watch in self._watches.values():
             self._feed(watch)
-            if watch.is_current and watch.scanned != watch.told:
-                self._tell(watch, _Told([], watch.scanned, 0))
+            if watch.is_current and watch.scanned != watch.sent:
+                self._send(watch, _WatchMessage([], watch.scanned, 0))
 
     def _plan_advance(self) -> None:
         self._advance_at = self._replica.now + self._replica.options.session_ttl
         self._advance_by = self._turnover() + _TURNOVER
-        self._advanced_index = self._replica.snapshots.cut_index
+        self._advanced_index = self._replica.snapshots.started_index
 
     def _turnover(self) -> float:
         machine = self._replica.machine
@@ -300,8 +300,8 @@ class SubscriptionService:
         self._release()
         for watch in self._watches.values():
             if now >= watch.retry_at:
-                self._lengthen(watch)
-                self._go_back(watch, watch.seen)
+                self._back_off(watch)
+                self._rewind(watch, watch.seen)
                 self._feed(watch)
             elif not watch.is_current:
                 self._feed(watch)
@@ -309,21 +309,21 @@ class SubscriptionService:
             self._advance()
         for lock in self._locks.values():
             if now >= lock.retry_at:
-                self._lengthen(lock)
+                self._back_off(lock)
                 lock.holder = ""
-                self._sight(lock)
+                self._send_holder(lock)
 
-    def _lengthen(self, watch: _Watching) -> None:
-        watch.patience = min(2 * watch.patience, _PATIENCE_MAX)
+    def _back_off(self, watch: _Subscription) -> None:
+        watch.retry_heartbeats = min(2 * watch.retry_heartbeats, _RETRY_HEARTBEATS_MAX)
 
-    def _set_retry(self, watch: _Watching) -> None:
-        patience = watch.patience * self._replica.options.heartbeat
-        watch.retry_at = self._replica.now + patience if watch.on_the_way else float("inf")
+    def _set_retry(self, watch: _Subscription) -> None:
+        retry_delay = watch.retry_delay * self._replica.options.heartbeat
+        watch.retry_at = self._replica.now + retry_delay if watch.in_flight else float("inf")
 
     # ----------------------------------------------------------------------------------------------------------------
     # Locks.
 
-    def _sight(self, lock: _Lock) -> None:
+    def _send_holder(self, lock: _LockWatch) -> None:
         holder = election_leader(self._replica, lock.name)
         known = None if holder is None else holder[:3]
         if known == lock.holder:
@@ -331,15 +331,15 @@ class SubscriptionService:
         lock.holder = known
         index = self._replica.machine.applied_index
         # Only the newest holder counts, so at most one message waits for an acknowledgement.
-        lock.on_the_way.clear()
-        lock.on_the_way.append(((index, "", False), 0))
+        lock.in_flight.clear()
+        lock.in_flight.append(((index, "", False), 0))
         self._set_retry(lock)
-        self._serving.send(lock.client, HolderUpdate(lock.number, index, holder))
+        self._service.send(lock.client, HolderUpdate(lock.number, index, holder))
 
     # ----------------------------------------------------------------------------------------------------------------
     # Keys.
 
-    def _feed(self, watch: _Keys) -> bool:
+    def _feed(self, watch: _KeyWatch) -> bool:
         """Send as many changes as the client's flow control window allows. Return whether any were sent."""
         fed = False
         self._resume(watch)
@@ -349,94 +349,94 @@ class SubscriptionService:
                 watch.is_current = True
                 break
             fed = True
-            self._tell(watch, found)
+            self._send(watch, found)
         return fed
 
-    def _resume(self, watch: _Keys) -> None:
+    def _resume(self, watch: _KeyWatch) -> None:
         """Advance `scanned` past the published changes that did not match this watch's prefix."""
         if watch.is_current:
             watch.is_current = False
             watch.scanned = (max(watch.scanned[0], self._published), "", False)
 
-    def _has_room(self, watch: _Keys) -> bool:
+    def _has_room(self, watch: _KeyWatch) -> bool:
         client = watch.client
-        if client.told_bytes >= self._replica.options.max_client_bytes:
-            client.wants_room = True
+        if client.unacked_bytes >= self._replica.options.max_client_bytes:
+            client.awaits_window = True
             return False
-        on_the_way = watch.on_the_way
-        return len(on_the_way) < _MESSAGES_MAX and sum([size for _, size in on_the_way]) < _BYTES_MAX
+        in_flight = watch.in_flight
+        return len(in_flight) < _MESSAGES_MAX and sum([size for _, size in in_flight]) < _BYTES_MAX
 
-    def _tell(self, watch: _Keys, found: _Told) -> None:
+    def _send(self, watch: _KeyWatch, found: _WatchMessage) -> None:
         upto = found.upto
-        after = (upto[0], "", True) if found.anew else watch.told
-        watch.told = watch.scanned = upto
-        watch.on_the_way.append((upto, found.size))
-        watch.client.told_bytes += found.size
-        if len(watch.on_the_way) == 1:
+        after = (upto[0], "", True) if found.is_reset else watch.sent
+        watch.sent = watch.scanned = upto
+        watch.in_flight.append((upto, found.size))
+        watch.client.unacked_bytes += found.size
+        if len(watch.in_flight) == 1:
             self._set_retry(watch)
-        self._serving.send(watch.client, WatchUpdate(watch.number, after, upto, found.rows))
+        self._service.send(watch.client, WatchUpdate(watch.number, after, upto, found.rows))
 
-    def _clear(self, watch: _Keys) -> None:
-        watch.client.told_bytes -= sum([size for _, size in watch.on_the_way])
-        watch.on_the_way.clear()
+    def _clear(self, watch: _KeyWatch) -> None:
+        watch.client.unacked_bytes -= sum([size for _, size in watch.in_flight])
+        watch.in_flight.clear()
         watch.retry_at = float("inf")
 
-    def _go_back(self, watch: _Keys, place: WatchPosition) -> None:
+    def _rewind(self, watch: _KeyWatch, place: WatchPosition) -> None:
         """Resend the changes after `place`, but only once if the client reports the same loss repeatedly."""
         now = self._replica.now
-        if place == watch.seen and now < watch.went_back_at + _PATIENCE * self._replica.options.heartbeat:
+        if place == watch.seen and now < watch.rewound_at + _RETRY_HEARTBEATS * self._replica.options.heartbeat:
             return
-        watch.went_back_at = now
+        watch.rewound_at = now
         self._clear(watch)
-        watch.seen = watch.told = watch.scanned = place
+        watch.seen = watch.sent = watch.scanned = place
         watch.is_current = False
 
-    def _next(self, watch: _Keys) -> _Told | None:
+    def _next(self, watch: _KeyWatch) -> _WatchMessage | None:
         """Return the next message. If no key with the prefix has changed, advance `scanned` and return None."""
         machine = self._replica.machine
-        if self._found_at != machine.applied_index or len(self._found) > _FOUND_MAX:
-            self._found_at = machine.applied_index
-            self._found.clear()
-        question = (watch.prefix, watch.scanned)
-        if question in self._found:
-            found = self._found[question]
+        if self._cache_index != machine.applied_index or len(self._cache) > _CACHED_MAX:
+            self._cache_index = machine.applied_index
+            self._cache.clear()
+        cache_key = (watch.prefix, watch.scanned)
+        if cache_key in self._cache:
+            found = self._cache[cache_key]
         else:
-            found = self._found[question] = self._find(watch)
+            found = self._cache[cache_key] = self._find(watch)
         if found is None:
             watch.scanned = (max(watch.scanned[0], machine.store.revision), "", False)
         return found
 
-    def _find(self, watch: _Keys) -> _Told | None:
+    def _find(self, watch: _KeyWatch) -> _WatchMessage | None:
         machine = self._replica.machine
         revision, key, reset = watch.scanned
         if reset:
-            return self._present(watch.prefix, revision, key)
+            return self._full_page(watch.prefix, revision, key)
         changes = machine.changes_since(revision - 1 if key else revision)
         if changes is None:
-            return self._present(watch.prefix, 0, "")
+            return self._full_page(watch.prefix, 0, "")
         prefix = watch.prefix
         wanted = [change for change in changes if change.key.startswith(prefix)] if prefix else changes
         if key:
             wanted = [change for change in wanted if change.revision > revision or change.key > key]
         if not wanted:
-            return _Told([], (revision, "", False), 0) if key else None
-        return _cut(wanted, max(revision, machine.store.revision))
+            return _WatchMessage([], (revision, "", False), 0) if key else None
+        return _message_of(wanted, max(revision, machine.store.revision))
 
-    def _present(self, prefix: str, revision: int, after: str) -> _Told:
+    def _full_page(self, prefix: str, revision: int, after: str) -> _WatchMessage:
         """Return the next page of the keys with `prefix` as of `revision`. If `after` is "" or that revision is no
         longer in the history, return the first page at the current revision."""
         found = page(self._replica, prefix, after, revision, values=True) if after else None
-        anew = found is None
+        is_reset = found is None
         if found is None:
             revision = self._replica.machine.store.revision
             found = page(self._replica, prefix, "", revision, values=True)
             assert found is not None, "the current revision must always be available"
         rows, left = found
         upto = (revision, rows[-1][0], True) if left and rows else (revision, "", False)
-        return _Told(rows, upto, sum([_size(row) for row in rows]), anew)
+        return _WatchMessage(rows, upto, sum([_size(row) for row in rows]), is_reset)
 
 
-def _cut(changes: list[KeyChange], newest: int) -> _Told:
+def _message_of(changes: list[KeyChange], newest: int) -> _WatchMessage:
     """Return a message with as many changes as fit, ordered by revision and then by key."""
     rows: list[KeyRow] = []
     total = 0
@@ -447,10 +447,10 @@ def _cut(changes: list[KeyChange], newest: int) -> _Told:
         if rows and (total + size > PAGE_BYTES or len(rows) >= ROWS_MAX):
             last = rows[-1]
             # The revision of the last row may have more changes.
-            return _Told(rows, (last[2], last[0] if change.revision == last[2] else "", False), total)
+            return _WatchMessage(rows, (last[2], last[0] if change.revision == last[2] else "", False), total)
         rows.append(row)
         total += size
-    return _Told(rows, (newest, "", False), total)
+    return _WatchMessage(rows, (newest, "", False), total)
 
 
 def _size(row: KeyRow) -> int:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from coord.machine.cluster_clock import NANOSECONDS
-from coord.member.clients.queries import Asked
+from coord.member.clients.queries import ServiceContext
 from coord.wire.client_codec import ADDRESS_BYTES_MAX
 from coord.wire.client_messages import OTHER_GROUP, ROWS_MAX, Welcome
 
 
-def welcome(replica: Asked, group_hash: int, state: str) -> Welcome:
+def welcome(replica: ServiceContext, group_hash: int, state: str) -> Welcome:
     """Return the response to a `Hello`."""
     core, options = replica.core, replica.options
     settings = {
@@ -33,7 +33,7 @@ def welcome(replica: Asked, group_hash: int, state: str) -> Welcome:
     )
 
 
-def members_of(replica: Asked) -> list[tuple[str, str, bool]]:
+def members_of(replica: ServiceContext) -> list[tuple[str, str, bool]]:
     """Return (name, address, voter) for each member. Addresses that are too long for clients to accept are left
     empty."""
     found, members = replica.peers(), replica.core.membership.members

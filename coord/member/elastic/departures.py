@@ -84,15 +84,15 @@ class Departures:
     def recent(self) -> dict[str, float]:
         """Return the time of the last `Leave` message from each stopping or recently stopped member, by address."""
         since = self._replica.now - _STILL_LISTED * self._replica.options.election_timeout[1]
-        return {address: heard_at for address, heard_at in self._addresses.items() if heard_at >= since}
+        return {address: received_at for address, received_at in self._addresses.items() if received_at >= since}
 
     def stage_of(self, name: str) -> Leaving:
         """Return the shutdown stage of the member `name`, which may be this member."""
         replica = self._replica
         if name == replica.core.name:
             return self.own
-        incarnation, stage, heard_at = self._announced.get(name, (0, Leaving.NO, -math.inf))
-        is_current = replica.now <= heard_at + replica.options.election_timeout[1]
+        incarnation, stage, received_at = self._announced.get(name, (0, Leaving.NO, -math.inf))
+        is_current = replica.now <= received_at + replica.options.election_timeout[1]
         return stage if is_current and replica.core.membership.has(name, incarnation) else Leaving.NO
 
     def forget(self, name: str) -> None:

@@ -16,9 +16,9 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 
 from coord.member.bootstrap import Bootstrap, EmptySeed
-from coord.member.listing import DnsListing
-from coord.member.rivals import Probing
+from coord.member.seed_list import DnsSeedList
 from coord.member.seeds import Seeds
+from coord.member.split_brain import DiscoveryContext
 from coord.raft.bootstrap import BootstrapRecord
 from coord.raft.membership import Membership
 from coord.raft.quorum import majority
@@ -36,10 +36,12 @@ _NAMED_MAX = 5
 class DnsBootstrap(Bootstrap):
     """Runs this process's side of the bootstrap protocol when the seeds come from DNS."""
 
-    _listing: DnsListing
+    _seed_list: DnsSeedList
 
-    def __init__(self, replica: Probing, group: str, seeds: Seeds, listing: DnsListing, address: str) -> None:
-        super().__init__(replica, group, seeds, listing)
+    def __init__(
+        self, replica: DiscoveryContext, group: str, seeds: Seeds, seed_list: DnsSeedList, address: str
+    ) -> None:
+        super().__init__(replica, group, seeds, seed_list)
         self._address = address
         #: The accepted membership whose majority is missing, and since when.
         self._missing: tuple[Membership | None, float] = None, math.inf
@@ -53,7 +55,7 @@ class DnsBootstrap(Bootstrap):
     def why(self) -> str:
         obstacle = self._obstacle()
         if not self._seeds.expect:
-            reason = self._listing.problem(self._replica.now) or self._not_empty() or "DNS does not list any members"
+            reason = self._seed_list.problem(self._replica.now) or self._not_empty() or "DNS does not list any members"
             return f"this member is waiting for an existing group because join=True is set: {reason}"
         founders, _ = self._missing
         if not obstacle and founders is not None:
@@ -68,20 +70,20 @@ class DnsBootstrap(Bootstrap):
 
     def on_pledge(self, sender: Identity, pledge: BootstrapRecord) -> None:
         # A step reads all records, so a step for each response would be quadratic in the size of the answer.
-        changed = any(seed.who == sender and seed.pledge != pledge for seed in self._empty.values())
+        changed = any(seed.identity == sender and seed.pledge != pledge for seed in self._empty.values())
         self._note_pledge(sender, pledge)
         if changed:
             self.advance()
 
     def _obstacle(self) -> str:
         """Return the reason why the bootstrap cannot proceed yet, or "" if it can."""
-        replica, listing, expect = self._replica, self._listing, self._seeds.expect
-        if problem := listing.problem(replica.now) or self._not_empty():
+        replica, seed_list, expect = self._replica, self._seed_list, self._seeds.expect
+        if problem := seed_list.problem(replica.now) or self._not_empty():
             return problem
-        processes = {seed.who for seed in self.empty_seeds().values()}
+        processes = {seed.identity for seed in self.empty_seeds().values()}
         if replica.identity not in processes:
             return f"DNS does not list this member's address {self._address} yet"
-        name, count = Counter(who.name for who in processes).most_common(1)[0]
+        name, count = Counter(identity.name for identity in processes).most_common(1)[0]
         if count > 1:
             return f"{count} processes listed in DNS have the name {name!r}. Give each process a unique name"
         if len(processes) < expect:
@@ -90,14 +92,14 @@ class DnsBootstrap(Bootstrap):
                 "setting"
             )
         settle = _SETTLE * replica.options.election_timeout[1]
-        if listing.unchanged_for() < settle:
+        if seed_list.unchanged_for() < settle:
             return f"the DNS answer has changed within the last {settle:g} s"
         return ""
 
     def _not_empty(self) -> str:
         """Describe the listed addresses that have not responded with "no data". Return "" if there are none."""
         empty = self.empty_seeds()
-        others = [address for address in self._listing.addresses if address not in empty]
+        others = [address for address in self._seed_list.addresses if address not in empty]
         if not others:
             return ""
         named = [f"{address}: {self._objection(address)}" for address in others[:_NAMED_MAX]]
@@ -132,5 +134,5 @@ class DnsBootstrap(Bootstrap):
 
 
 def _has_majority(founders: Membership, seeds: Mapping[str, EmptySeed]) -> bool:
-    present = sum(founders.has(name, seed.who.incarnation) for name, seed in seeds.items())
+    present = sum(founders.has(name, seed.identity.incarnation) for name, seed in seeds.items())
     return present >= majority(len(founders.members))

@@ -6,16 +6,16 @@ import math
 from typing import Protocol
 
 from coord.errors import CoordError
+from coord.member.discovery import Discovery
 from coord.member.elastic.departures import Departures
-from coord.member.elastic.recovery import Recovery, Survivor
+from coord.member.elastic.recovery import Recovery, RecoveryContext
 from coord.member.elastic.role_driver import RoleDriver
 from coord.member.elastic.roles import VOTER_SILENCE, Leaving
 from coord.member.elastic.spares import Spares
 from coord.member.freshness import Freshness
-from coord.member.joining import Joinable
+from coord.member.joining import JoinContext
 from coord.member.registers import Registers
 from coord.member.seeds import Seeds
-from coord.member.seeking import Seeking
 from coord.member.status import ReplicaStatus
 from coord.raft.membership import Membership
 from coord.wire.frame import Identity
@@ -25,27 +25,29 @@ from coord.wire.peer_messages import Leave, RecoveryMessage
 LEAVE_SECONDS = 20.0
 
 
-class Owner(Joinable, Survivor, Protocol):
+class ElasticContext(JoinContext, RecoveryContext, Protocol):
     """The `Replica` attributes and methods that the components of an elastic member use."""
 
     failure: CoordError | None
     freshness: Freshness
     registers: Registers
-    seeking: Seeking
+    discovery: Discovery
 
     @property
     def status(self) -> ReplicaStatus: ...
 
 
-class Elastic:
+class ElasticManager:
     """Manages one member's role in an elastic group. Use it only on the event loop thread."""
 
-    def __init__(self, replica: Owner, group: str, address: str, seeds: Seeds) -> None:
+    def __init__(self, replica: ElasticContext, group: str, address: str, seeds: Seeds) -> None:
         self._replica, self._seeds = replica, seeds
         self.voters = seeds.voters
         self.waiting = Spares(replica, seeds)
         self._departures = Departures(replica)
-        self._driver = RoleDriver(replica, seeds, replica.seeking.listing, self._departures, replica.registers.changes)
+        self._driver = RoleDriver(
+            replica, seeds, replica.discovery.seed_list, self._departures, replica.registers.changes
+        )
         self.recovery = Recovery(replica, group, address, seeds)
         #: When the leader next runs the policy. An idle leader runs it with each heartbeat, so no timer is needed.
         self._policy_at = -math.inf
@@ -84,7 +86,7 @@ class Elastic:
         """Handle a membership that was appended, restored or committed."""
         core = self._replica.core
         if not committed or index == core.history.latest_index:
-            self._driver.note_membership(index, membership)
+            self._driver.record_membership(index, membership)
         if not committed:
             return
         self._policy_at = -math.inf
@@ -155,7 +157,7 @@ class Elastic:
         replica = self._replica
         if self._departures.own:
             return "this member is leaving the group"
-        if reason := self.recovery.why() or replica.seeking.why():
+        if reason := self.recovery.why() or replica.discovery.why():
             return reason
         if not replica.core.belonged:
             return "this member is waiting to be admitted to the group"

@@ -1,6 +1,6 @@
 """Recovers an elastic group that has lost its majority, for `on_majority_lost="recover"`.
 
-1. A member without a leader probes all addresses (`census`). Nothing happens until every address has responded, and
+1. A member without a leader probes all addresses (`scan`). Nothing happens until every address has responded, and
    every process that has data has been without a leader for 60 s.
 2. The survivor with the newest log becomes the *candidate* by making a promise to itself. The other survivors then
    promise to follow it. A promise is durable. A member that has made one never again votes or accepts an entry in the
@@ -20,7 +20,7 @@ from typing import Protocol
 
 from coord.errors import CoordError, StorageError, Unavailable
 from coord.machine.state_machine import Machine
-from coord.member.elastic.census import MEMORY, Census, Prober, Response
+from coord.member.elastic.survivor_scan import EXPECTED_TIMEOUTS, Response, ScanContext, SurvivorScan
 from coord.member.refusals import Refusals
 from coord.member.replay import Replayed
 from coord.member.seeds import Seeds
@@ -39,7 +39,7 @@ _log = Log("coord.raft")
 _LEADERLESS = 20
 
 
-class Survivor(Prober, Protocol):
+class RecoveryContext(ScanContext, Protocol):
     """The `Replica` attributes and methods that `Recovery` uses."""
 
     @property
@@ -56,13 +56,13 @@ class Recovery:
     """Responds to recovery probes, and takes part in automatic recovery if `Seeds.recover` is set. Nothing runs while
     the group has a leader."""
 
-    def __init__(self, replica: Survivor, group: str, address: str, seeds: Seeds) -> None:
+    def __init__(self, replica: RecoveryContext, group: str, address: str, seeds: Seeds) -> None:
         self._replica, self._group, self._address, self._seeds = replica, group, address, seeds
         self._promise = seeds.promise
         self._dns = seeds.dns if seeds.recover else None
         #: Since when this member has belonged to a group and had no leader.
         self._lost_at: float | None = None
-        self._census: Census | None = None
+        self._scan: SurvivorScan | None = None
         self._due = math.inf
         self._why = ""
         #: The result of `_refusal`, and the last log index for which it holds.
@@ -73,7 +73,7 @@ class Recovery:
     @property
     def dialled(self) -> dict[str, str]:
         """The addresses to connect to, keyed by transport peer name."""
-        return {} if self._census is None else self._census.dialled
+        return {} if self._scan is None else self._scan.dialled
 
     def why(self) -> str:
         """Return what the recovery is waiting for, or "" if no recovery is pending. Any thread may call this."""
@@ -93,21 +93,21 @@ class Recovery:
         shortest, longest = replica.options.election_timeout
         dialled = self.dialled
         if not self._is_lost():
-            self._lost_at, self._census, self._due, self._why = None, None, math.inf, ""
+            self._lost_at, self._scan, self._due, self._why = None, None, math.inf, ""
         elif self._lost_at is None:
             self._lost_at = replica.now
-            self._due = replica.now + (0 if self._promise.serial else (_LEADERLESS - MEMORY) * longest)
+            self._due = replica.now + (0 if self._promise.serial else (_LEADERLESS - EXPECTED_TIMEOUTS) * longest)
         due = replica.now >= self._due
         if due:
             assert self._dns is not None
             self._due = replica.now + shortest / 2
-            self._census = self._census or Census(replica, self._group, self._address, self._dns)
-            self._census.update()
+            self._scan = self._scan or SurvivorScan(replica, self._group, self._address, self._dns)
+            self._scan.update()
         if self.dialled != dialled:
             replica.connect()
-        if due and self._census is not None:
-            self._census.probe()
-            self._note(self._advance(self._census))
+        if due and self._scan is not None:
+            self._scan.probe()
+            self._set_obstacle(self._advance(self._scan))
 
     def step(self, sender: Identity, message: RecoveryProbe | RecoveryReport) -> None:
         replica = self._replica
@@ -117,8 +117,8 @@ class Recovery:
                 replica.identity, sender.name, self._report(message), recipient_incarnation=to, version=version
             )
             replica.reply(replica.refusals.route, frame)
-        elif self._census is not None:
-            self._census.on_report(sender, message)
+        elif self._scan is not None:
+            self._scan.on_report(sender, message)
 
     def _report(self, probe: RecoveryProbe) -> RecoveryReport:
         replica, promise = self._replica, self._promise
@@ -145,7 +145,7 @@ class Recovery:
         wait = _LEADERLESS * self._replica.options.election_timeout[1]
         return self._promise.serial > 0 or (self._lost_at is not None and self._replica.now >= self._lost_at + wait)
 
-    def _note(self, obstacle: str) -> None:
+    def _set_obstacle(self, obstacle: str) -> None:
         why = obstacle and f"the group has no leader, and automatic recovery cannot proceed yet: {obstacle}"
         if why and why != self._why:
             _log.warning("%s: %s", self._replica.identity.name, why)
@@ -153,18 +153,18 @@ class Recovery:
 
     # -- the rules
 
-    def _advance(self, census: Census) -> str:
+    def _advance(self, scan: SurvivorScan) -> str:
         """Run the next recovery step that the probe responses allow. Return what the recovery is then waiting for."""
         if not self._is_ready():
             return (
                 f"recovery starts after {_LEADERLESS * self._replica.options.election_timeout[1]:g} s without a leader"
             )
-        others = [one for one in census.responses() if one.report.state != RecoveryState.EMPTY]
-        gap = census.gap()
-        if (successor := self._successor(others, complete=not gap)) is not None:
+        others = [one for one in scan.responses() if one.report.state != RecoveryState.EMPTY]
+        incomplete_reason = scan.incomplete_reason()
+        if (successor := self._successor(others, complete=not incomplete_reason)) is not None:
             self._rejoin(successor)
             return ""
-        if obstacle := gap or next(filter(None, map(self._objection, others)), ""):
+        if obstacle := incomplete_reason or next(filter(None, map(self._objection, others)), ""):
             return obstacle
         if (supported := self._supported(others)) is not None:
             return f"this member is waiting for {supported.sender.name} to recover the group"
@@ -218,7 +218,7 @@ class Recovery:
         missing = [one.sender.name for one in others if (one.report.candidate, one.report.candidate_serial) != wanted]
         if missing:
             return f"waiting for {', '.join(sorted(missing))} to agree to the recovery"
-        if self._keep(self._promise._replace(decided=True)):
+        if self._save(self._promise._replace(decided=True)):
             self._replica.fail(
                 Unavailable(
                     f"Group {self._group!r} has lost its majority. Member {own.name!r} has the newest surviving log "
@@ -275,9 +275,9 @@ class Recovery:
             "%s: the group has lost its majority. Leaving it so that %s can recover it.",
             *(replica.identity.name, candidate.name),
         )
-        return self._keep(Promise(self._promise.serial + 1, candidate.incarnation, candidate_serial))
+        return self._save(Promise(self._promise.serial + 1, candidate.incarnation, candidate_serial))
 
-    def _keep(self, promise: Promise) -> bool:
+    def _save(self, promise: Promise) -> bool:
         try:
             self._seeds.keep_promise(promise)
         except OSError as error:

@@ -6,10 +6,10 @@ Each decision is made from the current state, so a step that is rejected or lost
 from __future__ import annotations
 
 from coord.member.elastic.departures import Departures
-from coord.member.elastic.roles import TRANSFER, Member, Step, lacks_voters, next_step
-from coord.member.joining import Joinable
-from coord.member.listing import Listing
+from coord.member.elastic.roles import TRANSFER, MemberView, RoleStep, lacks_voters, next_step
+from coord.member.joining import JoinContext
 from coord.member.roster_changes import RosterChanges
+from coord.member.seed_list import SeedList
 from coord.member.seeds import Seeds
 from coord.raft.membership import DEMOTE, PROMOTE, MemberChange, MemberRecord, Membership, placeholder_name
 from coord.raft.progress import Progress
@@ -27,22 +27,22 @@ class RoleDriver:
     """Promotes, demotes and removes members according to the role policy while this member is the leader."""
 
     def __init__(
-        self, replica: Joinable, seeds: Seeds, listing: Listing, departures: Departures, roster: RosterChanges
+        self, replica: JoinContext, seeds: Seeds, seed_list: SeedList, departures: Departures, roster: RosterChanges
     ) -> None:
-        self._listing = listing
+        self._seed_list = seed_list
         self._replica, self._seeds, self._departures, self._roster = replica, seeds, departures, roster
         #: The member whose change was last put off, for example until the registers have been copied.
         self._postponed = ""
         #: By name and incarnation: the log index of the first known membership with that member.
         self._joined: dict[tuple[str, int], int] = {}
         #: By name: the time of the last response, and how many voters there were then.
-        self._last_heard: dict[str, tuple[float, int]] = {}
+        self._last_contact: dict[str, tuple[float, int]] = {}
         #: The last rejection that was logged.
         self._rejection = ""
         for index, membership in replica.core.history.between(-1, replica.core.log.last_index):
-            self.note_membership(index, membership)
+            self.record_membership(index, membership)
 
-    def note_membership(self, index: int, membership: Membership) -> None:
+    def record_membership(self, index: int, membership: Membership) -> None:
         """Record the order in which the members joined. Followers do this too, because they may become the leader."""
         members = [(name, record.incarnation) for name, record in membership.members.items()]
         self._joined = {member: min(index, self._joined.get(member, index)) for member in members}
@@ -60,21 +60,21 @@ class RoleDriver:
         if step is not None:
             self._start(step)
 
-    def _members(self) -> list[Member]:
+    def _members(self) -> list[MemberView]:
         core, dns = self._replica.core, self._seeds.dns
         records, count = core.membership.members, len(core.voters)
-        heard = {}
+        contacts = {}
         for name in records:
-            progress, before = core.progress_of(name), self._last_heard.get(name)
+            progress, before = core.progress_of(name), self._last_contact.get(name)
             contact = progress.contact if progress is not None else core.now
-            heard[name] = before if before is not None and before[0] == contact else (contact, count)
-        self._last_heard = heard
+            contacts[name] = before if before is not None and before[0] == contact else (contact, count)
+        self._last_contact = contacts
         members = [self._member(name, record) for name, record in records.items()]
         if dns is None:
             return members
         answer = dns(False)
         # Lookups fail while the name server is down, and at interpreter exit on Python 3.12, which starts no threads.
-        listed = self._listing.addresses if answer.error else answer.addresses
+        listed = self._seed_list.addresses if answer.error else answer.addresses
         members = [member._replace(listed=records[member.name].address in listed) for member in members]
         waits_for_dns = any(member.is_fit and not member.voter and not member.listed for member in members)
         # New hosts cannot find a group that DNS omits. It must find and probe them before they bootstrap another.
@@ -83,29 +83,29 @@ class RoleDriver:
             dns(True)
         return members
 
-    def _member(self, name: str, record: MemberRecord) -> Member:
+    def _member(self, name: str, record: MemberRecord) -> MemberView:
         core = self._replica.core
         # A learner that replaces a lost data directory holds its predecessor's vote as a placeholder, which never
         # responds. Removing that learner removes a voter.
         has_placeholder = name in map(placeholder_name, core.membership.placeholders)
         joined = self._joined.get((name, record.incarnation), 0)
-        member = Member(
+        member = MemberView(
             name,
             voter=record.voter or has_placeholder,
             joined=joined,
             leaving=self._departures.stage_of(name),
             promoting=record.promote,
-            voters_then=self._last_heard[name][1],
+            voters_then=self._last_contact[name][1],
         )
         progress = core.progress_of(name)
         if progress is None:
             return member
         # A learner must have the entry that names it. Otherwise it could stop without waiting for its removal.
-        knows_its_place = bool(record.incarnation) and progress.match >= joined
+        has_own_entry = bool(record.incarnation) and progress.match >= joined
         return member._replace(
             silence=(core.now - progress.contact) / self._replica.options.election_timeout[1],
             responsive=self._is_responsive(name, progress) and not has_placeholder,
-            caught_up=core.check_caught_up(name) and knows_its_place and not progress.disk_slow,
+            caught_up=core.check_caught_up(name) and has_own_entry and not progress.disk_slow,
             declines=progress.declined >= _TRANSFERS_MAX,
         )
 
@@ -114,7 +114,7 @@ class RoleDriver:
         limit = _RESPONSIVE_HEARTBEATS * self._replica.options.heartbeat + progress.round_trip
         return progress.acked_round > 0 and core.now - progress.contact <= limit and name not in core.gone
 
-    def _start(self, step: Step) -> None:
+    def _start(self, step: RoleStep) -> None:
         replica = self._replica
         core, counters = replica.core, replica.counters
         if step.kind == TRANSFER:

@@ -34,7 +34,7 @@ class Leaving(IntEnum):
     FINAL = 3
 
 
-class Member(NamedTuple):
+class MemberView(NamedTuple):
     """The leader's view of one member."""
 
     name: str
@@ -71,7 +71,7 @@ class Member(NamedTuple):
         return self.stays and self.responsive and self.caught_up
 
 
-class Step(NamedTuple):
+class RoleStep(NamedTuple):
     """A membership change or leadership transfer. `reason` is used only in log messages."""
 
     kind: str
@@ -79,7 +79,7 @@ class Step(NamedTuple):
     reason: str
 
 
-def next_step(members: Sequence[Member], leader: str, target: int, spares: bool = False) -> Step | None:
+def next_step(members: Sequence[MemberView], leader: str, target: int, spares: bool = False) -> RoleStep | None:
     """Return the next change that is needed to reach `target` voters, or None if there is nothing to do now.
 
     Call this only while no other change is in progress. `spares` is True if any hosts are waiting to be admitted.
@@ -89,7 +89,7 @@ def next_step(members: Sequence[Member], leader: str, target: int, spares: bool 
     learners = [member for member in newest_first if not member.voter]
     for learner in learners:
         if learner.leaving:
-            return Step(REMOVE, learner.name, "the learner is stopping")
+            return RoleStep(REMOVE, learner.name, "the learner is stopping")
     if any(learner.promoting and learner.is_fit for learner in learners):
         return None
     expected = spares or any(learner.stays for learner in learners)
@@ -103,54 +103,54 @@ def next_step(members: Sequence[Member], leader: str, target: int, spares: bool 
     )
 
 
-def lacks_voters(members: Sequence[Member], target: int) -> bool:
+def lacks_voters(members: Sequence[MemberView], target: int) -> bool:
     """Return whether fewer than `target` voters would remain without those that are stopping or unresponsive."""
     return sum(member.voter and member.stays for member in members) < target
 
 
-def _remove_replaced(voters: list[Member], leader: str, target: int) -> Step | None:
+def _remove_replaced(voters: list[MemberView], leader: str, target: int) -> RoleStep | None:
     """Return a step that removes an unresponsive or stopping voter whose replacement has already been promoted."""
     for voter in voters:
         if voter.is_silent and len(voters) > min(target, voter.voters_then) and _has_quorum_without(voters, voter):
-            return Step(REMOVE, voter.name, "the voter is unresponsive and has been replaced")
+            return RoleStep(REMOVE, voter.name, "the voter is unresponsive and has been replaced")
     for voter in voters:
         if voter.leaving and voter.name != leader and len(voters) > target and _has_quorum_without(voters, voter):
-            return Step(REMOVE, voter.name, "the voter is stopping and has been replaced")
+            return RoleStep(REMOVE, voter.name, "the voter is stopping and has been replaced")
     return None
 
 
-def _promote(voters: list[Member], learners: list[Member], target: int) -> Step | None:
+def _promote(voters: list[MemberView], learners: list[MemberView], target: int) -> RoleStep | None:
     if not lacks_voters(voters, target):
         return None
     fit = [learner for learner in learners if learner.is_fit]
     for learner in fit:
         if learner.listed:
-            return Step(PROMOTE, learner.name, f"fewer than {target} voters would remain")
+            return RoleStep(PROMOTE, learner.name, f"fewer than {target} voters would remain")
     if fit and len(voters) == 1 and voters[0].leaving == Leaving.FINAL:
         # Learners cannot elect a leader, so the group would be lost with its last voter.
-        return Step(PROMOTE, fit[0].name, "the last voter is stopping, and no learner listed in DNS is ready")
+        return RoleStep(PROMOTE, fit[0].name, "the last voter is stopping, and no learner listed in DNS is ready")
     return None
 
 
-def _transfer(voters: list[Member], leader: str) -> Step | None:
+def _transfer(voters: list[MemberView], leader: str) -> RoleStep | None:
     """If the leader is stopping, transfer leadership to the newest voter, which a rolling update replaces last."""
     if any(voter.name == leader and voter.leaving for voter in voters):
         for voter in voters:
             if voter.is_fit and not voter.declines:
-                return Step(TRANSFER, voter.name, "the leader is stopping")
+                return RoleStep(TRANSFER, voter.name, "the leader is stopping")
     return None
 
 
-def _remove_silent_learner(voters: list[Member], learners: list[Member], target: int) -> Step | None:
+def _remove_silent_learner(voters: list[MemberView], learners: list[MemberView], target: int) -> RoleStep | None:
     is_full = len(voters) + len(learners) >= target + EXTRA_MEMBERS
     blocks_successor = is_full and lacks_voters(voters, target)
     for learner in learners:
         if learner.silence >= LEARNER_SILENCE or (learner.is_silent and blocks_successor):
-            return Step(REMOVE, learner.name, "the learner is unresponsive")
+            return RoleStep(REMOVE, learner.name, "the learner is unresponsive")
     return None
 
 
-def _shrink(voters: list[Member], leader: str, expected: bool) -> Step | None:
+def _shrink(voters: list[MemberView], leader: str, expected: bool) -> RoleStep | None:
     """Return a step that removes a stopping voter without replacing it. `expected` is True if a replacement may be
     ready soon."""
     leaving = [voter for voter in voters if voter.leaving >= (Leaving.URGENT if expected else Leaving.PATIENT)]
@@ -160,26 +160,26 @@ def _shrink(voters: list[Member], leader: str, expected: bool) -> Step | None:
         removable = [voter for voter in leaving if voter.leaving >= Leaving.URGENT]
     for voter in removable:
         if _has_quorum_without(voters, voter):
-            return Step(REMOVE, voter.name, "the voter is stopping and has no replacement")
+            return RoleStep(REMOVE, voter.name, "the voter is stopping and has no replacement")
     if leaving:
         # The leaving voter will stop anyway, and the remaining ones would never have a majority again.
         for voter in voters:
             if voter.is_silent and _has_quorum_without(voters, voter) and not _has_quorum_without(voters, leaving[0]):
-                return Step(
+                return RoleStep(
                     REMOVE, voter.name, f"the voter is unresponsive, so stopping {leaving[0].name} would break quorum"
                 )
     return None
 
 
-def _demote_surplus(voters: list[Member], leader: str, target: int) -> Step | None:
+def _demote_surplus(voters: list[MemberView], leader: str, target: int) -> RoleStep | None:
     if sum(voter.stays for voter in voters) <= target:
         return None
     for voter in sorted(voters, key=lambda voter: (voter.responsive, voter.listed, voter.joined)):
         if voter.name != leader and _has_quorum_without(voters, voter):
-            return Step(DEMOTE, voter.name, f"the group has more than {target} voters")
+            return RoleStep(DEMOTE, voter.name, f"the group has more than {target} voters")
     return None
 
 
-def _has_quorum_without(voters: list[Member], removed: Member) -> bool:
+def _has_quorum_without(voters: list[MemberView], removed: MemberView) -> bool:
     remaining = [voter for voter in voters if voter is not removed]
     return sum(voter.responsive for voter in remaining) >= majority(len(remaining))

@@ -138,7 +138,7 @@ class World:
         what = chooser.byte()
         if what & 1:
             rights = Permissions(("db/",), ("é/", "t/"), ("jobs/",), what & 2 == 2)
-            replica.service.rights_of = lambda key, name: rights
+            replica.service.permissions_of = lambda key, name: rights
         self.turn()
         self.client = Identity(_OWNER, 0xAB12CD, _HOME.fingerprint, replica.identity.group_number)
         if what & 4:

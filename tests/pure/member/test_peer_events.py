@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.member.peer_news import PeerNews
+from coord.member.peer_monitor import PeerMonitor
 from coord.options import Options
 from coord.raft.roles import FOLLOWER
 
@@ -19,13 +19,13 @@ class Follower:
         self.core = SimpleNamespace(
             role=FOLLOWER, leader="b", leader_contact=0.0, settings=SimpleNamespace(lease_reads=options.lease_reads)
         )
-        self.news = PeerNews(self)
+        self.news = PeerMonitor(self)
         #: When it asked, and for how long it waits for an answer.
         self.asked: list[tuple[float, float]] = []
         self.news.doubt = lambda peer, patience: self.asked.append((round(self.now, 6), round(patience, 6)))
 
     def wait(self, until: float) -> None:
-        while (due := self.news.look()) <= until:
+        while (due := self.news.check_leader()) <= until:
             self.now = max(self.now, due)
 
 
@@ -52,10 +52,10 @@ def test_a_leader_that_speaks_is_not_asked_after() -> None:
     for _ in range(100):
         member.now += 0.25
         member.core.leader_contact = member.now
-        member.news.look()
+        member.news.check_leader()
     assert not member.asked
 
 
 def test_with_a_lease_nobody_asks() -> None:
     member = Follower(Options(lease_reads=True))
-    assert member.news.look() == float("inf")
+    assert member.news.check_leader() == float("inf")

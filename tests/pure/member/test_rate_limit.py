@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from coord.member.clients.rate_limit import (
     BAD_FRAME,
+    BURST_FRAMES,
     FRAME_BYTES,
-    FRAMES_AT_ONCE,
     FRAMES_PER_SECOND,
     PAUSE,
     WAITING_BYTES_MAX,
     WAITING_MAX,
-    Admission,
+    RateLimiter,
 )
 
 FOREVER = float("inf")
@@ -21,10 +21,10 @@ def numbered(first: int, count: int) -> list[bytes]:
 
 
 def test_what_comes_too_fast_waits_and_comes_in_order() -> None:
-    admission, now = Admission(), 5.0
-    frames = numbered(0, 3 * FRAMES_AT_ONCE)
+    admission, now = RateLimiter(), 5.0
+    frames = numbered(0, 3 * BURST_FRAMES)
     taken = [frame for frame in frames if admission.admit(now, b"busy", frame)]
-    assert taken == frames[:FRAMES_AT_ONCE]
+    assert taken == frames[:BURST_FRAMES]
     assert admission.admit(now, b"other", b"x"), "another one has an allowance of its own"
     assert list(admission.ready(now)) == []
     while len(taken) < len(frames):
@@ -33,7 +33,7 @@ def test_what_comes_too_fast_waits_and_comes_in_order() -> None:
         before = len(taken)
         taken += [frame for _, frame in admission.ready(now)]
         assert len(taken) - before <= PAUSE * FRAMES_PER_SECOND + 1
-        if len(frames) < 4 * FRAMES_AT_ONCE:
+        if len(frames) < 4 * BURST_FRAMES:
             frames.append(b"late %d" % len(frames))
             if admission.admit(now, b"busy", frames[-1]):
                 taken.append(frames[-1])
@@ -42,27 +42,27 @@ def test_what_comes_too_fast_waits_and_comes_in_order() -> None:
 
 
 def test_an_allowance_is_never_more_than_at_first() -> None:
-    admission = Admission()
+    admission = RateLimiter()
     for now in (1.0, 1000.0):
-        taken = [admission.admit(now, b"a", b"x") for _ in range(FRAMES_AT_ONCE + 1)]
-        assert taken == [True] * FRAMES_AT_ONCE + [False]
+        taken = [admission.admit(now, b"a", b"x") for _ in range(BURST_FRAMES + 1)]
+        assert taken == [True] * BURST_FRAMES + [False]
         assert list(admission.ready(now + 1.0)) == [(b"a", b"x")]
 
 
 def test_long_and_bad_frames_count_as_several() -> None:
-    admission = Admission()
-    assert admission.admit(0.0, b"a", bytes(FRAME_BYTES * 2 * FRAMES_AT_ONCE)), "any frame may come, after a pause"
+    admission = RateLimiter()
+    assert admission.admit(0.0, b"a", bytes(FRAME_BYTES * 2 * BURST_FRAMES)), "any frame may come, after a pause"
     assert not admission.admit(0.0, b"a", b"x")
-    for _ in range(FRAMES_AT_ONCE // BAD_FRAME + 1):
+    for _ in range(BURST_FRAMES // BAD_FRAME + 1):
         assert admission.admit(0.0, b"b", b"x")
-        admission.was_bad(0.0, b"b")
+        admission.penalize(0.0, b"b")
     assert not admission.admit(0.0, b"b", b"x")
 
 
 def test_what_waits_is_bounded() -> None:
-    admission = Admission()
-    found = [admission.admit(0.0, b"a", b"x") for _ in range(FRAMES_AT_ONCE + WAITING_MAX + 3)]
-    assert found[FRAMES_AT_ONCE:] == [False] * WAITING_MAX + [None] * 3
+    admission = RateLimiter()
+    found = [admission.admit(0.0, b"a", b"x") for _ in range(BURST_FRAMES + WAITING_MAX + 3)]
+    assert found[BURST_FRAMES:] == [False] * WAITING_MAX + [None] * 3
     large = bytes(1 << 20)
     found = [admission.admit(0.0, b"%d" % number, large) for number in range(10) for _ in range(20)]
     assert found.count(False) == WAITING_BYTES_MAX // len(large) - 1
@@ -73,12 +73,12 @@ def test_what_waits_is_bounded() -> None:
 
 
 def test_who_has_long_said_nothing_is_forgotten() -> None:
-    admission = Admission()
+    admission = RateLimiter()
     admission.admit(0.0, b"a", b"x")
-    for _ in range(FRAMES_AT_ONCE + 1):
+    for _ in range(BURST_FRAMES + 1):
         admission.admit(0.0, b"b", b"x")
     admission.housekeep(10.0)
-    assert list(admission._allowances) == [b"b"], "something of it waits"
+    assert list(admission._buckets) == [b"b"], "something of it waits"
     list(admission.ready(10.0))
     admission.housekeep(20.0)
-    assert not admission._allowances
+    assert not admission._buckets

@@ -14,7 +14,7 @@ import pytest
 import coord
 from coord.errors import CoordError
 from coord.machine import commands
-from coord.member.membership_requests import Wish
+from coord.member.membership_requests import MembershipRequest
 from coord.raft.membership import ADD, REMOVE, REPLACE, MemberChange, MemberRecord, Membership
 from coord.raft.membership_changes import changed_by, objection
 from coord.raft.messages import Append, AppendResponse, Heartbeat, Introduce, Unknown
@@ -256,7 +256,7 @@ class World(Simulation):
     def want(self, process: SimProcess, kind: str, name: str, address: str) -> list[CoordError | None]:
         """Ask `process` for a change; what will have been said to whoever wanted it."""
         told: list[CoordError | None] = []
-        wish = Wish(kind, name, address, False, False, told.append)
+        wish = MembershipRequest(kind, name, address, False, False, told.append)
         process.calls.append(lambda: process.replica.membership_requests.begin(wish))
         self.schedule_iteration(process, self.timeline.now)
         return told
@@ -500,16 +500,16 @@ def test_one_address_that_is_another_groups_is_not_held_against_a_member() -> No
 
     for name in others:
         told_by(name)
-    assert (replica.refusals.reason, replica.refusals.elsewhere) == ("", {}), "it follows a leader"
+    assert (replica.refusals.reason, replica.refusals.from_other_groups) == ("", {}), "it follows a leader"
     for name in others:
         world.kill(name, power=False)
     assert world.run_until(lambda: replica.core.leader is None, world.timeline.now + 10)
     for _ in range(10):
         told_by(others[0])
-    assert (replica.refusals.reason, replica.refusals.elsewhere) == ("", {others[0]: "no"})
+    assert (replica.refusals.reason, replica.refusals.from_other_groups) == ("", {others[0]: "no"})
     told_by(others[1])
     assert replica.refusals.reason == "refused by no"
     for name in others:
         world.start(name)
     assert world.run_until(lambda: replica.core.leader is not None, world.timeline.now + 10)
-    assert (replica.refusals.reason, replica.refusals.elsewhere) == ("", {}), "it is over"
+    assert (replica.refusals.reason, replica.refusals.from_other_groups) == ("", {}), "it is over"

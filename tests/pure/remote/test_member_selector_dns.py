@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from coord.member.seeds import Answer
+from coord.member.seeds import DnsAnswer
 from coord.remote.member_selector import REST_MAX, STAGGER, MemberSelector
 from support.waiting import MAX_WAIT
 
@@ -13,10 +13,10 @@ class Search:
     """Drives a selector in virtual time. No address ever responds."""
 
     def __init__(self, *listed: str) -> None:
-        self.answer, self.queries, self.now = Answer(listed), 0, 0.0
+        self.answer, self.queries, self.now = DnsAnswer(listed), 0, 0.0
         self.selector = MemberSelector((), random.Random(1), dns=self.dns)
 
-    def dns(self, urgent: bool) -> Answer:
+    def dns(self, urgent: bool) -> DnsAnswer:
         self.queries += 1
         return self.answer
 
@@ -35,10 +35,10 @@ def test_it_waits_for_the_first_answer_without_spinning() -> None:
     search.selector.look(0.0)
     assert 0.0 < search.selector.deadline() <= REST_MAX
     assert "has not responded" in search.selector.report()
-    search.answer = Answer((), "the name does not resolve")
+    search.answer = DnsAnswer((), "the name does not resolve")
     assert not search.run(10)
     assert search.selector.report() == "the name does not resolve"
-    search.answer = Answer(("a",))
+    search.answer = DnsAnswer(("a",))
     assert search.run(10) == ["a"]
     assert search.selector.report() == "a: no answer"
 
@@ -47,7 +47,7 @@ def test_it_resolves_only_while_it_has_no_member() -> None:
     search = Search("a")
     search.run(STAGGER)
     search.selector.found("a", search.now)
-    search.answer, search.queries = Answer(("b",)), 0
+    search.answer, search.queries = DnsAnswer(("b",)), 0
     assert not search.run(600) and not search.queries
     search.selector.lost("gone", search.now)
     assert search.run(10) == ["b"]
@@ -56,7 +56,7 @@ def test_it_resolves_only_while_it_has_no_member() -> None:
 def test_a_failed_lookup_keeps_the_last_addresses() -> None:
     search = Search("a")
     search.run(10)
-    search.answer = Answer((), "timed out")
+    search.answer = DnsAnswer((), "timed out")
     search.run(10)
     assert search.run(10) == ["a"]
     assert search.selector.report() == "timed out; a: no answer"
@@ -65,7 +65,7 @@ def test_a_failed_lookup_keeps_the_last_addresses() -> None:
 def test_a_new_address_is_tried_before_the_rest_of_an_outdated_answer() -> None:
     search = Search(*map(str, range(100)))
     search.run(1)
-    search.answer = Answer(("new",))
+    search.answer = DnsAnswer(("new",))
     assert "new" in search.run(2 * STAGGER)
 
 
@@ -78,7 +78,7 @@ def test_known_members_are_tried_before_possible_spares() -> None:
 def test_memory_and_error_messages_stay_bounded_as_addresses_change() -> None:
     search = Search()
     for generation in range(20):
-        search.answer = Answer(tuple(f"{generation}.{number}" for number in range(12)))
+        search.answer = DnsAnswer(tuple(f"{generation}.{number}" for number in range(12)))
         search.run(2 * (12 * STAGGER + MAX_WAIT + REST_MAX))
     assert set(search.selector.why) == set(search.answer.addresses)
     assert search.selector.report().endswith("and 2 more")

@@ -122,7 +122,7 @@ WALL_CLOCKS = {"time.time", "time.time_ns", "datetime.now", "datetime.datetime.n
 WALL_CLOCK_USERS = {
     "coord/engine/loop.py": "when the node was started, shown to people",
     "coord/member/epoch.py": "the epoch of a new group",
-    "coord/member/figures.py": "when things happened, as Prometheus wants to know it",
+    "coord/member/metric_values.py": "when things happened, as Prometheus wants to know it",
     "coord/member/report.py": "how long a schedule is overdue, shown to people",
     "coord/cli/once_ls.py": "the same",
     "metrics/multiprocess.py": "which process wrote last, as prometheus_client compares it",

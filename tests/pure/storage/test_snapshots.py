@@ -16,7 +16,7 @@ from coord.machine import commands
 from coord.machine.history import Difference
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import read_state
-from coord.member.snapshots import Snapshots, _Ready
+from coord.member.snapshots import Snapshots, _PulledSnapshot
 from coord.options import Options
 from coord.raft.messages import HardState, Persist
 from coord.storage.disk import DiskStorage
@@ -94,7 +94,7 @@ def test_two_that_were_compared_with_the_same_state() -> None:
             difference = Difference(present, state.store)
             difference.compare(lambda: None)
             meta = replace(meta_of(index, 1), state_hash=source.state_hash)
-            ready.append(_Ready(meta, state, present, difference))
+            ready.append(_PulledSnapshot(meta, state, present, difference))
     told = []
     for each in ready:
         snapshots._ready = each

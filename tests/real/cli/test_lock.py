@@ -22,7 +22,7 @@ from coord.control.errors import FAILED, TIMEOUT, USAGE, CommandError
 from coord.control.listener import Listener
 from coord.control.protocol import ConnectionClosed, FrameReader, receive_frame, send_frame
 from coord.control.server import CONNECTIONS_MAX, ControlServer
-from coord.member.promised_leases import promised
+from coord.member.lease_file import read_leases
 from coord.system.clock import clock
 from support.waiting import MAX_WAIT, until
 
@@ -386,7 +386,7 @@ def test_what_a_vanished_asker_may_still_use_stays_held(server: ControlServer, n
             assert granted is not None
             granted.release()
     until(lambda: server.dropped == len(last_words) - 1, "all but the silent one are counted")
-    until(lambda: promised(str(Path(server.address.path).parent)) == (0.0, 0.0), "nobody relies on anything")
+    until(lambda: read_leases(str(Path(server.address.path).parent)) == (0.0, 0.0), "nobody relies on anything")
 
 
 def test_what_was_told_is_remembered_as_long_as_it_is_relied_on(server: ControlServer, node: coord.Node) -> None:
@@ -396,12 +396,12 @@ def test_what_was_told_is_remembered_as_long_as_it_is_relied_on(server: ControlS
         other.expect("held")
         for one in (hold_client, other):
             one.expect("lease")
-            assert promised(workdir).until >= one.ends_at - 1e-3
+            assert read_leases(workdir).until >= one.ends_at - 1e-3
         for one in (hold_client, other):
-            assert promised(workdir).until > 0.0
+            assert read_leases(workdir).until > 0.0
             send_frame(one.socket, ["release"])
             one.expect("done")
-    assert promised(workdir) == (0.0, 0.0)
+    assert read_leases(workdir) == (0.0, 0.0)
 
 
 def test_one_that_waits_in_vain_leaves_its_place(server: ControlServer, node: coord.Node) -> None:

@@ -16,7 +16,7 @@ from cli.harness import Process, environment, error_line, run
 from cli.holding import Journal, ScriptedNode, is_gone, wait_until_gone
 from coord.cli.run import RestartBackoff
 from coord.control.protocol import BadControlFrame, FrameReader
-from coord.member.promised_leases import Promises, promised
+from coord.member.lease_file import LeaseFile, read_leases
 from coord.system.clock import clock
 from support.waiting import MAX_WAIT
 
@@ -409,29 +409,29 @@ def test_pauses_grow_until_it_goes_well() -> None:
 
 def test_what_is_relied_on_outlives_the_process(workdir: Path) -> None:
     nothing, now = (0.0, 0.0), clock()
-    assert promised(str(workdir)) == nothing
-    promises = Promises(str(workdir))
-    assert promised(str(workdir)) == nothing
+    assert read_leases(str(workdir)) == nothing
+    promises = LeaseFile(str(workdir))
+    assert read_leases(str(workdir)) == nothing
     promises.write(now + 200.0, now + 100.0)
-    assert promised(str(workdir)) == pytest.approx((now + 200.0, now + 100.0))
+    assert read_leases(str(workdir)) == pytest.approx((now + 200.0, now + 100.0))
     promises.write(now + 200.0, now - 1.0)
-    assert promised(str(workdir)) == pytest.approx((now + 200.0, 0.0))
+    assert read_leases(str(workdir)) == pytest.approx((now + 200.0, 0.0))
     # No lease is as long, so this is none.
     promises.write(now + 1000.0, 0.0)
-    assert promised(str(workdir)) == nothing
+    assert read_leases(str(workdir)) == nothing
     promises.write(now - 1.0, 0.0)
-    assert promised(str(workdir)) == nothing
+    assert read_leases(str(workdir)) == nothing
     promises.write(now + 200.0, now + 100.0)
     promises.close()
     # What a process after that promises takes nothing back.
-    Promises(str(workdir)).write(0.0, now + 150.0)
-    assert promised(str(workdir)) == pytest.approx((now + 200.0, now + 150.0))
+    LeaseFile(str(workdir)).write(0.0, now + 150.0)
+    assert read_leases(str(workdir)) == pytest.approx((now + 200.0, now + 150.0))
     path = workdir / "control.leases"
     path.write_text("another-boot " + path.read_text().partition(" ")[2])
-    assert promised(str(workdir)) == nothing
+    assert read_leases(str(workdir)) == nothing
     for text in ("", "x", "a b c", "\0" * 128, "- nan nan"):
         path.write_text(text)
-        assert promised(str(workdir)) == nothing
+        assert read_leases(str(workdir)) == nothing
 
 
 def test_the_help_says_what_is_linux_alone() -> None:

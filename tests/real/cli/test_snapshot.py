@@ -26,7 +26,7 @@ from coord.machine import command_checks, commands
 from coord.machine.lock_table import EPOCH_SHIFT
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import read_state
-from coord.member.epoch import founding_epoch
+from coord.member.epoch import initial_epoch
 from coord.node import Node
 from coord.raft.membership import membership_of
 from coord.storage.offline import open_stopped
@@ -123,11 +123,11 @@ def test_a_new_group_is_the_same_wherever_it_is_made() -> None:
     ]
     assert len({each.meta.membership.group_number for each in different}) == len(different)
     assert [each.meta.index // INDEX_GAP for each in (make(), make(attempt=2), make(attempt=3))] == [1, 2, 3]
-    assert one.epoch in (founding_epoch(), founding_epoch() + 1), "the minute it was made in, and one"
+    assert one.epoch in (initial_epoch(), initial_epoch() + 1), "the minute it was made in, and one"
 
 
 def test_the_next_epoch_is_above_the_last_whatever_the_clock_says(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.backup.new_group.founding_epoch", lambda: 100)
+    monkeypatch.setattr("coord.backup.new_group.initial_epoch", lambda: 100)
     assert [next_epoch(epoch) for epoch in (0, 99, 100, 101, 5000)] == [101, 101, 101, 102, 5001]
     with pytest.raises(CommandError, match="Check this machine's clock"):
         next_epoch(commands.EPOCH_MAX)
@@ -393,7 +393,7 @@ def test_whoever_leads_first_gives_its_own_epoch(workdir: Path) -> None:
     terms, epochs = {}, {}
     for minute, name in enumerate(PEERS):
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr("coord.backup.new_group.founding_epoch", lambda minute=minute: 1_000_000 + minute)
+            patched.setattr("coord.backup.new_group.initial_epoch", lambda minute=minute: 1_000_000 + minute)
             output("snapshot", "restore", saved, "-d", str(workdir / name), "--name", name, "--peers", peers)
         stopped = open_stopped(str(workdir / name), mint=lambda: 77)
         [batch] = stopped.batches

@@ -20,7 +20,7 @@ import coord
 from cli.harness import QUICK, Process, run
 from coord.cli.checks import ERROR, PASSED, WARNING, MemberSetup, check_file_system
 from coord.cli.dns_check import check_dns
-from coord.member.seeds import Answer
+from coord.member.seeds import DnsAnswer
 from coord.runtime import discovery, dns_seeds
 from coord.runtime.discovery import NAME_FILE, locate, with_name
 from coord.runtime.dns_seeds import DnsResolver, DnsSeeds, look_up_seeds
@@ -111,7 +111,7 @@ def test_lookups_per_minute(
 def test_a_hanging_lookup_blocks_neither_the_caller_nor_a_forked_child(dns: NameServer) -> None:
     dns.hosts, resolver = ["127.0.0.1"], DnsResolver(SEEDS)
     dns.responds.clear()
-    assert {resolver(True) for _ in range(100)} == {Answer()}
+    assert {resolver(True) for _ in range(100)} == {DnsAnswer()}
     if not (child := os.fork()):
         status = 1
         try:

@@ -49,7 +49,7 @@ class Old(ExitStack):
     def start(self):
         place = {"bind": self.address, "peers": {"a": self.address}, "data_dir": self.at[1]}
         # Far ahead of the clock, which alone would give etcd a lower epoch.
-        with mock.patch("coord.member.epoch._EPOCH_BEGAN", 1_600_000_000):
+        with mock.patch("coord.member.epoch._EPOCH_ORIGIN", 1_600_000_000):
             self.node = self.enter_context(coord.Node("a", group=self.group, options=STEADY, registry=None, **place))
             with suppress(coord.Moved), self.node.lock("l") as hold:
                 self.token = hold.token

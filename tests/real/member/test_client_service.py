@@ -311,7 +311,7 @@ def test_a_side_call_is_taken_only_from_the_owner_of_the_session(three: Group, m
     if fault == "fewer rights":
         service = three.nodes["a"]._caller.running_loop().engine.service
         service.key_of = lambda route: b"" if route in service.clients else b"restricted"
-        service.rights_of = lambda key, name: NO_PERMISSIONS if key else None
+        service.permissions_of = lambda key, name: NO_PERMISSIONS if key else None
     sequence = owner.put("k")
     side.say("a", InlineSubmit(session, owner.unanswered[sequence]))
     side.next(Busy if fault else Replies)
@@ -329,7 +329,7 @@ def test_a_side_call_that_the_home_does_not_take_is_sent_back_at_once(three: Gro
     side.next(Busy)
     side.say("a", InlineQueryRequest(1, "get", ("k",), min_index=1 << 40, patience=600_000, session=owner.session))
     service = three.nodes["a"]._caller.running_loop().engine.service
-    until(lambda: service.sessions[owner.session].side, "it waits")
+    until(lambda: service.sessions[owner.session].inline_call, "it waits")
     owner.say("a", Bye())
     side.next(Busy)
 

@@ -253,7 +253,7 @@ def test_a_client_that_does_not_read_on_is_told_no_more_than_its_room_and_then_w
     again = 4 * PAGE_BYTES + PAGE_BYTES
     assert size <= 3 * again, f"{size} bytes were sent to a client that has seen nothing"
     (served,) = serving.clients.values()
-    assert served.told_bytes <= again
+    assert served.unacked_bytes <= again
     follower.quiet = False
     follower.place = (1, "", False)
     resets = follower.resets
@@ -266,7 +266,7 @@ def test_a_client_that_does_not_read_on_is_told_no_more_than_its_room_and_then_w
 
     def all_seen() -> bool:
         follower.follow()
-        return served.told_bytes == 0
+        return served.unacked_bytes == 0
 
     until(all_seen, "all is seen")
 

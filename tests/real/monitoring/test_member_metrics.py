@@ -14,7 +14,7 @@ import pytest
 import coord
 from campaigns.faults.disk import FaultyDisk
 from campaigns.faults.member import FaultyNode
-from coord.member.figures import figures_of
+from coord.member.metric_values import metric_values_of
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
@@ -67,7 +67,7 @@ def leader(members: Members) -> coord.Node:
 
 def tolerated(members: Members) -> float | None:
     """How many more may fail."""
-    return figures_of(leader(members)._caller.running_loop()).get("failure_tolerance")
+    return metric_values_of(leader(members)._caller.running_loop()).get("failure_tolerance")
 
 
 @pytest.mark.parametrize("leads", [True, False], ids=["the leader", "a follower"])

@@ -20,7 +20,7 @@ from coord.control.client import ControlClient
 from coord.control.errors import CommandError
 from coord.control.listener import SOCKET, address_in, target_of
 from coord.control.protocol import receive_frame, send_frame
-from coord.member.promised_leases import promised
+from coord.member.lease_file import read_leases
 from coord.system.clock import clock
 from node.test_lifecycle import coord_threads, needs_proc, open_files, run
 from support.waiting import MAX_WAIT, until
@@ -184,7 +184,7 @@ def test_the_lease_of_a_supervised_program_outlasts_a_stop(directory: str, delay
         while (answer := receive_frame(asker.socket))[0] != "done":
             words.append(answer[1][0])
         assert words[-1] == "lost"
-        assert promised(data_dir).until >= asker.ends_at - 1e-3
+        assert read_leases(data_dir).until >= asker.ends_at - 1e-3
         with coord.Node(data_dir=data_dir, options=options, registry=None) as again:
             hold = again.lock("x").acquire(timeout=MAX_WAIT)
             assert hold is not None

@@ -70,7 +70,7 @@ def test_a_new_member_is_added_and_started(durable: Group, directory: str, ask_l
 
 def test_a_node_that_starts_before_it_is_added_waits(durable: Group, directory: str) -> None:
     node = newcomer(durable, directory, "d")
-    until(lambda: len(node._caller.running_loop().engine.refusals.elsewhere) == 3, "it is told that it is none")
+    until(lambda: len(node._caller.running_loop().engine.refusals.from_other_groups) == 3, "it is told that it is none")
     with pytest.raises(coord.Unavailable, match=r"group 'coord': . knows no member 'd'"):
         node.config.put("k", 2, timeout=0.5)
     durable.leader(among="abc").cluster.add("d", address(directory, "d"))

@@ -15,7 +15,7 @@ from statistics import median
 import pytest
 
 import coord
-from coord.member.clients.connections import Client
+from coord.member.clients.connections import AttachedClient
 from coord.system import processes
 from coord.system.clock import clock
 from coord.system.processes import ExitWatcher, ProcessIdentity, ProcessRegistry, this_process
@@ -216,7 +216,7 @@ def test_nobody_speaks_for_others(tmp_path: Path) -> None:
         assert node._caller.loop is not None
         replica = node._caller.loop.engine
         owners = replica.service.dead_owners
-        client = Client(b"route", replica.identity._replace(name="evil~1"), 0.0)
+        client = AttachedClient(b"route", replica.identity._replace(name="evil~1"), 0.0)
         forged = f"{own.host} 1 1 evil~1\n{own.host}"
         node._caller.loop.call(lambda: owners.alive(client, Alive(forged, 1, 1)), 5)
         assert client.process is None
@@ -236,7 +236,7 @@ def test_a_process_that_was_never_seen_here_is_not_dead(tmp_path: Path) -> None:
         owners = replica.service.dead_owners
 
         def says(pid: int, started: int) -> ProcessIdentity | None:
-            client = Client(b"route", replica.identity._replace(name="far~1"), 0.0)
+            client = AttachedClient(b"route", replica.identity._replace(name="far~1"), 0.0)
             node._caller.loop.call(lambda: owners.alive(client, Alive(process.host, pid, started)), 5)
             return client.process
 

@@ -20,7 +20,7 @@ from cli.holding import HoldClient
 from coord.control.listener import address_in
 from coord.machine import command_checks, commands
 from coord.member.clients.dead_owners import CLIENTS, DeadOwners
-from coord.member.promised_leases import Promises
+from coord.member.lease_file import LeaseFile
 from coord.member.replica import member_of
 from coord.raft.batch import ENTRY_OVERHEAD_BYTES
 from coord.storage.directory import open_directory
@@ -141,7 +141,7 @@ class Witness:
         process = OWN._replace(pid=1 << 22)
         message = MemberAlive(0, SESSION, process.pid, process.started, f"{process.host} {directory}")
         self.owners.member_alive(HERE._replace(name="a", incarnation=incarnation), message)
-        self.owners.bury(process)
+        self.owners.on_process_death(process)
 
 
 @pytest.fixture
@@ -177,7 +177,7 @@ def test_who_cannot_read_what_it_promised_does_nothing(left: Path, tmp_path: Pat
 
 def test_it_waits_until_the_promised_leases_are_over(left: Path) -> None:
     witness = Witness()
-    promises, ends_at = Promises(str(left)), clock() + MAX_WAIT
+    promises, ends_at = LeaseFile(str(left)), clock() + MAX_WAIT
     promises.write(ends_at, 0.0)
     promises.close()
     witness.sees_die(left)
@@ -201,5 +201,5 @@ def test_it_looks_after_those_that_were_attached(left: Path) -> None:
     witness.sessions = {"web~1": 5, "c": 6}
     witness.sees_die(left)
     assert not witness.proposed
-    witness.owners.bury(dead)
+    witness.owners.on_process_death(dead)
     assert [command_checks.decode(entry[ENTRY_OVERHEAD_BYTES:])[1] for entry in witness.proposed] == [5]

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 
-from coord.paxos import sites
+from coord.paxos import commit_protocol
 from processes import member
 
 VALUE = b"x" * 256
@@ -61,10 +61,11 @@ class Served(member.Served):
         self._cut = names
 
     def transact(self, key, cut_at=None, names=(), timeout=50.0, deaf=False):
-        """cut_at: `cut` when this step of `coord.paxos.sites` is about to be sent. deaf: for good, and both ways."""
+        """cut_at: `cut` when this step of `coord.paxos.commit_protocol` is about to be sent. deaf: for good, and both
+        ways."""
         from transactions.databases import write
 
-        say = sites.Sites._say
+        say = commit_protocol.CommitProtocol._say
 
         def saying(own, record, to, step, *rest, **more):
             self._cut = names if step == cut_at else self._cut
@@ -72,7 +73,7 @@ class Served(member.Served):
                 self._node._caller.loop.engine.registers.paxos.receive = lambda *frame: None
             say(own, record, to, step, *rest, **more)
 
-        sites.Sites._say = saying
+        commit_protocol.CommitProtocol._say = saying
         try:
             tx = self._node.transaction(protocol="3pc", participants=["b", "c"], timeout=timeout)
             with closing(self._connect()) as connection, tx:
@@ -80,7 +81,7 @@ class Served(member.Served):
                 for name in "bc":
                     tx.call(name, "two", f"{key}-{name}")
         finally:
-            sites.Sites._say = say
+            commit_protocol.CommitProtocol._say = say
 
     def blocked(self):
         return len(self._node.transactions.blocked())

@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 import coord
-from coord.paxos import sites
+from coord.paxos import commit_protocol
 from registers.harness import group_in
 from support.checkout import ROOT
 from support.safety import never
@@ -58,7 +58,8 @@ def outcome(postgres, key):
 
 
 @pytest.mark.parametrize(
-    ("step", "cut", "commits"), [(sites.ACCEPT, "b", True), (sites.OUTCOME, "bc", True), (sites.ASK, "c", False)]
+    ("step", "cut", "commits"),
+    [(commit_protocol.ACCEPT, "b", True), (commit_protocol.OUTCOME, "bc", True), (commit_protocol.ASK, "c", False)],
 )
 def test_three_phases_with_cut_links(lab, step, cut, commits):
     group, postgres = lab
@@ -74,7 +75,7 @@ def test_three_phases_with_cut_links(lab, step, cut, commits):
 
 def test_the_majority_goes_on_and_the_minority_says_that_it_is_blocked(lab):
     group, postgres = lab
-    group["a"].ask("transact", key="minority", cut_at=sites.ACCEPT, names="bc", deaf=True)
+    group["a"].ask("transact", key="minority", cut_at=commit_protocol.ACCEPT, names="bc", deaf=True)
     until(lambda: group["a"].call("blocked"), "a to be blocked")
     until(lambda: [gid.rpartition(":")[2] for gid in postgres.prepared()] == ["one"], "b and c to finish")
     group["a"].kill()

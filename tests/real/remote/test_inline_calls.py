@@ -109,7 +109,9 @@ def test_it_does_not_wait_for_a_member_that_is_gone(three, client, who, monkeypa
     leader.network.deaf = True
     with ThreadPoolExecutor(1) as pool:
         put = pool.submit(client.config.put, "once", 1, **LONG)
-        until(lambda: any(known.side for known in list(engine(home).service.clients.values())), "the home has it")
+        until(
+            lambda: any(known.inline_call for known in list(engine(home).service.clients.values())), "the home has it"
+        )
         (home if who == "home" else leader).stop(0.0)
         leader.network.deaf = False
         put.result(MAX_WAIT)

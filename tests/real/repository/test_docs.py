@@ -25,7 +25,7 @@ from coord.engine.watches import BACKLOG
 from coord.machine.commands import COMPARES_MAX, KEY_BYTES_MAX, OPERATIONS_MAX
 from coord.machine.limits import RECORD_OVERHEAD_BYTES
 from coord.machine.values import DEPTH_MAX
-from coord.member.clients.rate_limit import BAD_FRAME, FRAME_BYTES, FRAMES_AT_ONCE, FRAMES_PER_SECOND, WAITING_MAX
+from coord.member.clients.rate_limit import BAD_FRAME, BURST_FRAMES, FRAME_BYTES, FRAMES_PER_SECOND, WAITING_MAX
 from coord.member.clients.service import SHED
 from coord.options import _RANGES
 from coord.runtime.host import _REST_MAX, ATTACH
@@ -375,7 +375,7 @@ def test_the_limits_of_the_network_are_those_in_force() -> None:
         f"{HANDSHAKE_TIMEOUT_MS // 1000} s for a handshake",
         f"{options.max_frame_bytes >> 20} MiB per frame | `max_frame_bytes`",
         f"{MESSAGE_BYTES_MAX >> 10} KiB per client frame",
-        f"{FRAMES_PER_SECOND} frames per second per connection, in bursts of up to {FRAMES_AT_ONCE}.",
+        f"{FRAMES_PER_SECOND} frames per second per connection, in bursts of up to {BURST_FRAMES}.",
         f"Each {FRAME_BYTES >> 10} KiB of a large frame counts as one frame, and a corrupt frame counts as {BAD_FRAME}",
         f"Up to {WAITING_MAX} frames are queued",
         f"{options.max_clients} clients | `max_clients`",

@@ -10,9 +10,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.security.permissions import DEFAULT_PERMISSIONS
-from coord.security.permissions import Permissions
-from coord.security.permissions import parse_permissions
+from coord.security.permissions import DEFAULT_PERMISSIONS, Permissions, parse_permissions
 from coord.transports.curve import _PEER_KEYS_MAX
 from coord.wire import client_codec
 from coord.wire.client_messages import CLIENT, Hello
@@ -86,7 +84,7 @@ def test_rights_still_apply_after_many_other_connections(locked: Locked, enter: 
             auth = loop.transport._auth
             auth.peer_keys.update({b"closed %d" % number: b"" for number in range(_PEER_KEYS_MAX + 1)})
             auth.run_checks(loop.clock())
-            loop.engine.service._look_after_sessions()
+            loop.engine.service._check_sessions()
 
         loop.call(overflow_the_key_cache, MAX_WAIT)
     refused("write 'other'", lambda: config.put("other", 1))

@@ -11,7 +11,7 @@ from commits.databases import Database
 from coord.api.register import CACHE_SECONDS
 from coord.machine.roster import Roster, Seat
 from coord.member.report import report_of
-from coord.paxos.operations import INCREMENT, Call
+from coord.paxos.operations import INCREMENT, RegisterCall
 from coord.testing import Group
 
 
@@ -68,15 +68,15 @@ def test_round_trips_and_syncs(group):
     before = [member(node).counters.persists for node in group.running]
     assert [node.register("r").get() for node in group.running] == [5] * 3
     assert [member(node).counters.persists for node in group.running] == before
-    assert {paxos(node).post.due for node in group.running} == {float("inf")}
+    assert {paxos(node).context.due for node in group.running} == {float("inf")}
 
 
 @pytest.mark.parametrize("fault", [Group.kill, Group.pause])
 def test_no_gap_when_the_leader_owns_the_key(group, fault):
     leader, other = group.leader(), group.followers()[0]
     other.register("r").increment()
-    paxos(leader).post.see(50)
-    group.after(0.0, paxos(leader).add, Call(INCREMENT, "rr", bool, number=1))
+    paxos(leader).context.see(50)
+    group.after(0.0, paxos(leader).add, RegisterCall(INCREMENT, "rr", bool, number=1))
     leader._caller.loop.post(bool)
     other.register("r").increment()
     assert paxos(other).proposer.counts["forwards"]
@@ -207,8 +207,8 @@ def test_the_others_finish_the_branch_of_a_dead_coordinator(group):
     tx, databases = three_phase(group)
 
     def kill_after_precommit():
-        record = paxos(group["b"]).sites.records.get(tx.id)
-        group.kill("a") if record and record.site.cell[2] else group.after(0.0001, kill_after_precommit)
+        record = paxos(group["b"]).commits.records.get(tx.id)
+        group.kill("a") if record and record.state.cell[2] else group.after(0.0001, kill_after_precommit)
 
     kill_after_precommit()
     with pytest.raises(coord.TransactionInDoubt):
@@ -216,7 +216,7 @@ def test_the_others_finish_the_branch_of_a_dead_coordinator(group):
     assert group["b"].transactions.resolve(tx.id).state == "committed"
     group.wait_until(lambda: all(one.rows for one in databases))
     group.restart("a").transactions.register("db", connect=databases[0].connect)
-    group.wait_until(lambda: not any(paxos(node).sites.records for node in group.running))
+    group.wait_until(lambda: not any(paxos(node).commits.records for node in group.running))
 
 
 def test_a_minority_keeps_its_branch_and_says_so(group):
@@ -224,8 +224,8 @@ def test_a_minority_keeps_its_branch_and_says_so(group):
     b = group["b"]
 
     def cut_off_after_the_votes():
-        record = paxos(group["a"]).sites.records.get(tx.id)
-        if record and record.site.cell[2]:
+        record = paxos(group["a"]).commits.records.get(tx.id)
+        if record and record.state.cell[2]:
             group.partition(["b"])
         else:
             group.after(0.0001, cut_off_after_the_votes)
@@ -258,7 +258,7 @@ def test_a_commit_stays_known_for_its_branch_when_all_participants_lose_their_se
     group.run(5)
     assert b.transactions.status(tx.id).pending
     resource.connect = databases[1].connect
-    group.wait_until(lambda: not (databases[1].prepared or paxos(b).sites.records), 70)
+    group.wait_until(lambda: not (databases[1].prepared or paxos(b).commits.records), 70)
     assert databases[1].rows == {"row"}
 
 

@@ -51,9 +51,9 @@ def commits(seed):
                 told[row] = "in doubt"
             group.run(rng.choice((0.02, 3)))
             mend()
-        sites = [node._caller.loop.engine.registers.paxos.sites for node in group.running]
+        commits = [node._caller.loop.engine.registers.paxos.commits for node in group.running]
         group.wait_until(
-            lambda: not any([*(one.prepared for one in databases.values()), *(one.records for one in sites)]), 200
+            lambda: not any([*(one.prepared for one in databases.values()), *(one.records for one in commits)]), 200
         )
     rows = databases["a"].rows
     assert [one.rows for one in databases.values()] == [rows] * 3, seed

@@ -152,7 +152,7 @@ def three_phase_commit(group, database, row="row"):
     with group["a"].transaction(protocol="3pc", participants=["b", "c"]) as tx:
         tx.enlist(database.connect(), name="db").rows.add(row)
     group.run(3)
-    assert not caller_of(group["a"]).loop.engine.registers.paxos.sites.records
+    assert not caller_of(group["a"]).loop.engine.registers.paxos.commits.records
     return tx
 
 
@@ -164,7 +164,7 @@ def test_a_branch_of_a_three_phase_commit_that_reappears_is_committed(group):
 
 
 def test_a_branch_of_a_forgotten_three_phase_commit_is_logged_and_an_orphan_is_rolled_back(group, monkeypatch, caplog):
-    monkeypatch.setattr("coord.paxos.sites._OUTCOMES_KEPT", 1)
+    monkeypatch.setattr("coord.paxos.commit_protocol._OUTCOMES_KEPT", 1)
     database = database_of(group)
     first, _ = (three_phase_commit(group, database, row) for row in ("first", "second"))
     database.fail_over(2)

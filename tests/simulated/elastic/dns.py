@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection
 
-from coord.member.seeds import Answer
+from coord.member.seeds import DnsAnswer
 from coord.runtime.dns_seeds import REST_SECONDS, URGENT_SECONDS
 from coord.testing.timeline import Timeline
 
@@ -50,9 +50,9 @@ class Resolver:
         self.visible: Collection[str] | None = None
         #: When each lookup started.
         self.lookups: list[float] = []
-        self._answer = Answer()
+        self._answer = DnsAnswer()
 
-    def __call__(self, urgent: bool) -> Answer:
+    def __call__(self, urgent: bool) -> DnsAnswer:
         now = self._timeline.now
         if not self.lookups or now >= self.lookups[-1] + (URGENT_SECONDS if urgent else REST_SECONDS):
             self.lookups.append(now)
@@ -61,13 +61,13 @@ class Resolver:
 
     def reset(self) -> None:
         """Forget the latest answer, as a new process does."""
-        self._answer, self.lookups = Answer(), []
+        self._answer, self.lookups = DnsAnswer(), []
 
     def _finish(self, started_at: float) -> None:
         listed = self._zone.at(self._timeline.now - self.lag)
         if self.visible is not None:
             listed = listed.intersection(self.visible)
         if self._zone.error or not listed:
-            self._answer = Answer((), self._zone.error or "Name or service not known", started_at)
+            self._answer = DnsAnswer((), self._zone.error or "Name or service not known", started_at)
         else:
-            self._answer = Answer(tuple(sorted(listed)), "", started_at)
+            self._answer = DnsAnswer(tuple(sorted(listed)), "", started_at)

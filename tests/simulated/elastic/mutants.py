@@ -9,11 +9,11 @@ from coord.machine import gate_commands
 from coord.member import epoch
 from coord.member.bootstrap import Bootstrap
 from coord.member.elastic import roles
+from coord.member.elastic.discovery import ElasticDiscovery
 from coord.member.elastic.dns_bootstrap import DnsBootstrap
-from coord.member.elastic.seeking import ElasticSeeking
 from coord.member.elastic.spares import Spares
 from coord.member.leader_tasks import LeaderTasks
-from coord.member.listing import DnsListing
+from coord.member.seed_list import DnsSeedList
 from coord.raft import bootstrap
 from elastic.checkers import Violation
 from elastic.scenarios import SCENARIOS, Run
@@ -38,7 +38,7 @@ MUTANTS = {
         "brief_omission", _TWO_GROUPS, Edit(DnsBootstrap, "_obstacle", "listing.unchanged_for() < settle", "False")
     ),
     "a failed lookup does not prevent a bootstrap": Mutant(
-        "brief_omission", _TWO_GROUPS, Edit(DnsListing, "problem", "if answer.error:", "if False:")
+        "brief_omission", _TWO_GROUPS, Edit(DnsSeedList, "problem", "if answer.error:", "if False:")
     ),
     "fewer than expect hosts bootstrap": Mutant(
         "too_few", _TWO_GROUPS, Edit(DnsBootstrap, "_obstacle", "len(processes) < expect", "False")
@@ -49,12 +49,12 @@ MUTANTS = {
     "a spare helps to bootstrap": Mutant(
         "stranded_spares",
         _TWO_GROUPS,
-        Edit(ElasticSeeking, "_heard_of_group", "self._bootstrap.group_exists = True", "pass"),
+        Edit(ElasticDiscovery, "_heard_of_group", "self._bootstrap.group_exists = True", "pass"),
     ),
     "a spare forgets the group when its member moves": Mutant(
         "stranded_spares",
         _TWO_GROUPS,
-        Edit(ElasticSeeking, "_heard_of_group", "self._seeds.record_seen_group()", "pass"),
+        Edit(ElasticDiscovery, "_heard_of_group", "self._seeds.record_seen_group()", "pass"),
     ),
     "a majority of the answer is a quorum": Mutant(
         "one_shared_address",

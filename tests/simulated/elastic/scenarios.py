@@ -301,7 +301,7 @@ def stranded_spares(run: Run) -> Results:
     world.deploy(4)
     world.wait_until_settled()
     spares = world.deploy(3)
-    world.wait_for(lambda: all(pod.replica.seeking.spare for pod in spares), "three spares")
+    world.wait_for(lambda: all(pod.replica.discovery.spare for pod in spares), "three spares")
     world.partition(spares)
     moves = world.rng.random() < 0.5
     for pod in spares:

@@ -8,7 +8,7 @@ import pytest
 
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.lock_table import EPOCH_SHIFT
-from coord.member.figures import figures_of
+from coord.member.metric_values import metric_values_of
 from coord.member.report import report_of
 from coord.system import logs
 from elastic.simulation import Pod, World
@@ -18,7 +18,7 @@ MINUTE = 1_735_689_600 + 60 * 1_000_000
 
 
 def figures(pod: Pod) -> dict[str, float]:
-    return figures_of(SimpleNamespace(engine=pod.replica, clock=pod.process.local))
+    return metric_values_of(SimpleNamespace(engine=pod.replica, clock=pod.process.local))
 
 
 @pytest.mark.parametrize("leaders_killed", [0, 2])

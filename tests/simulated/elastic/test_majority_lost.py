@@ -11,8 +11,8 @@ import pytest
 from coord.backup import automatic
 from coord.machine import commands
 from coord.machine.roster import Roster, Seat
-from coord.member.elastic.census import Census
 from coord.member.elastic.recovery import Recovery
+from coord.member.elastic.survivor_scan import SurvivorScan
 from coord.raft.batch import encode_entry
 from coord.raft.core import Core
 from coord.storage.promise import PROMISE, load_promise
@@ -378,19 +378,21 @@ def test_faults_during_a_recovery_leave_one_group(seed):
 
 MUTANTS = {
     "a silent address is ignored": (
-        Edit(Census, "gap", "if silent:", "if False:"),
+        Edit(SurvivorScan, "incomplete_reason", "if silent:", "if False:"),
         test_no_recovery_while_dns_lists_a_missing_voter,
     ),
     "only the latest DNS answer counts": (
-        Edit(Census, "update", "now < at + self._memory", "False"),
+        Edit(SurvivorScan, "update", "now < at + self._expected_seconds", "False"),
         test_a_partitioned_member_ignores_partial_dns_answers_for_a_while,
     ),
     "the first DNS answer is trusted": (
-        Edit(Census, "gap", "self._resolving_since + self._memory", "self._resolving_since"),
+        Edit(
+            SurvivorScan, "incomplete_reason", "self._resolving_since + self._expected_seconds", "self._resolving_since"
+        ),
         test_partial_answers_after_failed_lookups_are_not_trusted_immediately,
     ),
     "members that DNS omits are not probed": (
-        Edit(Census, "update", ", *self._replica.peers().values()", ""),
+        Edit(SurvivorScan, "update", ", *self._replica.peers().values()", ""),
         test_a_reachable_member_with_a_leader_prevents_recovery_even_if_dns_omits_it,
     ),
     "a restart forgets the promise": (

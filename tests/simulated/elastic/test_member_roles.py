@@ -5,7 +5,7 @@ import math
 import pytest
 
 from coord.member.elastic.roles import Leaving
-from coord.paxos.operations import INCREMENT, OK, Call
+from coord.paxos.operations import INCREMENT, OK, RegisterCall
 from coord.testing.disk import SimDisk
 from coord.testing.hardware import StartArguments
 from coord.wire.peer_messages import Leave
@@ -223,7 +223,9 @@ def test_removed_members_are_forgotten():
 def increment(world):
     world.wait_for(world.leader, "a leader")
     pod, results = world.leader(), []
-    world.call(pod.process, lambda: pod.replica.registers.add(Call(INCREMENT, "rcount", results.append, number=1)))
+    world.call(
+        pod.process, lambda: pod.replica.registers.add(RegisterCall(INCREMENT, "rcount", results.append, number=1))
+    )
     world.wait_for(lambda: results, "the register")
     assert results[0][0] == OK
     return results[0][1]

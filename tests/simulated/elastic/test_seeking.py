@@ -6,8 +6,8 @@ import os
 import pytest
 
 from coord.errors import IdentityError, StorageError
-from coord.member.seeds import Answer
-from coord.member.seeking import Seeking
+from coord.member.discovery import Discovery
+from coord.member.seeds import DnsAnswer
 from coord.testing.network import NetworkConditions
 from coord.transports.base import UNNAMED_PREFIX
 from coord.wire.peer_messages import BootstrapMessage
@@ -22,11 +22,11 @@ def groups(world):
 
 
 def why(pod):
-    return pod.replica.seeking.why()
+    return pod.replica.discovery.why()
 
 
 def pledge(pod):
-    return pod.replica.seeking._bootstrap.pledge
+    return pod.replica.discovery._bootstrap.pledge
 
 
 def show(pods, visible):
@@ -44,7 +44,7 @@ def settled(replicas, seed=1, **arguments):
 def with_spares(count):
     world, members = settled(7)
     spares = world.deploy(count)
-    world.wait_for(lambda: all(pod.replica.seeking.spare for pod in spares), "spares")
+    world.wait_for(lambda: all(pod.replica.discovery.spare for pod in spares), "spares")
     return world, members, spares
 
 
@@ -89,7 +89,7 @@ def test_an_old_answer_does_not_permit_a_bootstrap():
     pods = [world.create_pod(dns=lambda urgent, number=number: answer(pods[number])) for number in range(3)]
 
     def answer(pod):
-        return Answer(tuple(each.address for each in pods), "", world.clocks[pod.name].at(min(world.now, 10)))
+        return DnsAnswer(tuple(each.address for each in pods), "", world.clocks[pod.name].at(min(world.now, 10)))
 
     world.start_pod(pods[0]), world.start_pod(pods[1])
     world.run(30)
@@ -197,27 +197,27 @@ def test_initial_members_that_dns_omits_are_not_abandoned_while_they_run():
     world.partition(founders)
     show(others, others), show(founders, founders)
     world.run(30)
-    assert not any(pod.replica.seeking.heard_group for pod in others)
+    assert not any(pod.replica.discovery.found_group for pod in others)
     world.heal()
     world.wait_for(lambda: all(pod.ready for pod in others), "the others to join")
     assert len(groups(world)) == 1
 
 
 def test_initial_members_start_after_the_first_to_start_is_deleted(monkeypatch):
-    reply = Seeking._reply
+    reply = Discovery._reply
 
     def lose_records_of_members(self, to, message):
         if not (isinstance(message, BootstrapMessage) and self._replica.identity.group_number):
             reply(self, to, message)
 
-    monkeypatch.setattr(Seeking, "_reply", lose_records_of_members)
+    monkeypatch.setattr(Discovery, "_reply", lose_records_of_members)
     world = World(1)
     pods = world.deploy(3)
     assert world.run_until(lambda: groups(world), 60)
     first = next(pod for pod in pods if pod.replica.identity.group_number)
     others = [pod for pod in pods if pod is not first]
     world.partition(others[:1], others[1:])
-    assert world.run_until(lambda: all(pod.replica.seeking.heard_group for pod in others), 60)
+    assert world.run_until(lambda: all(pod.replica.discovery.found_group for pod in others), 60)
     world.kill_pod(first)
     world.heal()
     world.wait_for(world.leader, "a leader")
@@ -228,7 +228,7 @@ def test_a_static_list_needs_only_the_expected_seeds():
     addresses = (SILENT, *(f"tcp://10.0.0.{number}:7400" for number in (2, 3, 4, 5)))
     pods = world.deploy(8, dns=None, addresses=addresses)
     world.wait_until_settled()
-    world.wait_for(lambda: any(pod.replica.seeking.spare for pod in pods), "a spare")
+    world.wait_for(lambda: any(pod.replica.discovery.spare for pod in pods), "a spare")
     assert world.leader().replica.core.membership.protocol == 3
 
 
@@ -237,7 +237,7 @@ def test_thirty_processes_bootstrap_one_group():
     pods = world.deploy(30)
     assert world.wait_for(world.leader, "a leader") < 30
     world.wait_until_settled()
-    world.wait_for(lambda: sum(pod.replica.seeking.spare for pod in pods) == 23, "23 spares")
+    world.wait_for(lambda: sum(pod.replica.discovery.spare for pod in pods) == 23, "23 spares")
 
 
 # Joining and spares.
@@ -266,25 +266,25 @@ def test_a_joiner_dials_only_a_few_of_many_listed_addresses():
     pod, most = world.add_pod(), 0
     while not pod.ready:
         world.run(0.1)
-        most = max(most, 0 if pod.replica.identity.group_number else len(pod.replica.seeking.dialled))
+        most = max(most, 0 if pod.replica.identity.group_number else len(pod.replica.discovery.dialled))
         assert world.now < 200
     assert 16 <= most <= 19
-    assert len(pod.replica.seeking.rivals.dialled) <= 32
+    assert len(pod.replica.discovery.split_brain.dialled) <= 32
 
 
 def test_a_spare_asks_only_the_leader_and_knows_the_members():
     world, members, (spare,) = with_spares(1)
     world.run(15)
-    seeking, leader = spare.replica.seeking, world.leader()
+    discovery, leader = spare.replica.discovery, world.leader()
     received, lookups = spare.replica.counters.frames_received, len(spare.resolver.lookups)
     world.run(30)
-    assert seeking.dialled == {UNNAMED_PREFIX + leader.address: leader.address}
+    assert discovery.dialled == {UNNAMED_PREFIX + leader.address: leader.address}
     assert spare.replica.counters.frames_received - received <= 31 + len(members)
     assert len(spare.resolver.lookups) - lookups <= 3
-    assert set(seeking.member_addresses()) == {pod.address for pod in members}
-    assert seeking.heard_group == leader.replica.identity.group_number
+    assert set(discovery.member_addresses()) == {pod.address for pod in members}
+    assert discovery.found_group == leader.replica.identity.group_number
     assert "spare" in why(spare)
-    assert not any(pod.replica.seeking.dialled for pod in members)
+    assert not any(pod.replica.discovery.dialled for pod in members)
 
 
 def test_a_spare_follows_a_new_leader_and_takes_a_free_place_without_dns():
@@ -293,14 +293,14 @@ def test_a_spare_follows_a_new_leader_and_takes_a_free_place_without_dns():
     world.kill_pod(world.leader())
     world.wait_for(lambda: spare.ready, "the spare to join")
     world.run(5)
-    assert not spare.replica.seeking.spare
+    assert not spare.replica.discovery.spare
 
 
 def test_a_spare_refers_a_joiner_to_the_leader():
     world, _, (spare,) = with_spares(1)
     pod = world.add_pod(listed_after=math.inf)
     show([pod], [spare])
-    world.wait_for(lambda: pod.replica.seeking.spare, "it to reach the leader")
+    world.wait_for(lambda: pod.replica.discovery.spare, "it to reach the leader")
 
 
 def test_spares_do_not_bootstrap_until_their_hosts_are_restarted():

@@ -6,7 +6,7 @@ from coord.backup.new_group import force_new_group, next_epoch
 from coord.backup.survey import survey
 from coord.errors import IdentityError
 from coord.machine.commands import set_epoch
-from coord.member.membership_requests import Wish
+from coord.member.membership_requests import MembershipRequest
 from coord.options import Options
 from coord.raft.membership import ADD, REMOVE
 from coord.runtime.member_config import check_seeds
@@ -74,7 +74,7 @@ class Machines(Simulation):
 
     def change(self, at, kind, name):
         answers, process = [], self.processes[at]
-        wish = Wish(kind, name, address_of(name) if kind == ADD else "", False, False, answers.append)
+        wish = MembershipRequest(kind, name, address_of(name) if kind == ADD else "", False, False, answers.append)
         process.calls.append(lambda: process.replica.membership_requests.begin(wish))
         process.wake()
         self.run_until(lambda: answers, self.timeline.now + 60)
@@ -146,7 +146,7 @@ def test_the_smaller_group_stops_when_a_partition_heals(seeds):
 
 def test_a_known_conflict_lasts_while_the_other_group_has_no_leader():
     machines = two_groups(False).down("c").wait(10).up("a", "abc")
-    machines.processes["a"].replica.seeking.rivals.remember("an earlier conflict", lambda conflict: None)
+    machines.processes["a"].replica.discovery.split_brain.remember("an earlier conflict", lambda conflict: None)
     machines.expect("", stopped="a")
 
 
@@ -233,9 +233,9 @@ def test_a_member_that_waits_to_be_added_does_not_answer_from_its_empty_copy():
     machines = Machines().up("a", "a").expect("a").up("bc", "abc", join=True).wait(10)
     waiting = machines.processes["b"]
     assert waiting.replica.status.is_loading(waiting.local())
-    assert "coord member add" in waiting.replica.refusals.elsewhere["a"]
+    assert "coord member add" in waiting.replica.refusals.from_other_groups["a"]
 
 
 def test_a_complete_group_probes_nobody():
     machines = Machines().up("abc", "abc").expect("abc")
-    assert not any(process.replica.seeking.dialled for process in machines.alive())
+    assert not any(process.replica.discovery.dialled for process in machines.alive())

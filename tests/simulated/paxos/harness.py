@@ -10,7 +10,7 @@ from coord.machine.roster import Roster
 from coord.machine.values import pack
 from coord.paxos import messages
 from coord.paxos.engine import Paxos
-from coord.paxos.operations import ANY, GET, Call
+from coord.paxos.operations import ANY, GET, RegisterCall
 from paxos.checker import Noted, check, demand
 
 
@@ -38,7 +38,7 @@ class Member:
         self.flush()
 
     def flush(self):
-        self.paxos.post.now = self.lab.now
+        self.paxos.context.now = self.lab.now
         self.due = self.paxos.flush()
 
     def sync(self):
@@ -98,13 +98,13 @@ class Lab:
             self.ticks += 1
             noted.answer, noted.ended = answer, self.ticks
 
-        self.members[name].paxos.add(Call(kind, key, done, noted.value, number))
+        self.members[name].paxos.add(RegisterCall(kind, key, done, noted.value, number))
         self.members[name].flush()
         return noted
 
     def deliver(self, frame):
         member = self.members[frame.target]
-        member.paxos.post.now = self.now
+        member.paxos.context.now = self.now
         member.paxos.receive((frame.source, 1), frame.body)
         member.flush()
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from coord.machine.roster import Roster
 from coord.paxos import synod
 from coord.paxos.acceptor import Acceptor
+from coord.paxos.commit_protocol import CommitProtocol
+from coord.paxos.context import PaxosContext
 from coord.paxos.engine import Paxos
-from coord.paxos.operations import State
-from coord.paxos.post import Post
+from coord.paxos.operations import RegisterState
 from coord.paxos.proposer import Proposer
 from coord.paxos.scans import Pages, Rescan
-from coord.paxos.sites import Sites
 from paxos import scenarios
 from paxos.checker import Violation
 from paxos.schedules import registers, three_phase
@@ -38,7 +38,7 @@ MISTAKES = {
         "key.warm, None",
         "key.warm, key.warm",
     ),
-    "ballots repeat after a restart": (scenarios.a_proposer_restarts, Post, "new_ballot", "self.start", "1"),
+    "ballots repeat after a restart": (scenarios.a_proposer_restarts, PaxosContext, "new_ballot", "self.start", "1"),
     "a promise leaves before the sync": (
         scenarios.an_acceptor_loses_power_after_its_promise,
         Acceptor,
@@ -56,12 +56,12 @@ MISTAKES = {
     ),
     "a repeated batch is applied again": (
         registers,
-        State,
+        RegisterState,
         "apply",
         "last is not None and last[1] == batch.id",
         "False",
     ),
-    "an older batch is applied again": (registers, State, "apply", "last[1] > batch.id", "False"),
+    "an older batch is applied again": (registers, RegisterState, "apply", "last[1] > batch.id", "False"),
     "a tombstone is dropped after a majority": (
         scenarios.an_acceptor_misses_a_delete,
         Proposer,
@@ -85,12 +85,18 @@ MISTAKES = {
     ),
     "a retry ignores the floor": (
         scenarios.a_write_is_repeated_after_the_drop,
-        State,
+        RegisterState,
         "__init__",
         "(floor, ())",
         "(0, ())",
     ),
-    "a retry ignores the birth": (scenarios.a_write_is_repeated_in_the_next_life, State, "notes", "self.birth", "0"),
+    "a retry ignores the birth": (
+        scenarios.a_write_is_repeated_in_the_next_life,
+        RegisterState,
+        "notes",
+        "self.birth",
+        "0",
+    ),
     "a forward counts as never sent": (
         scenarios.a_forward_comes_again_after_the_drop,
         Proposer,
@@ -144,28 +150,28 @@ MISTAKES = {
     "a snapshot lacks the cells": (registers, Paxos, "cut", "self.acceptor.cells.copy()", "{}"),
     "a site speaks before the sync": (
         scenarios.a_site_loses_power_after_its_vote,
-        Sites,
+        CommitProtocol,
         "_say",
         "_post.reply(",
         "_post.send(",
     ),
     "a site forgets before all are done": (
         three_phase,
-        Sites,
+        CommitProtocol,
         "_when_decided",
         "not self._missing(record)",
         "self._post.me in record.done",
     ),
     "a site takes a forgotten transaction up again": (
         three_phase,
-        Sites,
+        CommitProtocol,
         "on_message",
         "order <= self._floors.get(participants[0], 0)",
         "False",
     ),
     "a coordinator gives up after its precommit": (
         three_phase,
-        Sites,
+        CommitProtocol,
         "_time_out",
         "record.round[0] == ASK and self",
         "self",

@@ -32,7 +32,7 @@ def an_acceptor_loses_power_after_its_promise():
     lab.call("f", SET, 1, 0)
     lab.run("fab", but=[ACCEPT])
     lab.members["b"].slow = True
-    lab.members["g"].paxos.post.see(50)
+    lab.members["g"].paxos.context.see(50)
     lab.call("g", SET, 2, 0)
     lab.run("gbc", but=[ACCEPT])
     lab.members["b"].slow = False
@@ -82,7 +82,7 @@ def a_promise_is_older_than_the_drop():
     lab.call("h", COLLECT)
     lab.run(but=[DROP])
     drops = lab.take()
-    lab.members["g"].paxos.post.see(50)
+    lab.members["g"].paxos.context.see(50)
     lab.call("g", SET, 1, 0)
     lab.run(but=[ACCEPT])
     accepts, lab.frames = lab.take(), drops
@@ -167,7 +167,7 @@ def acceptors_have_different_pages():
 def a_site_loses_power_after_its_vote():
     lab = Lab(member=Worker)
     a, b, _ = lab.members.values()
-    a.paxos.sites.begin("t", dict.fromkeys((1, 2, 3), b""), 2.0, lambda _: a.prepare("t", b""), bool)
+    a.paxos.commits.begin("t", dict.fromkeys((1, 2, 3), b""), 2.0, lambda _: a.prepare("t", b""), bool)
     a.flush()
     b.slow = True
     lab.run()

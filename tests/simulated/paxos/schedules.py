@@ -102,7 +102,7 @@ class Worker(Member):
             demand(id not in self.branches, "work was done twice")
             refusal = "no" * (self.lab.rng.random() < 0.03)
             self.branches[id] = ABORT if refusal else "prepared"
-            self.paxos.sites.vote(id, ("db",), refusal)
+            self.paxos.commits.vote(id, ("db",), refusal)
 
         self.jobs.append(job)
 
@@ -110,7 +110,7 @@ class Worker(Member):
         def job():
             if self.branches.get(id) == "prepared":
                 self.branches[id] = COMMIT if committed else ABORT
-            self.paxos.sites.finished(id, ("db",))
+            self.paxos.commits.finished(id, ("db",))
 
         self.jobs.append(job)
 
@@ -131,14 +131,14 @@ def three_phase(seed):
     for step in range(30):
         first = rng.choice("ab")
         coordinator, id = lab.members[first], str(step)
-        if step % 10 == 0 and coordinator.paxos.post.ready:
+        if step % 10 == 0 and coordinator.paxos.context.ready:
             participants[id] = [
                 first,
                 *rng.sample([name for name in weather.names if name != first], rng.choice((2, 2, 3, 4))),
             ]
             work = {weather.names.index(name) + 1: b"work" for name in participants[id]}
             begun = lambda _, id=id, member=coordinator: member.prepare(id, b"")  # noqa: E731
-            coordinator.paxos.sites.begin(id, work, 2.0, begun, lambda answer, id=id: told.update({id: answer[0]}))
+            coordinator.paxos.commits.begin(id, work, 2.0, begun, lambda answer, id=id: told.update({id: answer[0]}))
             coordinator.flush()
         else:
             weather.strike((0.3, 2.0))
@@ -154,5 +154,5 @@ def three_phase(seed):
             len(outcomes) == 1 and told.get(id) in (None, *outcomes), f"{id} ended as {outcomes}, told {told.get(id)}"
         )
         seen[outcomes.pop().decode()] += 1
-    demand(not any(member.paxos.sites.records for member in lab.members.values()), "records are left")
+    demand(not any(member.paxos.commits.records for member in lab.members.values()), "records are left")
     return seen

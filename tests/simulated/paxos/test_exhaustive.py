@@ -13,7 +13,7 @@ import pytest
 from coord.machine import roster
 from coord.paxos import synod
 from coord.paxos import three_phase as rules
-from coord.paxos.three_phase import ABORT, COMMIT, FIRST, NO, YES, Site
+from coord.paxos.three_phase import ABORT, COMMIT, FIRST, NO, YES, ParticipantState
 from simulation.rewrite import Edit, rewritten
 
 SITES = (0, 1, 2)
@@ -79,7 +79,9 @@ def quorum_form(crash=lambda site: site, ballots=BALLOTS, phase=rules.ASKED):
         return COMMIT in found and (ABORT in found or NO in found)
 
     return search(
-        ((Site(phase),) * 3, (None,) * 3, ((None,) * 3,) * 3, (frozenset(),) * 3, frozenset()), following, is_mixed
+        ((ParticipantState(phase),) * 3, (None,) * 3, ((None,) * 3,) * 3, (frozenset(),) * 3, frozenset()),
+        following,
+        is_mixed,
     )
 
 
@@ -107,7 +109,7 @@ def test_a_wrong_rule_does(edit):
     "left", [lambda cell: (cell[0], *synod.EMPTY[1:]), lambda cell: (cell[1], *cell[1:])], ids=["precommit", "promise"]
 )
 def test_and_so_does_a_crash_that_loses_a(left):
-    assert quorum_form(lambda site: Site(site.phase, left(site.cell)), BALLOTS[:2], YES)[1]
+    assert quorum_form(lambda site: ParticipantState(site.phase, left(site.cell)), BALLOTS[:2], YES)[1]
 
 
 @pytest.mark.parametrize(("sides", "breaks"), [([SITES], False), ([(0,), (1, 2)], True)], ids=["together", "cut"])

@@ -33,7 +33,7 @@ def story(deliver):
     ):
         lab.call(*call)
         lab.run()
-    lab.members["a"].paxos.sites.begin("t", {1: b"", 2: b"", 3: b""}, 1.0, bool, bool)
+    lab.members["a"].paxos.commits.begin("t", {1: b"", 2: b"", 3: b""}, 1.0, bool, bool)
     lab.call("a", SET, 2)
     lab.run()
     return lab

@@ -42,7 +42,7 @@ def test_a_follower_reports_its_connections(group, monkeypatch):
     (follower, other), leader = group.followers(), group.leader()
     # The simulated network has no connections, so the test plays the transport.
     replica = member_of(caller_of(follower).running_loop())
-    news = replica.peer_news
+    news = replica.peer_monitor
     news.take([PeerEvent(UP, leader.name), PeerEvent(UP, other.name), PeerEvent(DOWN, other.name)])
     assert connected(follower) == {follower.name, leader.name}
     news.take([PeerEvent(UP, other.name)])

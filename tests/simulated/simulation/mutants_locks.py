@@ -12,7 +12,7 @@ from coord.engine.session import OwnSession
 from coord.machine import lock_commands
 from coord.machine.lock_table import LockRecord, LockTable
 from coord.machine.state_machine import Machine
-from coord.member.applying import Applier
+from coord.member.applier import Applier
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.replica import Replica
 from coord.options import Options

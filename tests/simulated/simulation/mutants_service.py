@@ -15,7 +15,7 @@ from coord.machine.history import ChangeHistory, Difference
 from coord.machine.sessions import SessionRecord
 from coord.machine.state_machine import Machine
 from coord.machine.state_snapshot import StateCapture
-from coord.member.applying import Applier
+from coord.member.applier import Applier
 from coord.member.freshness import Freshness
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.replica import Replica

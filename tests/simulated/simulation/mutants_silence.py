@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord.member.peer_news import PeerNews
+from coord.member.peer_monitor import PeerMonitor
 from simulation.mutation import mutant
 from simulation.scenarios_silence import (
     a_busy_leader_is_waited_for,
@@ -16,37 +16,42 @@ SILENCE = [
     mutant(
         "a busy leader is taken for a stopped one",
         "any timeout this short",
-        (PeerNews, "look", "self.doubt(core.leader, self._patience)", 'core.peer_gone(now, core.leader, "is silent")'),
+        (
+            PeerMonitor,
+            "look",
+            "self.doubt(core.leader, self._patience)",
+            'core.peer_gone(now, core.leader, "is silent")',
+        ),
         story=a_busy_leader_is_waited_for,
     ),
     mutant(
         "a silent leader is asked after without pause",
         "found here",
-        (PeerNews, "look", "now + (now - self._silent_since)", "now + 0.01"),
+        (PeerMonitor, "look", "now + (now - self._silent_since)", "now + 0.01"),
         story=a_busy_leader_is_waited_for,
     ),
     mutant(
         "whoever was late itself judges the leader",
         "found here",
-        (PeerNews, "look", "elif now > self._ask_at + self._silence / 2:", "elif False:"),
+        (PeerMonitor, "look", "elif now > self._ask_at + self._silence / 2:", "elif False:"),
         story=all_slept_and_the_leader_wakes_last,
     ),
     mutant(
         "a leader that speaks again is given up",
         "found here",
-        (PeerNews, "take", "core.leader_contact <= self._asked_at", "True"),
+        (PeerMonitor, "take", "core.leader_contact <= self._asked_at", "True"),
         story=an_answer_that_is_out_of_date,
     ),
     mutant(
         "nobody asks after a silent leader",
         "found here",
-        (PeerNews, "look", "elif now >= self._ask_at:", "elif False:"),
+        (PeerMonitor, "look", "elif now >= self._ask_at:", "elif False:"),
         story=a_stopped_leader_is_replaced_at_once,
     ),
     mutant(
         "a leader is asked after while its lease holds",
         "found here",
-        (PeerNews, "look", " or core.settings.lease_reads", ""),
+        (PeerMonitor, "look", " or core.settings.lease_reads", ""),
         story=a_stopped_leader_keeps_its_lease,
     ),
 ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from coord.member.membership_requests import Wish
+from coord.member.membership_requests import MembershipRequest
 from coord.raft.membership import MemberChange
 from coord.testing.process import SimProcess
 
@@ -24,7 +24,7 @@ class Order:
     fresh: bool = True
     #: Nobody starts, stops or loses anything because it was carried out.
     only: bool = False
-    wish: Wish | None = None
+    wish: MembershipRequest | None = None
     #: It was answered; why it was not carried out, or "".
     answered: bool = False
     refused: str = ""

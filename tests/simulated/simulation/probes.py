@@ -20,12 +20,12 @@ from coord.machine.config_store import ConfigStore
 from coord.machine.lock_table import LockTable
 from coord.machine.overwrites import Overwrites
 from coord.machine.state_machine import Machine
-from coord.member.applying import Applier
+from coord.member.applier import Applier
 from coord.member.inbox import Inbox
 from coord.member.joining import Joining
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.membership_requests import MembershipRequests
-from coord.member.peer_news import PeerNews
+from coord.member.peer_monitor import PeerMonitor
 from coord.member.replica import Replica
 from coord.member.snapshots import Snapshots
 from coord.raft import (
@@ -71,11 +71,11 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a refusal brings a newer term", election, "on_vote_response", "core.become_follower("),
     ("an election is hurried", election, "_retry_soon", "core.election.haste -"),
     ("the leader's process is known to be gone", election, "leader_gone", "core.election.haste ="),
-    ("a silent leader is asked after", PeerNews, "look", "self.doubt("),
-    ("who was late itself does not ask after its leader", PeerNews, "look", "self._silent_since = now"),
+    ("a silent leader is asked after", PeerMonitor, "look", "self.doubt("),
+    ("who was late itself does not ask after its leader", PeerMonitor, "look", "self._silent_since = now"),
     (
         "a leader is given up because it stands still",
-        PeerNews,
+        PeerMonitor,
         "take",
         "core.peer_gone(self._replica.now, event.peer, e",
     ),

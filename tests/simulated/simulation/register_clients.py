@@ -7,7 +7,7 @@ from itertools import count
 
 from coord.machine.roster import Roster, is_majority
 from coord.machine.values import pack
-from coord.paxos.operations import ANY, COLLECT, GET, INCREMENT, OK, SET, Call
+from coord.paxos.operations import ANY, COLLECT, GET, INCREMENT, OK, SET, RegisterCall
 from coord.testing.random_streams import stream
 from paxos.checker import Noted, check
 
@@ -48,7 +48,7 @@ class RegisterClients:
     def _call(self, key, kind, value=b"", number=ANY):
         process, noted = self._rng.choice(self._world.alive()), Noted(key, kind, value, number, next(self._ticks))
         self.history.setdefault(key, []).append(noted)
-        call = Call(kind, key, partial(self._answered, noted), value, number, process.local() + 1.0)
+        call = RegisterCall(kind, key, partial(self._answered, noted), value, number, process.local() + 1.0)
         process.calls.append(partial(process.replica.registers.add, call))
         process.wake()
         return noted

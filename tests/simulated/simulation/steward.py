@@ -12,17 +12,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from coord.errors import CoordError, MembershipError
-from coord.member.membership_requests import Wish
-from coord.raft.membership import ADD
-from coord.raft.membership import DEMOTE
-from coord.raft.membership import MemberChange
-from coord.raft.membership import MemberRecord
-from coord.raft.membership import Membership
-from coord.raft.membership import PROMOTE
-from coord.raft.membership import REMOVE
-from coord.raft.membership import REPLACE
-from coord.testing.hardware import StartArguments
-from coord.testing.hardware import address_of
+from coord.member.membership_requests import MembershipRequest
+from coord.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, MemberChange, MemberRecord, Membership
+from coord.testing.hardware import StartArguments, address_of
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
 from simulation.knobs import NEVER
@@ -224,7 +216,7 @@ class Steward:
         world, process = self._world, order.process
         if order not in self.orders:
             self.orders.append(order)
-        wish = Wish(
+        wish = MembershipRequest(
             order.kind,
             order.name,
             order.address,

@@ -8,7 +8,7 @@ import pytest
 from coord.calls.caller import caller_of
 from coord.errors import IdentityError, MembershipError, StorageError
 from coord.machine import commands
-from coord.member.membership_requests import Wish
+from coord.member.membership_requests import MembershipRequest
 from coord.member.replica import member_of
 from coord.options import Options
 from coord.raft.membership import DEMOTE, REMOVE
@@ -68,7 +68,7 @@ class Hosts(Simulation):
 
     def until(self, condition):
         assert self.run_until(condition, self.timeline.now + 120), {
-            name: (p.failure, p.replica.seeking.why(), p.replica.core.leader, p.replica.core.membership)
+            name: (p.failure, p.replica.discovery.why(), p.replica.core.leader, p.replica.core.membership)
             for name, p in self.processes.items()
         }
 
@@ -94,7 +94,7 @@ class Hosts(Simulation):
 
     def change(self, place, kind, name):
         answers = []
-        wish = Wish(kind, name, "", True, False, answers.append)
+        wish = MembershipRequest(kind, name, "", True, False, answers.append)
         self.call(place, lambda: self.replica(place).membership_requests.begin(wish))
         self.until(lambda: answers)
         return answers[0]
@@ -104,12 +104,12 @@ class Hosts(Simulation):
         process, deadline = self.processes[place], self.timeline.now + 3
 
         def look():
-            if process.replica.absence.busy and self.timeline.now < deadline:
+            if process.replica.temporary_demotion.busy and self.timeline.now < deadline:
                 self.timeline.after(0.002, look)
             elif not process.dead:
                 process.leave(2.0)
 
-        self.call(place, lambda: (process.replica.absence.leave(), self.timeline.after(0.002, look)))
+        self.call(place, lambda: (process.replica.temporary_demotion.leave(), self.timeline.after(0.002, look)))
 
     def shake(self, rng, steps, pause, other):
         """Starts, crashes at any step, cuts, and `other(place)`."""
@@ -181,7 +181,7 @@ def test_too_few_seeds_wait_and_say_for_whom():
     hosts.furnish("y", "y", seeds="ay")
     hosts.up("y").wait(30)
     assert not hosts.watcher.groups
-    assert "ipc://b: has no data, ipc://c: no answer" in hosts.replica("a").seeking.why()
+    assert "ipc://b: has no data, ipc://c: no answer" in hosts.replica("a").discovery.why()
     hosts.up("c").vote("abcxy")
 
 
@@ -209,7 +209,7 @@ def test_two_wiped_seeds_found_nothing_beside_the_third():
     hosts = Hosts("abc", expect=2).up("abc").vote("abc")
     hosts.wipe("a"), hosts.wipe("b")
     hosts.up("ab").wait(30)
-    assert "the group exists" in hosts.replica("a").seeking.why()
+    assert "the group exists" in hosts.replica("a").discovery.why()
 
 
 def test_the_only_seed_is_found_by_its_group_after_it_lost_its_disk():

@@ -51,7 +51,7 @@ class FaultyNode(coord.Node):
 def keep_to_proxies() -> None:
     """Behind proxies each member has other addresses for the others. So it goes by those it was given, and not by what
     the log says, or who introduces itself: those lead past what is cut, or into it."""
-    Joining.peers = lambda joining: others(joining._given, joining._replica.identity.name)
+    Joining.peers = lambda joining: others(joining._configured, joining._replica.identity.name)
 
 
 class FaultyServed(Served):

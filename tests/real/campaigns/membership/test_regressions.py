@@ -9,7 +9,7 @@ import pytest
 
 import coord
 from coord.calls.local_view import _unanswered
-from coord.member.membership_requests import Wish
+from coord.member.membership_requests import MembershipRequest
 from coord.raft.progress import REPLICATE
 from coord.raft.roles import LEADER
 from coord.system import logs
@@ -44,7 +44,7 @@ def test_a_follower_whose_disk_takes_longer_than_a_heartbeat_is_probed_once_and_
 
 def test_who_asks_the_leader_itself_hears_what_stood_in_the_way() -> None:
     """It was told that no leader could be asked."""
-    wish = Wish("add", "d", "ipc://d", False, False, print)
+    wish = MembershipRequest("add", "d", "ipc://d", False, False, print)
     assert isinstance(_unanswered(wish, None), coord.Unavailable)
     wish.reason = "another change is in progress: b leaves"
     said = _unanswered(wish, "a")

@@ -7,8 +7,8 @@ a member that a user demoted remains a learner.
 from __future__ import annotations
 
 from coord.errors import CoordError, OutcomeUnknown
-from coord.member.joining import Joinable
-from coord.member.membership_requests import Wish
+from coord.member.joining import JoinContext
+from coord.member.membership_requests import MembershipRequest
 from coord.raft.membership import DEMOTE, PROMOTE, MemberChange, Membership
 from coord.raft.membership_changes import objection
 from coord.system.logs import Log
@@ -16,8 +16,8 @@ from coord.system.logs import Log
 _log = Log("coord.raft")
 
 
-class Absence:
-    def __init__(self, replica: Joinable) -> None:
+class TemporaryDemotion:
+    def __init__(self, replica: JoinContext) -> None:
         self._replica = replica
         self._leaving = False
         #: Whether a requested change is still in flight.
@@ -26,9 +26,9 @@ class Absence:
     def leave(self) -> None:
         """Start demoting this member. Once `busy` is False, the demotion has either completed or been rejected."""
         self._leaving = True
-        self.look()
+        self.update()
 
-    def look(self) -> None:
+    def update(self) -> None:
         """Request this member's demotion or promotion if the committed membership makes it necessary."""
         core = self._replica.core
         kind, needed = (DEMOTE, self._may_leave) if self._leaving else (PROMOTE, self._is_away)
@@ -40,10 +40,12 @@ class Absence:
             if error is not None:
                 _log.info("%s: %s", core.name, error)
             if isinstance(error, OutcomeUnknown) or (kind == PROMOTE and (self._leaving or error is None)):
-                self.look()
+                self.update()
 
         self.busy = True
-        self._replica.membership_requests.begin(Wish(kind, core.name, "", False, False, done, needed=needed))
+        self._replica.membership_requests.begin(
+            MembershipRequest(kind, core.name, "", False, False, done, needed=needed)
+        )
 
     def _is_away(self, membership: Membership) -> bool:
         core = self._replica.core

@@ -25,7 +25,7 @@ _FILE_BYTES = 128
 _LONGEST_SECONDS = 300.0
 
 
-class Promised(NamedTuple):
+class RecordedLeases(NamedTuple):
     """Lease expiry times on the system-wide clock (`coord.system.clock`). 0 means that no program relies on a lock."""
 
     #: Programs that rely on their locks may be running until this time.
@@ -34,11 +34,11 @@ class Promised(NamedTuple):
     undelayed: float = 0.0
 
 
-class Promises:
+class LeaseFile:
     """Writes the lease file from the member's process. Leases already in the file remain valid until they expire."""
 
     def __init__(self, directory: str) -> None:
-        self._before = self._written = promised(directory)
+        self._before = self._written = read_leases(directory)
         self._failed = False
         self._files, self._file = Descriptors(), -1
         path = os.path.join(directory, _FILE)
@@ -46,19 +46,19 @@ class Promises:
             self._file = self._files.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
             keep_owner(path, self._file)
         except OSError as error:
-            self._complain(error)
+            self._log_failure(error)
 
     def write(self, until: float, undelayed: float) -> None:
-        now = Promised(max(until, self._before.until), max(undelayed, self._before.undelayed))
+        now = RecordedLeases(max(until, self._before.until), max(undelayed, self._before.undelayed))
         if now == self._written or self._file < 0:
             return
         try:
             os.pwrite(self._file, f"{_boot()} {now.until:.6f} {now.undelayed:.6f}".encode().ljust(_FILE_BYTES), 0)
             self._written = now
         except OSError as error:
-            self._complain(error)
+            self._log_failure(error)
 
-    def _complain(self, error: OSError) -> None:
+    def _log_failure(self, error: OSError) -> None:
         if not self._failed:
             _log.warning("control: cannot record the leases of running commands: %s", error)
         self._failed = True
@@ -70,26 +70,26 @@ class Promises:
             self._file = -1
 
 
-def can_tell(directory: str) -> bool:
+def is_readable(directory: str) -> bool:
     """Return whether this process can read the lease file in another member's directory, which may belong to another
     user. A missing file counts as readable."""
     path = os.path.join(directory, _FILE)
     return os.access(path, os.R_OK) or not os.path.lexists(path)
 
 
-def promised(directory: str) -> Promised:
+def read_leases(directory: str) -> RecordedLeases:
     """Return the unexpired leases that earlier processes recorded in this data directory."""
     try:
         with open(os.path.join(directory, _FILE), "rb") as file:
             boot, *times = file.read(_FILE_BYTES).decode().split()
         until, undelayed = map(float, times)
     except (OSError, ValueError):
-        return Promised()
+        return RecordedLeases()
     now = clock()
     # Programs from before the last reboot have ended.
     if boot != _boot() or not now < until <= now + _LONGEST_SECONDS:
-        return Promised()
-    return Promised(until, min(until, undelayed) if undelayed > now else 0.0)
+        return RecordedLeases()
+    return RecordedLeases(until, min(until, undelayed) if undelayed > now else 0.0)
 
 
 def _boot() -> str:

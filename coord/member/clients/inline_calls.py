@@ -11,7 +11,7 @@ from typing import NamedTuple
 from coord.wire.client_messages import QUERY, Busy, ClientMessage, QueryResponse, Replies
 
 
-class SideCall(NamedTuple):
+class PendingInlineCall(NamedTuple):
     """A pending inline call, which is either a command or a query."""
 
     route: bytes

@@ -6,10 +6,10 @@ import math
 import zlib
 from collections.abc import Callable, Iterable
 
-from coord.member.seeds import Answer
+from coord.member.seeds import DnsAnswer
 
 #: Seconds between reads of the DNS answer when idle. The resolver applies its own rate limit to queries.
-_REST_SECONDS = 5.0
+_IDLE_SECONDS = 5.0
 #: Seconds after which an answer is outdated. With default resolver settings, a lost packet delays a lookup by 5 s.
 _OUTDATED_SECONDS = 15.0
 
@@ -19,7 +19,7 @@ def address_number(address: str) -> int:
     return zlib.crc32(address.encode())
 
 
-class Listing:
+class SeedList:
     """A static list of addresses."""
 
     #: Whether the addresses come from DNS.
@@ -47,16 +47,16 @@ class Listing:
         return ""
 
 
-class DnsListing(Listing):
+class DnsSeedList(SeedList):
     """The addresses from the last successful DNS lookup."""
 
     dynamic = True
 
-    def __init__(self, dns: Callable[[bool], Answer], retry: float) -> None:
+    def __init__(self, dns: Callable[[bool], DnsAnswer], retry: float) -> None:
         """`retry` is the polling interval in seconds while the first DNS lookup is still running."""
         super().__init__(())
         self._dns, self._retry = dns, retry
-        self._answer, self.pending = Answer(), True
+        self._answer, self.pending = DnsAnswer(), True
         self._changed_at, self._refresh_at = math.inf, -math.inf
 
     def number_of(self, address: str) -> int:
@@ -66,8 +66,8 @@ class DnsListing(Listing):
         if not urgent and now < self._refresh_at:
             return
         self._answer = answer = self._dns(urgent or self.pending)
-        self.pending = answer == Answer()
-        self._refresh_at = now + (self._retry if self.pending else _REST_SECONDS)
+        self.pending = answer == DnsAnswer()
+        self._refresh_at = now + (self._retry if self.pending else _IDLE_SECONDS)
         addresses = tuple(sorted(set(answer.addresses)))
         if not answer.error and addresses != self.addresses:
             self.addresses, self._changed_at = addresses, now

@@ -4,7 +4,7 @@ If a seed belongs to a group, this member asks that group's leader to add it, an
 If enough seeds have no data and this member is one of them, they bootstrap a group. Otherwise the member keeps polling.
 
 See `coord.member.bootstrap` for the bootstrap, `coord.member.admission` for a group's responses, `coord.member.joining`
-for how a member learns that it was added, and `coord.member.elastic.seeking` for spares.
+for how a member learns that it was added, and `coord.member.elastic.discovery` for spares.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ import math
 
 from coord.member import admission
 from coord.member.bootstrap import Bootstrap, is_fresh
-from coord.member.listing import DnsListing, Listing
-from coord.member.rivals import FIRST_PROBE, Probing, Rivals
+from coord.member.seed_list import DnsSeedList, SeedList
 from coord.member.seeds import Seeds
+from coord.member.split_brain import FIRST_PROBE, DiscoveryContext, SplitBrainDetector
 from coord.raft.bootstrap import NO_BALLOT
 from coord.raft.membership import ANY
 from coord.raft.membership_changes import note_address
@@ -30,24 +30,24 @@ _log = Log("coord.raft")
 
 _VERSION = features["seeds"]
 #: Delay before a member logs what it is waiting for, in maximum election timeouts.
-_COMPLAINT = 3
+_LOG_AFTER = 3
 #: Maximum number of leader addresses queried in addition to the seeds.
 _LEADERS_MAX = 3
 
 
-class Seeking:
+class Discovery:
     """Sends and answers `Seek` probes. A member without seeds sends probes only to detect split brain."""
 
     #: Whether the leader of an elastic group had no room for this process, and has not admitted it since.
     spare = False
     #: The number of the elastic group that last responded, or 0.
-    heard_group = 0
+    found_group = 0
 
-    def __init__(self, replica: Probing, group: str, address: str, seeds: Seeds | None) -> None:
+    def __init__(self, replica: DiscoveryContext, group: str, address: str, seeds: Seeds | None) -> None:
         self._replica, self._group, self._address = replica, group, address
         self._seeds = seeds = seeds or Seeds()
         self._has_seeds = bool(seeds.addresses or seeds.dns)
-        self.listing = DnsListing(seeds.dns, replica.options.heartbeat) if seeds.dns else Listing(seeds.addresses)
+        self.seed_list = DnsSeedList(seeds.dns, replica.options.heartbeat) if seeds.dns else SeedList(seeds.addresses)
         self._bootstrap = self._make_bootstrap()
         #: The addresses at which the leader was reported to be, the newest last.
         self._leaders: list[str] = []
@@ -55,33 +55,35 @@ class Seeking:
         self._predecessor = ANY, -math.inf
         #: This round's addresses, keyed by request number and by transport name.
         self._targets: dict[int, str] = {}
-        self._asked: dict[str, str] = {}
-        self._ask_at = replica.now
+        self._probed: dict[str, str] = {}
+        self._probe_at = replica.now
         self._started_at, self._logged = replica.now, ""
-        self.rivals = Rivals(replica, group, address, self.listing if self._has_seeds else None, seeds.recover)
+        self.split_brain = SplitBrainDetector(
+            replica, group, address, self.seed_list if self._has_seeds else None, seeds.recover
+        )
 
     @property
     def dialled(self) -> dict[str, str]:
         """The addresses to connect to, keyed by transport peer name."""
-        return self._asked | self.rivals.dialled
+        return self._probed | self.split_brain.dialled
 
     def deadline(self) -> float:
         """Return the time at which `when_due` should next be called."""
-        return min(self._next_round(), self.rivals.deadline())
+        return min(self._next_round(), self.split_brain.deadline())
 
     def _next_round(self) -> float:
         core = self._replica.core
         if self._has_seeds:
-            asks = core.leader is None or bool(self._asked) or self._has_moved()
+            is_probing = core.leader is None or bool(self._probed) or self._has_moved()
         else:
             # A single-member group may have started without an address. No member can be added until the log has one.
-            asks = (
+            is_probing = (
                 len(core.membership.members) == 1
                 and core.is_established_leader
                 and bool(self._address)
                 and self._has_moved()
             )
-        return self._ask_at if asks else math.inf
+        return self._probe_at if is_probing else math.inf
 
     def _has_moved(self) -> bool:
         """Return whether this member's address differs from the one in the log. The log must be updated, or a process
@@ -92,25 +94,25 @@ class Seeking:
 
     def when_due(self) -> None:
         replica = self._replica
-        self.rivals.when_due()
+        self.split_brain.when_due()
         if replica.now < self._next_round():
             return
         core = replica.core
         self._targets = self._choose_targets() if self._is_lost() else {}
-        self._ask_at = replica.now + self._interval()
+        self._probe_at = replica.now + self._interval()
         dialled = {UNNAMED_PREFIX + address: address for address in self._targets.values() if address != self._address}
-        if dialled != self._asked:
-            self._asked = dialled
+        if dialled != self._probed:
+            self._probed = dialled
             replica.connect()
         for number, address in self._targets.items():
             if address != self._address:
-                self._ask(UNNAMED_PREFIX + address, number)
-            elif address in self.listing.addresses:
-                self._bootstrap.note_empty(address, replica.identity, address)
+                self._probe(UNNAMED_PREFIX + address, number)
+            elif address in self.seed_list.addresses:
+                self._bootstrap.record_empty(address, replica.identity, address)
         if core.leader == core.name:
             note_address(core, replica.now, core.name, core.incarnation, self._address)
         elif core.leader is not None and self._has_moved():
-            self._ask(core.leader, len(self._seeds.addresses))
+            self._probe(core.leader, len(self._seeds.addresses))
         self._bootstrap.advance()
         self._bootstrap.start_if_chosen()
         if self._should_log() and (why := self.why()) not in ("", self._logged):
@@ -134,32 +136,32 @@ class Seeking:
         if isinstance(message, Seek):
             self._answer(sender, message)
         elif isinstance(message, SeekResponse) and message.seed >= FIRST_PROBE:
-            self.rivals.on_response(sender, message)
-        elif self._asked and isinstance(message, SeekResponse):
+            self.split_brain.on_response(sender, message)
+        elif self._probed and isinstance(message, SeekResponse):
             self._on_response(sender, message)
-        elif self._asked and isinstance(message, BootstrapMessage):
+        elif self._probed and isinstance(message, BootstrapMessage):
             self._bootstrap.on_pledge(sender, message.pledge)
 
-    def overhear(self, frame: bytes) -> None:
+    def on_rejected_frame(self, frame: bytes) -> None:
         """Inspect a frame that was not addressed to this member. The frame may show that a group is trying to reach
         the member that previously used this address."""
         replica = self._replica
-        self.rivals.hurry()
+        self.split_brain.probe_faster()
         if not self._has_seeds or replica.core.belonged:
             return
         try:
-            meant = read_header(frame, replica.identity.speaks).recipient_incarnation
-            sender, message = decode(frame, replica.identity._replace(incarnation=meant))
+            recipient = read_header(frame, replica.identity.speaks).recipient_incarnation
+            sender, message = decode(frame, replica.identity._replace(incarnation=recipient))
         except BadFrame:
             return
         if type(message) is Introduction and message.group == group_hash(self._group) and sender.group_number:
-            self._predecessor = meant, replica.now
-            self._heard_of_group(sender, message.address)
+            self._predecessor = recipient, replica.now
+            self._on_group_found(sender, message.address)
 
     # -- asking
 
     def _make_bootstrap(self) -> Bootstrap:
-        return Bootstrap(self._replica, self._group, self._seeds, self.listing)
+        return Bootstrap(self._replica, self._group, self._seeds, self.seed_list)
 
     def _is_lost(self) -> bool:
         """Return whether this member has had no leader for longer than a normal election, and should query the
@@ -177,12 +179,12 @@ class Seeking:
         return self._replica.options.heartbeat
 
     def _should_log(self) -> bool:
-        return self._replica.now > self._started_at + _COMPLAINT * self._replica.options.election_timeout[1]
+        return self._replica.now > self._started_at + _LOG_AFTER * self._replica.options.election_timeout[1]
 
-    def _ask(self, peer: str, number: int) -> None:
+    def _probe(self, peer: str, number: int) -> None:
         replica = self._replica
-        core, (predecessor, heard_at) = replica.core, self._predecessor
-        succeeds = predecessor if is_fresh(replica, heard_at) else ANY
+        core, (predecessor, received_at) = replica.core, self._predecessor
+        succeeds = predecessor if is_fresh(replica, received_at) else ANY
         belonged = core.membership_committed if core.belonged else 0
         seek = Seek(0, group_hash(self._group), number, succeeds, belonged, self._address)
         replica.send_frame(peer, encode(replica.identity, "", seek, version=_VERSION))
@@ -190,16 +192,16 @@ class Seeking:
     def _on_response(self, sender: Identity, message: SeekResponse) -> None:
         replica, standing = self._replica, message.standing
         address = self._targets.get(message.seed, "")
-        if address in self.listing.addresses:
+        if address in self.seed_list.addresses:
             if standing == SeedStatus.EMPTY and admission.is_address(message.text):
-                self._bootstrap.note_empty(address, sender, message.text)
+                self._bootstrap.record_empty(address, sender, message.text)
             else:
-                self._bootstrap.note_other(address, message.text if standing == SeedStatus.APART else None)
+                self._bootstrap.record_other(address, message.text if standing == SeedStatus.APART else None)
         if standing == SeedStatus.MEMBER:
-            self._heard_of_group(sender, message.text)
+            self._on_group_found(sender, message.text)
         elif standing == SeedStatus.REFUSES:
-            self._heard_of_group(sender, "")
-            replica.refusals.heard(sender.name, message.text)
+            self._on_group_found(sender, "")
+            replica.refusals.on_refusal(sender.name, message.text)
         elif standing == SeedStatus.REMOVED and self._may_be_removed(sender):
             replica.core.note_removal(replica.now, message.text)
 
@@ -207,12 +209,12 @@ class Seeking:
         """Return whether to accept the sender's report that this member was removed."""
         return self._replica.core.belonged and same_cluster(sender, self._replica.identity)
 
-    def _heard_of_group(self, sender: Identity, leader: str) -> None:
+    def _on_group_found(self, sender: Identity, leader: str) -> None:
         self._bootstrap.group_exists = True
         if leader not in (*self._seeds.addresses, *self._leaders) and admission.is_address(leader):
-            self._note_leader(leader)
+            self._record_leader(leader)
 
-    def _note_leader(self, address: str) -> None:
+    def _record_leader(self, address: str) -> None:
         self._leaders = [*(each for each in self._leaders if each != address), address][-_LEADERS_MAX:]
 
     # -- answering
@@ -223,15 +225,15 @@ class Seeking:
         if seek.group != group_hash(self._group):
             standing, text = SeedStatus.APART, f"belongs to the group {self._group!r}"
         elif number and sender.group_number and not same_cluster(sender, replica.identity):
-            self.rivals.answer(sender, seek)
+            self.split_brain.answer(sender, seek)
             return
         elif number:
             standing, text = admission.answer(replica, sender, seek)
         else:
             standing, text = self._without_group()
         self._reply(sender, SeekResponse(0, seek.seed, standing, text))
-        may_be_founder = standing not in (SeedStatus.APART, SeedStatus.SPARE) and not seek.belonged
-        if may_be_founder and self._bootstrap.pledge.promised != NO_BALLOT:
+        may_be_initial_member = standing not in (SeedStatus.APART, SeedStatus.SPARE) and not seek.belonged
+        if may_be_initial_member and self._bootstrap.pledge.promised != NO_BALLOT:
             self._reply(sender, BootstrapMessage(0, self._bootstrap.pledge))
 
     def _without_group(self) -> tuple[SeedStatus, str]:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
 from coord.member.context import MemberContext
-from coord.member.seeds import Answer
+from coord.member.seeds import DnsAnswer
 from coord.transports.base import UNNAMED_PREFIX
 from coord.wire.frame import Identity, group_hash
 from coord.wire.peer_codec import encode
@@ -21,11 +21,11 @@ from coord.wire.version import features
 
 #: How long an address stays expected (30 s by default), and how long a report or a DNS answer is valid after it was
 #: requested (6 s by default). Both are multiples of the maximum election timeout.
-MEMORY, _FRESH = 10, 2
+EXPECTED_TIMEOUTS, _FRESH = 10, 2
 
 
-class Prober(MemberContext, Protocol):
-    """The `Replica` methods that `Census` uses to probe other processes."""
+class ScanContext(MemberContext, Protocol):
+    """The `Replica` methods that `SurvivorScan` uses to probe other processes."""
 
     def send_frame(self, name: str, frame: bytes, /) -> bool: ...
 
@@ -39,16 +39,16 @@ class Response(NamedTuple):
     probed_at: float
 
 
-class Census:
+class SurvivorScan:
     """Probes all known addresses for surviving processes while the group has no leader."""
 
-    def __init__(self, replica: Prober, group: str, address: str, dns: Callable[[bool], Answer]) -> None:
+    def __init__(self, replica: ScanContext, group: str, address: str, dns: Callable[[bool], DnsAnswer]) -> None:
         self._replica, self._group, self._address, self._dns = replica, group_hash(group), address, dns
-        self._memory = MEMORY * replica.options.election_timeout[1]
-        self._fresh = _FRESH * replica.options.election_timeout[1]
+        self._expected_seconds = EXPECTED_TIMEOUTS * replica.options.election_timeout[1]
+        self._valid_seconds = _FRESH * replica.options.election_timeout[1]
         #: The addresses to connect to, keyed by transport peer name.
         self.dialled: dict[str, str] = {}
-        self._answer = Answer()
+        self._answer = DnsAnswer()
         #: When the first usable DNS answer arrived.
         self._resolving_since = math.inf
         #: When each expected address was last listed or last responded.
@@ -65,10 +65,14 @@ class Census:
         self._answer = self._dns(True)
         if not self._dns_problem():
             self._resolving_since = min(self._resolving_since, now)
-            self._expected = {address: at for address, at in self._expected.items() if now < at + self._memory}
+            self._expected = {
+                address: at for address, at in self._expected.items() if now < at + self._expected_seconds
+            }
             self._expected.update(dict.fromkeys(self._answer.addresses, now))
-        self._probes = {number: probe for number, probe in self._probes.items() if now < probe[1] + self._fresh}
-        self._responses = {key: one for key, one in self._responses.items() if now < one.probed_at + self._fresh}
+        self._probes = {number: probe for number, probe in self._probes.items() if now < probe[1] + self._valid_seconds}
+        self._responses = {
+            key: one for key, one in self._responses.items() if now < one.probed_at + self._valid_seconds
+        }
         addresses = [*self._expected, *self._replica.peers().values()]
         self.dialled = {UNNAMED_PREFIX + address: address for address in addresses if address != self._address}
 
@@ -93,7 +97,7 @@ class Census:
         """Return the valid responses of other processes, as of the last `update`."""
         return [one for one in self._responses.values() if not self._is_own(one.address)]
 
-    def gap(self) -> str:
+    def incomplete_reason(self) -> str:
         """Return the reason why `responses` may be missing a running process, or "" if the list is complete."""
         if problem := self._dns_problem():
             return problem
@@ -103,16 +107,18 @@ class Census:
         if silent:
             return (
                 f"no response from {', '.join(sorted(silent))}, which responded or appeared in DNS within the last "
-                f"{self._memory:g} s"
+                f"{self._expected_seconds:g} s"
             )
-        if self._replica.now < self._resolving_since + self._memory:
-            return f"this member has been monitoring DNS for less than the required {self._memory:g} s"
+        if self._replica.now < self._resolving_since + self._expected_seconds:
+            return f"this member has been monitoring DNS for less than the required {self._expected_seconds:g} s"
         return ""
 
     def _dns_problem(self) -> str:
         if self._answer.error:
             return f"the DNS lookup failed ({self._answer.error})"
-        return "the last DNS answer is stale" if self._replica.now > self._answer.resolved_at + self._fresh else ""
+        return (
+            "the last DNS answer is stale" if self._replica.now > self._answer.resolved_at + self._valid_seconds else ""
+        )
 
     def _is_own(self, address: str) -> bool:
         """Return whether `address` leads to this member, which may advertise another spelling of it."""

@@ -18,16 +18,16 @@ if TYPE_CHECKING:
     import random
 
 #: Rows on disk: (STARTED, number of the start), (ADOPTED, roster), (CELL, key, its fields), (PROMISED, key, ballot),
-#: (DROPPED, key, floor), (SITE_ROW, transaction, its fields), (SITE_GONE, transaction, coordinator, order).
-STARTED, ADOPTED, CELL, PROMISED, DROPPED, SITE_ROW, SITE_GONE = range(7)
+#: (DROPPED, key, floor), (COMMIT_ROW, transaction, its fields), (COMMIT_DROPPED, transaction, coordinator, order).
+STARTED, ADOPTED, CELL, PROMISED, DROPPED, COMMIT_ROW, COMMIT_DROPPED = range(7)
 Row = tuple[Any, ...]
 
 _ID_BITS = 40
 #: Bounds on the response timeout in seconds, after which a message is resent or its recipient is skipped.
-_PATIENCE_MIN, _PATIENCE_MAX = 0.02, 1.0
+_TIMEOUT_MIN, _TIMEOUT_MAX = 0.02, 1.0
 
 
-class Post:
+class PaxosContext:
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
         self.now = 0.0
@@ -89,8 +89,8 @@ class Post:
             self.due = due
         return due
 
-    def patience(self, failures: int) -> float:
+    def response_timeout(self, failures: int) -> float:
         usual = 4 * self.round_time
-        if usual < _PATIENCE_MIN:
-            usual = _PATIENCE_MIN
-        return max(usual, min(usual * 2.0 ** min(failures, 8), _PATIENCE_MAX)) if failures else usual
+        if usual < _TIMEOUT_MIN:
+            usual = _TIMEOUT_MIN
+        return max(usual, min(usual * 2.0 ** min(failures, 8), _TIMEOUT_MAX)) if failures else usual

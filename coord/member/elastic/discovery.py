@@ -10,11 +10,11 @@ import math
 
 from coord.member import admission
 from coord.member.bootstrap import Bootstrap, is_fresh, unwritable
+from coord.member.discovery import Discovery
 from coord.member.elastic.dns_bootstrap import DnsBootstrap
-from coord.member.listing import DnsListing, address_number
-from coord.member.rivals import Probing
+from coord.member.seed_list import DnsSeedList, address_number
 from coord.member.seeds import Seeds
-from coord.member.seeking import Seeking
+from coord.member.split_brain import DiscoveryContext
 from coord.system.logs import Log
 from coord.wire.frame import Identity, group_hash, same_cluster
 from coord.wire.peer_messages import SeedStatus, Seek, SeekResponse
@@ -33,29 +33,29 @@ _POLLS = 3
 _FORMER = 10
 
 
-class ElasticSeeking(Seeking):
+class ElasticDiscovery(Discovery):
     """Group discovery for a member that was started with `voters=`."""
 
-    def __init__(self, replica: Probing, group: str, address: str, seeds: Seeds | None) -> None:
+    def __init__(self, replica: DiscoveryContext, group: str, address: str, seeds: Seeds | None) -> None:
         super().__init__(replica, group, address, seeds)
         self._window: list[str] = []
         self._rotate_at = -math.inf
         #: From the last `SPARE` response: the leader's address, the members' addresses, and when it arrived.
         self._leader, self._members, self._refused_at = "", list[str](), -math.inf
         #: Until when only that leader is asked.
-        self._resting_until = -math.inf
+        self._leader_only_until = -math.inf
         #: When a member last responded, and when the listed addresses last changed.
         self._contact_at, self._changed_at = -math.inf, replica.now
 
     def deadline(self) -> float:
-        return min(super().deadline(), self.listing.deadline(), self._forget_at())
+        return min(super().deadline(), self.seed_list.deadline(), self._forget_at())
 
     def when_due(self) -> None:
-        replica, listed = self._replica, self.listing.addresses
+        replica, listed = self._replica, self.seed_list.addresses
         if replica.core.leader is not None:
             self.spare, self._members = False, []
-        self.listing.refresh(replica.now, urgent=self._is_lost() and not self._is_waiting_for_room())
-        if self.listing.addresses is not listed:
+        self.seed_list.refresh(replica.now, urgent=self._is_lost() and not self._is_waiting_for_room())
+        if self.seed_list.addresses is not listed:
             self._changed_at = replica.now
             self._bootstrap.forget_unlisted()
         if replica.now >= self._forget_at():
@@ -73,7 +73,7 @@ class ElasticSeeking(Seeking):
             return "this host is a spare because the group is full"
         if is_fresh(replica, max(self._contact_at, self._started_at)):
             return "the group exists, but its leader has not admitted this host yet"
-        problem = self.listing.problem(replica.now)
+        problem = self.seed_list.problem(replica.now)
         return (
             f"this host has seen the group before, but no member is responding{f', and {problem}' if problem else ''}. "
             "It will not bootstrap a second group. If all members are gone, stop all hosts and start new hosts, which "
@@ -81,8 +81,8 @@ class ElasticSeeking(Seeking):
         )
 
     def _make_bootstrap(self) -> Bootstrap:
-        if isinstance(self.listing, DnsListing):
-            return DnsBootstrap(self._replica, self._group, self._seeds, self.listing, self._address)
+        if isinstance(self.seed_list, DnsSeedList):
+            return DnsBootstrap(self._replica, self._group, self._seeds, self.seed_list, self._address)
         return super()._make_bootstrap()
 
     def _forget_at(self) -> float:
@@ -92,14 +92,14 @@ class ElasticSeeking(Seeking):
     def _is_waiting_for_room(self) -> bool:
         return self.spare and self._replica.now < self._refused_at + self._replica.options.election_timeout[1]
 
-    def _is_resting(self) -> bool:
-        return self._replica.now < self._resting_until
+    def _polls_leader_only(self) -> bool:
+        return self._replica.now < self._leader_only_until
 
     def _should_log(self) -> bool:
         return not self._is_waiting_for_room() and super()._should_log()
 
     def _choose_targets(self) -> dict[int, str]:
-        if self._is_resting():
+        if self._polls_leader_only():
             addresses = [self._leader]
         elif self._is_waiting_for_room():
             addresses = self.member_addresses()
@@ -116,7 +116,7 @@ class ElasticSeeking(Seeking):
         replica = self._replica
         if replica.now >= self._rotate_at:
             self._window, self._rotate_at = [], replica.now + replica.options.election_timeout[1]
-        candidates = [address for address in self.listing.addresses if address not in known]
+        candidates = [address for address in self.seed_list.addresses if address not in known]
         kept = [address for address in candidates if address in self._window]
         rest = [address for address in candidates if address not in self._window]
         self._window = kept + replica.core.rng.sample(rest, min(len(rest), _WINDOW - len(kept)))
@@ -125,7 +125,7 @@ class ElasticSeeking(Seeking):
     def _interval(self) -> float:
         replica = self._replica
         heartbeat, (shortest, longest) = replica.options.heartbeat, replica.options.election_timeout
-        if self._is_resting():
+        if self._polls_leader_only():
             return longest / _POLLS
         since = max(replica.core.leader_contact, self._refused_at, self._changed_at)
         least = shortest / 2 if self._targets and replica.now > since + _SLOW_AFTER * longest else 0.0
@@ -136,11 +136,11 @@ class ElasticSeeking(Seeking):
     def _answer(self, sender: Identity, seek: Seek) -> None:
         # This finds the group even if the local DNS answer omits all of its members.
         if sender.group_number and seek.group == group_hash(self._group) and not self._replica.identity.group_number:
-            self._heard_of_group(sender, "" if self._is_waiting_for_room() else seek.address)
+            self._on_group_found(sender, "" if self._is_waiting_for_room() else seek.address)
         super()._answer(sender, seek)
 
     def _without_group(self) -> tuple[SeedStatus, str]:
-        if self._is_resting():
+        if self._polls_leader_only():
             return SeedStatus.MEMBER, self._leader
         if self._bootstrap.group_exists:
             return SeedStatus.APART, "has seen a group and will not bootstrap a new group until it is restarted"
@@ -150,27 +150,30 @@ class ElasticSeeking(Seeking):
         replica, address = self._replica, self._targets.get(message.seed)
         if message.standing == SeedStatus.SPARE and address is not None:
             self._become_spare(sender, address, message.text)
-        elif address == self._leader and self._is_resting():
+        elif address == self._leader and self._polls_leader_only():
             # The group has room or another leader.
-            self._resting_until, self._ask_at = -math.inf, min(self._ask_at, replica.now + replica.options.heartbeat)
+            self._leader_only_until, self._probe_at = (
+                -math.inf,
+                min(self._probe_at, replica.now + replica.options.heartbeat),
+            )
         super()._on_response(sender, message)
 
     def _become_spare(self, leader: Identity, address: str, members: str) -> None:
         replica = self._replica
         if not self.spare:
             _log.info("%s: the group has no room for another member, so this host is a spare", replica.core.name)
-        self._heard_of_group(leader, address)
+        self._on_group_found(leader, address)
         self._leader, self._members = address, [address, *filter(admission.is_address, members.split())]
         self.spare, self._refused_at = True, replica.now
         # One response may be lost or late.
-        self._resting_until = replica.now + 2 * replica.options.election_timeout[1] / _POLLS
+        self._leader_only_until = replica.now + 2 * replica.options.election_timeout[1] / _POLLS
 
     def _may_be_removed(self, sender: Identity) -> bool:
         # A member may be removed before its log shows that it was added.
         identity = self._replica.identity
         return identity.group_number != 0 and same_cluster(sender, identity)
 
-    def _heard_of_group(self, sender: Identity, leader: str) -> None:
+    def _on_group_found(self, sender: Identity, leader: str) -> None:
         replica = self._replica
         self._bootstrap.on_member(sender)
         if not self._bootstrap.group_exists and not replica.identity.group_number:
@@ -179,8 +182,8 @@ class ElasticSeeking(Seeking):
             except OSError as error:
                 replica.fail(unwritable(error))
         self._contact_at = replica.now
-        self.heard_group = sender.group_number or self.heard_group
+        self.found_group = sender.group_number or self.found_group
         self._bootstrap.group_exists = True
         # Unlike a static seed, an address from DNS is not queried in every round.
         if leader != self._address and admission.is_address(leader):
-            self._note_leader(leader)
+            self._record_leader(leader)

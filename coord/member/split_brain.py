@@ -20,8 +20,8 @@ from typing import NamedTuple, Protocol
 
 from coord.engine.reads import Confirmation, Reads
 from coord.errors import CoordError, IdentityError
-from coord.member.admission import Admitting
-from coord.member.listing import Listing
+from coord.member.admission import AdmissionContext
+from coord.member.seed_list import SeedList
 from coord.raft.membership import ANY, Membership
 from coord.raft.quorum import majority
 from coord.transports.base import UNNAMED_PREFIX
@@ -42,13 +42,13 @@ _RIVAL = "is of another group of this name, which lists this member"
 _SERVING = "serves another group of this name, which lists this member"
 
 
-class _Answer(NamedTuple):
+class _ProbeResponse(NamedTuple):
     sender: Identity
     text: str
     received_at: float
 
 
-class Probing(Admitting, Protocol):
+class DiscoveryContext(AdmissionContext, Protocol):
     @property
     def reads(self) -> Reads: ...
 
@@ -59,17 +59,19 @@ class Probing(Admitting, Protocol):
     def fail(self, error: CoordError) -> None: ...
 
 
-class Rivals:
+class SplitBrainDetector:
     """Detects split brain by probing listed addresses that are not members, and responds to other groups' probes."""
 
-    def __init__(self, replica: Probing, group: str, address: str, seeds: Listing | None, recovers: bool) -> None:
+    def __init__(
+        self, replica: DiscoveryContext, group: str, address: str, seeds: SeedList | None, recovers: bool
+    ) -> None:
         """`recovers` means that automatic recovery is enabled: if the group loses its majority, it is recreated and its
         members join the new group."""
         self._replica, self._group, self._address, self._recovers = replica, group, address, recovers
         #: Names by address, from `peers`. Seeds have no names.
         self._listed = dict.fromkeys(seeds.addresses, "") if seeds else replica.joining.listed()
-        self._listing = seeds or Listing(self._listed)
-        self._addresses = self._listing.addresses
+        self._seed_list = seeds or SeedList(self._listed)
+        self._addresses = self._seed_list.addresses
         #: The addresses from DNS that are not probed before `_recheck_at`.
         self._harmless: set[str] = set()
         self._recheck_at = -math.inf
@@ -77,18 +79,18 @@ class Rivals:
         self._stopped_before = False
         #: The addresses to connect to, keyed by transport peer name.
         self.dialled: dict[str, str] = {}
-        self._answers: dict[str, _Answer] = {}
+        self._answers: dict[str, _ProbeResponse] = {}
         #: The outsiders, and the membership and group number from which they were derived.
         self._outsiders: dict[str, str] = {}
         self._membership: Membership | None = None
         self._group_number = 0
         self._probe_at = replica.now
-        self._hurry_until = replica.now + replica.options.election_timeout[1]
+        self._fast_until = replica.now + replica.options.election_timeout[1]
         #: The end of the startup check; None after it. A sole voter would elect itself before any answer could arrive,
         #: so its election waits for the check.
         self._checking_until: float | None = replica.now + replica.options.election_timeout[0]
         self._election_due = replica.core.election.due
-        self._holds_election = replica.core.lone and (self._listing.pending or bool(self._current_outsiders()))
+        self._holds_election = replica.core.lone and (self._seed_list.pending or bool(self._current_outsiders()))
         if self._holds_election:
             replica.core.schedule_election(math.inf)
 
@@ -116,20 +118,20 @@ class Rivals:
             self.dialled = dict(self._outsiders)
             replica.connect()
         if self.dialled and now >= self._probe_at:
-            hurried = now < self._hurry_until or self._checking_until is not None
-            self._probe_at = now + (replica.options.heartbeat if hurried else replica.options.election_timeout[1])
+            is_fast = now < self._fast_until or self._checking_until is not None
+            self._probe_at = now + (replica.options.heartbeat if is_fast else replica.options.election_timeout[1])
             for peer, address in self.dialled.items():
-                self._probe(peer, FIRST_PROBE + self._listing.number_of(address))
+                self._probe(peer, FIRST_PROBE + self._seed_list.number_of(address))
         if self._ends_check():
             self._checking_until, self._stopped_before = None, False
             self._record("")
             if self._holds_election:
                 core.schedule_election(self._election_due)
 
-    def hurry(self) -> None:
+    def probe_faster(self) -> None:
         """Probe at every heartbeat for a while, because another group may be about to elect a leader."""
         now, options = self._replica.now, self._replica.options
-        self._hurry_until = now + options.election_timeout[1]
+        self._fast_until = now + options.election_timeout[1]
         self._probe_at = min(self._probe_at, now + options.heartbeat)
 
     def answer(self, sender: Identity, seek: Seek) -> None:
@@ -144,7 +146,7 @@ class Rivals:
                 route, encode(replica.identity, sender.name, response, recipient_incarnation=to, version=version)
             )
 
-        self.hurry()
+        self.probe_faster()
         if seek.address in self._harmless:
             self._harmless.remove(seek.address)
             self._membership = None
@@ -160,10 +162,10 @@ class Rivals:
         """Handle the response to a probe, and stop this member if the response confirms a split brain."""
         replica, number = self._replica, response.seed - FIRST_PROBE
         outsiders, foreign = self._current_outsiders().values(), self._is_foreign(sender)
-        address = next((address for address in outsiders if self._listing.number_of(address) == number), None)
+        address = next((address for address in outsiders if self._seed_list.number_of(address) == number), None)
         if address is None:
             return
-        if not foreign and self._listing.dynamic:
+        if not foreign and self._seed_list.dynamic:
             self._postpone(address)
             return
         if not foreign and sender.group_number and self._has_joined(sender.name):
@@ -175,7 +177,7 @@ class Rivals:
         if is_new_rival and self._checking_until is not None and sender.name < replica.identity.name:
             # If two sole voters start together, the first by name proceeds, and the other finds it serving.
             self._checking_until = max(self._checking_until, replica.now + replica.options.election_timeout[1])
-        self._answers[address] = _Answer(sender, text, replica.now)
+        self._answers[address] = _ProbeResponse(sender, text, replica.now)
         if rivals := self._prevailing(sender):
             conflict = self._describe(rivals)
             self._record(conflict)
@@ -194,8 +196,8 @@ class Rivals:
         """Return the listed addresses that are not members, keyed by transport peer name. The result is cached, because
         every loop iteration needs it."""
         replica = self._replica
-        if self._listing.addresses is not self._addresses:
-            self._addresses, self._membership = self._listing.addresses, None
+        if self._seed_list.addresses is not self._addresses:
+            self._addresses, self._membership = self._seed_list.addresses, None
             self._listed = dict.fromkeys(self._addresses, "")
             self._answers = {address: each for address, each in self._answers.items() if address in self._listed}
             self._harmless.intersection_update(self._listed)
@@ -207,8 +209,8 @@ class Rivals:
     def _find_outsiders(self) -> list[str]:
         replica = self._replica
         identity, membership = replica.identity, replica.core.membership
-        founded = 0 != identity.group_number == membership.group_number
-        if not founded or not membership.has(identity.name, identity.incarnation):
+        is_bootstrapped = 0 != identity.group_number == membership.group_number
+        if not is_bootstrapped or not membership.has(identity.name, identity.incarnation):
             return []
         members = {record.address for name, record in membership.members.items() if self._has_joined(name)}
         outsiders = [
@@ -216,7 +218,7 @@ class Rivals:
             for address, name in self._listed.items()
             if address != self._address and not (self._has_joined(name) if name else address in members)
         ]
-        if not self._listing.dynamic:
+        if not self._seed_list.dynamic:
             return outsiders
         return [address for address in outsiders if address not in self._harmless][:_OUTSIDERS_MAX]
 
@@ -248,7 +250,7 @@ class Rivals:
             return False
         if replica.now >= self._checking_until:
             return True
-        return not self._listing.pending and all(
+        return not self._seed_list.pending and all(
             address in self._answers and not self._answers[address].text for address in self._outsiders.values()
         )
 
@@ -266,7 +268,7 @@ class Rivals:
         awaits_recovery = self._recovers and replica.core.leader is None and not replica.core.lone
         if awaits_recovery or len(rivals) < majority(len(replica.core.voters)):
             return []
-        outnumbered = not self._listing.dynamic and len(rivals) >= max(2, majority(len(self._listed)))
+        outnumbered = not self._seed_list.dynamic and len(rivals) >= max(2, majority(len(self._listed)))
         # A known conflict does not end because the other group is between two leaders.
         return sorted(rivals) if _SERVING in rivals.values() or outnumbered or self._stopped_before else []
 

@@ -16,7 +16,7 @@ from coord.errors import CoordError, StorageError
 from coord.machine.replies import SESSION_ENDED
 from coord.machine.state_machine import Machine, is_plain_put
 from coord.member.clients.service import Service
-from coord.member.divergence import Comparison
+from coord.member.divergence import DivergenceCheck
 from coord.member.freshness import Freshness
 from coord.member.leader_history import LeaderHistory
 from coord.member.leader_tasks import LeaderTasks
@@ -29,12 +29,12 @@ from coord.raft.messages import Apply, Command, InstallSnapshot, ReadFailed, Rea
 from coord.security.permissions import ELECTION
 
 #: Number of batches applied before watches and waiting callers are notified.
-_BATCHES_TOLD = 64
+_BATCHES_PER_PUBLISH = 64
 #: Maximum number of entries replayed at a time. Their changes are all held in memory.
 _ENTRIES_REPLAYED = 20_000
 
 
-class Owner(Protocol):
+class ApplierContext(Protocol):
     """The `Replica` attributes and methods that `Applier` uses."""
 
     now: float
@@ -60,10 +60,10 @@ class Owner(Protocol):
 class Applier:
     """Applies committed entries and snapshots, and completes the writes, reads and watches that wait for them."""
 
-    def __init__(self, replica: Owner, comparison: Comparison, answers: Answers) -> None:
+    def __init__(self, replica: ApplierContext, divergence: DivergenceCheck, answers: Answers) -> None:
         """Results for callers are appended to `answers`. The replica delivers them at the end of the loop iteration."""
         self._replica = replica
-        self._comparison = comparison
+        self._divergence = divergence
         self._answers = answers
         # The replica never replaces these parts.
         self._counters = replica.counters
@@ -97,12 +97,12 @@ class Applier:
         if self._counters.iterations == 1 and not (len(self._numbering) or len(self._watches) or self._service.clients):
             batches = batches[self._replay(batches) :]
         # Publish in chunks, because collecting all changes of a long log at once would slow down startup.
-        last, untold = batches[-1], 0
+        last, unpublished = batches[-1], 0
         for batch in batches:
             self._apply(batch)
-            untold += 1
-            if batch is last or untold == _BATCHES_TOLD:
-                untold = 0
+            unpublished += 1
+            if batch is last or unpublished == _BATCHES_PER_PUBLISH:
+                unpublished = 0
                 self._core.applied_to(batch.last)
                 self.publish()
         if self._counters.iterations == 1 and self._machine.store.revision:
@@ -118,7 +118,7 @@ class Applier:
             later += sum(map(is_plain_put, batches[end].payloads()))
         start = 0
         while start < end:
-            stop, before = start, min(self._snapshots.next_cut, batches[start].first + _ENTRIES_REPLAYED)
+            stop, before = start, min(self._snapshots.next_index, batches[start].first + _ENTRIES_REPLAYED)
             while stop < end - 1 and batches[stop].kind == COMMANDS and batches[stop].last < before:
                 stop += 1
             self._machine.replay((batch.term, batch.time, batch.payloads()) for batch in batches[start:stop])
@@ -191,7 +191,7 @@ class Applier:
         if self._reads.ready:
             self._release_reads()
         if eventful:
-            self._comparison.look()
+            self._divergence.check()
             if self._machine.roster.epoch:
                 self._registers.start()
 

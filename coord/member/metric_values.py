@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     from coord.raft.core import Core
 
 
-def figures_of(loop: Loop) -> dict[str, float]:
+def metric_values_of(loop: Loop) -> dict[str, float]:
     """Return the member's gauge values, keyed by the names in `coord.metrics.families`. Unknown values are omitted."""
     replica, now = member_of(loop), loop.clock()
     core, machine, options, storage = replica.core, replica.machine, replica.options, replica.storage
     voters = core.voters
     in_doubt = [(replica.group_time() - record.since) / 1e9 for record in machine.transactions.unfinished()]
     if (paxos := replica.registers.paxos) is not None:
-        in_doubt += [now - record.since for record in paxos.sites.unfinished()]
+        in_doubt += [now - record.since for record in paxos.commits.unfinished()]
     found = {
         "voter": core.name in voters,
         "voters": len(voters),
@@ -58,16 +58,16 @@ def figures_of(loop: Loop) -> dict[str, float]:
     if core.role == LEADER:
         able = sum(_can_acknowledge(core, name, options.election_timeout[1]) for name in voters)
         found["failure_tolerance"] = able - majority(len(voters))
-    return {name: float(value) for name, value in (found | _elastic_figures(replica)).items()}
+    return {name: float(value) for name, value in (found | _elastic_values(replica)).items()}
 
 
-def _elastic_figures(replica: Replica) -> dict[str, float]:
+def _elastic_values(replica: Replica) -> dict[str, float]:
     """Return the metrics that only elastic groups have."""
     if (elastic := replica.elastic) is None:
         return {}
     gate = replica.machine.locks.gate
     found = {
-        "spare": replica.seeking.spare,
+        "spare": replica.discovery.spare,
         "voters_wanted": elastic.voters,
         "gate_seconds": gate.remaining(replica.group_time()) / 1e9,
         "started_empty": gate.started_at,
@@ -79,13 +79,13 @@ def _elastic_figures(replica: Replica) -> dict[str, float]:
     return found
 
 
-def _can_acknowledge(core: Core, name: str, patience: float) -> bool:
-    """Return whether the voter `name` has responded to this leader within `patience` seconds and can write to its disk.
+def _can_acknowledge(core: Core, name: str, timeout: float) -> bool:
+    """Return whether the voter `name` has responded to this leader within `timeout` seconds and can write to its disk.
     A voter with a full disk still responds, so that it can keep serving its clients."""
     progress = core.progress_of(name)
     if progress is None:
         return name == core.name
-    return core.now - progress.contact <= patience and not progress.disk_slow
+    return core.now - progress.contact <= timeout and not progress.disk_slow
 
 
 def round_trips_of(loop: Loop) -> dict[str, float]:

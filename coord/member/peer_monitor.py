@@ -26,30 +26,30 @@ from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, PAUSED, UP, P
 
 #: The silence that triggers a check, and the check's timeout. Both are fractions of the minimum election timeout, which
 #: reflects the pauses that members are expected to have. A single late heartbeat does not trigger a check.
-SILENCE, SILENT_HEARTBEATS, ANSWER = 1 / 5, 2, 1 / 10
+SILENCE, SILENT_HEARTBEATS, CHECK_TIMEOUT = 1 / 5, 2, 1 / 10
 #: Minimum timeout of a check in seconds, because a thread on a busy machine has to wait for a CPU.
-ANSWER_MIN = 0.1
+CHECK_TIMEOUT_MIN = 0.1
 
 
-class _Denying(Protocol):
+class _HasDenials(Protocol):
     denied: dict[str, str]
 
 
-class Refusable(MemberContext, Protocol):
+class PeerMonitorContext(MemberContext, Protocol):
     @property
-    def refusals(self) -> _Denying: ...
+    def refusals(self) -> _HasDenials: ...
 
 
-class PeerNews:
-    def __init__(self, replica: Refusable) -> None:
+class PeerMonitor:
+    def __init__(self, replica: PeerMonitorContext) -> None:
         self._replica = replica
         options = replica.options
         self._silence = max(SILENT_HEARTBEATS * options.heartbeat, SILENCE * options.election_timeout[0])
-        self._patience = max(ANSWER_MIN, ANSWER * options.election_timeout[0])
+        self._check_timeout = max(CHECK_TIMEOUT_MIN, CHECK_TIMEOUT * options.election_timeout[0])
         #: `Transport.check_paused`. The member's driver sets it.
-        self.doubt: Callable[[str, float], None] = _no_telling
+        self.doubt: Callable[[str, float], None] = _skip_check
         #: When the current silence started, when the last check was made, and when the next check is due.
-        self._silent_since = self._asked_at = self._ask_at = -math.inf
+        self._silent_since = self._checked_at = self._check_at = -math.inf
         #: The peers to which the transport has a connection. Followers exchange no messages, so this is all that they
         #: know about each other.
         self.connected: set[str] = set()
@@ -73,10 +73,10 @@ class PeerNews:
                 core.peer_gone(self._replica.now, event.peer)
             elif event.kind in (DENIED, INTERRUPTED):
                 self._replica.refusals.denied[event.peer] = event.why
-            elif event.kind == PAUSED and event.peer == core.leader and core.leader_contact <= self._asked_at:
+            elif event.kind == PAUSED and event.peer == core.leader and core.leader_contact <= self._checked_at:
                 core.peer_gone(self._replica.now, event.peer, event.why)
 
-    def look(self) -> float:
+    def check_leader(self) -> float:
         """Check whether the leader is paused, if a check is due. Call this at the end of each loop iteration. Return
         the time by which it must be called again."""
         core, now = self._replica.core, self._replica.now
@@ -85,20 +85,20 @@ class PeerNews:
             return math.inf
         if core.leader_contact > self._silent_since:
             self._silent_since = core.leader_contact
-            self._ask_at = self._silent_since + self._silence
-        elif now > self._ask_at + self._silence / 2:
+            self._check_at = self._silent_since + self._silence
+        elif now > self._check_at + self._silence / 2:
             # This thread was itself delayed, so the silence says nothing about the leader. The same cause may have
             # paused the leader too, and its messages may still be in flight.
             self._silent_since = now
-            self._ask_at = now + self._silence
-        elif now >= self._ask_at:
-            self._asked_at = now
+            self._check_at = now + self._silence
+        elif now >= self._check_at:
+            self._checked_at = now
             # Check again when the silence has doubled. This limits the checks on a busy leader, and still detects one
             # that is paused later.
-            self._ask_at = now + (now - self._silent_since)
-            self.doubt(core.leader, self._patience)
-        return self._ask_at
+            self._check_at = now + (now - self._silent_since)
+            self.doubt(core.leader, self._check_timeout)
+        return self._check_at
 
 
-def _no_telling(peer: str, patience: float) -> None:
+def _skip_check(peer: str, timeout: float) -> None:
     """Do nothing. Without a transport that can check the leader, only the election timeout applies."""

@@ -85,8 +85,8 @@ def _admit(replica: AdmissionContext, sender: Identity, seek: Seek) -> tuple[See
     if record is not None and record.incarnation == sender.incarnation:
         return _WAIT
     if core.history.names(name, sender.incarnation):
-        standing = SeedStatus.REFUSES if replica.elastic is None else SeedStatus.REMOVED
-        return standing, (
+        status = SeedStatus.REFUSES if replica.elastic is None else SeedStatus.REMOVED
+        return status, (
             f"this data directory belonged to member {name!r}, which was removed or replaced. Use an empty directory"
         )
     if record is None:

@@ -40,7 +40,7 @@ class EmptySeed:
     #: The address that it advertises.
     address: str
     received_at: float
-    pledge: BootstrapRecord = field(default_factory=BootstrapRecord)
+    record: BootstrapRecord = field(default_factory=BootstrapRecord)
 
 
 def is_fresh(replica: DiscoveryContext, received_at: float) -> bool:
@@ -53,7 +53,7 @@ class Bootstrap:
 
     def __init__(self, replica: DiscoveryContext, group: str, seeds: Seeds, seed_list: SeedList) -> None:
         self._replica, self._group, self._seeds, self._seed_list = replica, group, seeds, seed_list
-        self.pledge = seeds.pledge
+        self.record = seeds.record
         #: Whether a group of this name is known to exist.
         self.group_exists = seeds.seen_group
         #: The seeds without data, and the reasons why other seeds are not taking part, both keyed by listed address.
@@ -71,8 +71,8 @@ class Bootstrap:
     def record_empty(self, listed: str, sender: Identity, address: str) -> None:
         """Record that the process at the address `listed` has no data, and advertises `address`."""
         before = self._empty.get(listed)
-        pledge = before.pledge if before is not None and before.identity == sender else BootstrapRecord()
-        self._empty[listed] = EmptySeed(sender, address, self._replica.now, pledge)
+        record = before.record if before is not None and before.identity == sender else BootstrapRecord()
+        self._empty[listed] = EmptySeed(sender, address, self._replica.now, record)
 
     def record_other(self, listed: str, objection: str | None) -> None:
         """Record that the process at the address `listed` sent a response other than "no data"."""
@@ -105,16 +105,16 @@ class Bootstrap:
         alternative = f", or to find {expect} distinctly named seeds that have no data, including itself"
         return f"this member is waiting to join a group{alternative if expect else ''} ({responses})"
 
-    def on_pledge(self, sender: Identity, pledge: BootstrapRecord) -> None:
+    def on_record(self, sender: Identity, record: BootstrapRecord) -> None:
         """Handle the bootstrap record that followed a seed's response."""
-        self._note_pledge(sender, pledge)
+        self._store_record(sender, record)
         self.advance()
 
     def on_member(self, sender: Identity) -> None:
         """Handle a message from a member of an existing group. If this process has accepted that group's initial
         membership, the message proves that the membership is final."""
         if not self._replica.identity.group_number:
-            self._check_chosen(sender, self.pledge)
+            self._check_chosen(sender, self.record)
 
     def advance(self) -> None:
         """Run the next step of the bootstrap protocol, if enough seeds without data have been found."""
@@ -125,23 +125,23 @@ class Bootstrap:
         is_seed = own.name in seeds and seeds[own.name].identity == own
         if not self.is_possible or not is_seed or not (quorum := self._quorum(seeds)):
             return
-        others = [seed.pledge for name, seed in seeds.items() if name != own.name]
-        pledge = self.pledge
+        others = [seed.record for name, seed in seeds.items() if name != own.name]
+        record = self.record
         for other in others:
-            pledge = bootstrap.follow(pledge, other)
-        if pledge == self.pledge and replica.now >= self._attempt_at:
-            pledge = bootstrap.attempt(pledge, own.incarnation)
-        pledge = self._propose(pledge, others, quorum, seeds)
-        if pledge != self.pledge:
-            backoff = min(pledge.promised[0], _BACKOFF_MAX) * replica.core.rng.uniform(*timeout)
+            record = bootstrap.follow(record, other)
+        if record == self.record and replica.now >= self._attempt_at:
+            record = bootstrap.attempt(record, own.incarnation)
+        record = self._propose(record, others, quorum, seeds)
+        if record != self.record:
+            backoff = min(record.promised[0], _BACKOFF_MAX) * replica.core.rng.uniform(*timeout)
             self._attempt_at = replica.now + self.slowdown * backoff
-        if self._save(pledge) and bootstrap.is_chosen(pledge, others, quorum) and self._can_start(pledge, seeds):
-            self._adopt(pledge)
+        if self._save(record) and bootstrap.is_chosen(record, others, quorum) and self._can_start(record, seeds):
+            self._adopt(record)
 
     def start_if_chosen(self) -> None:
         """Start this process as an initial member if it was chosen as one. The membership is read from the bootstrap
         record until the log contains it."""
-        replica, founders = self._replica, self.pledge.founders
+        replica, founders = self._replica, self.record.founders
         core = replica.core
         if founders is None or founders.group_number != replica.identity.group_number or core.leader is not None:
             return
@@ -153,15 +153,15 @@ class Bootstrap:
     def _objection(self, address: str) -> str:
         return self._objections.get(address) or self._replica.refusals.denied.get(UNNAMED_PREFIX + address, "no answer")
 
-    def _check_chosen(self, sender: Identity, pledge: BootstrapRecord) -> None:
-        if pledge.founders is not None and pledge.founders.group_number == sender.group_number:
-            self._adopt(pledge)
+    def _check_chosen(self, sender: Identity, record: BootstrapRecord) -> None:
+        if record.founders is not None and record.founders.group_number == sender.group_number:
+            self._adopt(record)
 
-    def _note_pledge(self, sender: Identity, pledge: BootstrapRecord) -> None:
-        self._check_chosen(sender, pledge)
+    def _store_record(self, sender: Identity, record: BootstrapRecord) -> None:
+        self._check_chosen(sender, record)
         for seed in self._empty.values():
             if seed.identity == sender:
-                seed.pledge = pledge
+                seed.record = record
 
     def _quorum(self, seeds: Mapping[str, EmptySeed]) -> int:
         """Return how many of `seeds` must agree, or 0 if the bootstrap has to wait."""
@@ -175,7 +175,7 @@ class Bootstrap:
     ) -> BootstrapRecord:
         return bootstrap.propose(own, self._replica.identity.incarnation, others, quorum, self._membership_of(seeds))
 
-    def _can_start(self, pledge: BootstrapRecord, seeds: Mapping[str, EmptySeed]) -> bool:
+    def _can_start(self, record: BootstrapRecord, seeds: Mapping[str, EmptySeed]) -> bool:
         """Return whether this process may start the group with the chosen membership."""
         return True
 
@@ -187,28 +187,28 @@ class Bootstrap:
         protocol = features["elastic groups" if voters else "seeds"]
         return Membership(records, self._replica.core.rng.getrandbits(64) | 1, protocol=protocol)
 
-    def _save(self, pledge: BootstrapRecord) -> bool:
+    def _save(self, record: BootstrapRecord) -> bool:
         try:
-            if pledge != self.pledge:
-                self._seeds.keep(pledge)
+            if record != self.record:
+                self._seeds.keep_record(record)
         except OSError as error:
             self._replica.fail(unwritable(error))
             return False
-        self.pledge = pledge
+        self.record = record
         return True
 
-    def _adopt(self, pledge: BootstrapRecord) -> None:
-        """Adopt the final membership in `pledge`. A seed that was not chosen joins later, once the group has a
+    def _adopt(self, record: BootstrapRecord) -> None:
+        """Adopt the final membership in `record`. A seed that was not chosen joins later, once the group has a
         leader."""
-        replica, founders = self._replica, pledge.founders
+        replica, founders = self._replica, record.founders
         own = replica.identity
         if founders is None or not founders.has(own.name, own.incarnation):
             return
-        if self.pledge.founders != founders:
-            pledge = BootstrapRecord(max(pledge.promised, self.pledge.promised), pledge.accepted, founders)
+        if self.record.founders != founders:
+            record = BootstrapRecord(max(record.promised, self.record.promised), record.accepted, founders)
         else:
-            pledge = self.pledge
-        if own.group_number in (0, founders.group_number) and self._save(pledge):
+            record = self.record
+        if own.group_number in (0, founders.group_number) and self._save(record):
             replica.keep_group(founders.group_number, fingerprint(self._group, founders.members))
             self.start_if_chosen()
 

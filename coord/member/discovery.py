@@ -140,7 +140,7 @@ class Discovery:
         elif self._probed and isinstance(message, SeekResponse):
             self._on_response(sender, message)
         elif self._probed and isinstance(message, BootstrapMessage):
-            self._bootstrap.on_pledge(sender, message.pledge)
+            self._bootstrap.on_record(sender, message.pledge)
 
     def on_rejected_frame(self, frame: bytes) -> None:
         """Inspect a frame that was not addressed to this member. The frame may show that a group is trying to reach
@@ -190,19 +190,19 @@ class Discovery:
         replica.send_frame(peer, encode(replica.identity, "", seek, version=_VERSION))
 
     def _on_response(self, sender: Identity, message: SeekResponse) -> None:
-        replica, standing = self._replica, message.standing
+        replica, status = self._replica, message.standing
         address = self._targets.get(message.seed, "")
         if address in self.seed_list.addresses:
-            if standing == SeedStatus.EMPTY and admission.is_address(message.text):
+            if status == SeedStatus.EMPTY and admission.is_address(message.text):
                 self._bootstrap.record_empty(address, sender, message.text)
             else:
-                self._bootstrap.record_other(address, message.text if standing == SeedStatus.APART else None)
-        if standing == SeedStatus.MEMBER:
+                self._bootstrap.record_other(address, message.text if status == SeedStatus.APART else None)
+        if status == SeedStatus.MEMBER:
             self._on_group_found(sender, message.text)
-        elif standing == SeedStatus.REFUSES:
+        elif status == SeedStatus.REFUSES:
             self._on_group_found(sender, "")
             replica.refusals.on_refusal(sender.name, message.text)
-        elif standing == SeedStatus.REMOVED and self._may_be_removed(sender):
+        elif status == SeedStatus.REMOVED and self._may_be_removed(sender):
             replica.core.note_removal(replica.now, message.text)
 
     def _may_be_removed(self, sender: Identity) -> bool:
@@ -223,18 +223,18 @@ class Discovery:
         replica = self._replica
         number = replica.identity.group_number
         if seek.group != group_hash(self._group):
-            standing, text = SeedStatus.APART, f"belongs to the group {self._group!r}"
+            status, text = SeedStatus.APART, f"belongs to the group {self._group!r}"
         elif number and sender.group_number and not same_cluster(sender, replica.identity):
             self.split_brain.answer(sender, seek)
             return
         elif number:
-            standing, text = admission.answer(replica, sender, seek)
+            status, text = admission.answer(replica, sender, seek)
         else:
-            standing, text = self._without_group()
-        self._reply(sender, SeekResponse(0, seek.seed, standing, text))
-        may_be_initial_member = standing not in (SeedStatus.APART, SeedStatus.SPARE) and not seek.belonged
-        if may_be_initial_member and self._bootstrap.pledge.promised != NO_BALLOT:
-            self._reply(sender, BootstrapMessage(0, self._bootstrap.pledge))
+            status, text = self._without_group()
+        self._reply(sender, SeekResponse(0, seek.seed, status, text))
+        may_be_initial_member = status not in (SeedStatus.APART, SeedStatus.SPARE) and not seek.belonged
+        if may_be_initial_member and self._bootstrap.record.promised != NO_BALLOT:
+            self._reply(sender, BootstrapMessage(0, self._bootstrap.record))
 
     def _without_group(self) -> tuple[SeedStatus, str]:
         """Return the response to send while this process does not belong to a group."""

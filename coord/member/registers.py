@@ -56,7 +56,7 @@ class Registers:
         self.changes = RosterChanges(member)
         #: Runs the resources in three-phase commits. Without it, this member only acts as a witness.
         self.host: Resources | None = None
-        self._ways: dict[str, FrameTemplate] = {}
+        self._templates: dict[str, FrameTemplate] = {}
         self._known_headers: dict[bytes, tuple[tuple[str, int], FrameTemplate]] = {}
         self._known: tuple[object, ...] = ()
         self._housekeep_at = -math.inf
@@ -159,7 +159,7 @@ class Registers:
         member = self._member
         self._housekeep_at = member.now + member.options.heartbeat / 2
         if (known := (member.identity, member.core.membership)) != self._known:
-            self._known, self._ways, self._known_headers = known, {}, {}
+            self._known, self._templates, self._known_headers = known, {}, {}
         if not paxos.context.me and member.core.leader not in (None, member.core.name):
             paxos.send_roster(member.core.leader or "")
         submitted = self.changes.advance(paxos)
@@ -201,13 +201,13 @@ class Registers:
     # -- `coord.paxos.engine.PaxosDriver`
 
     def transmit(self, name: str, body: bytes) -> None:
-        member, way = self._member, self._ways.get(name)
-        if way is None:
-            way = self._ways[name] = FrameTemplate(
+        member, template = self._member, self._templates.get(name)
+        if template is None:
+            template = self._templates[name] = FrameTemplate(
                 member.core.membership.protocol, common_header(_KIND, member.identity, name, ANY, 0)
             )
         member.counters.frames_sent += 1
-        if not member.send_frame(name, way.write(body)):
+        if not member.send_frame(name, template.write(body)):
             member.counters.frames_unsent += 1
 
     def write(self, number: int, rows: bytes) -> None:

@@ -90,7 +90,10 @@ class RosterChanges:
         """Return the voters except `without`. A placeholder voter keeps its seat until its successor is promoted."""
         membership = self._member.core.membership
         voters = [(name, record.incarnation) for name, record in membership.members.items() if record.voter]
-        voters += [(placeholder_name(ghost), int(ghost.rpartition(" ")[2], 16)) for ghost in membership.placeholders]
+        voters += [
+            (placeholder_name(placeholder), int(placeholder.rpartition(" ")[2], 16))
+            for placeholder in membership.placeholders
+        ]
         return [who for who in voters if who[0] != without]
 
     def _can_decide(self, acceptors: list[MemberId]) -> bool:

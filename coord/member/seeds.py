@@ -33,8 +33,8 @@ class Seeds(NamedTuple):
     #: How many seeds a bootstrap needs; 0: this member takes no part in a bootstrap.
     expect: int = 0
     #: The bootstrap record on this member's disk, and the function that replaces it.
-    pledge: BootstrapRecord = BootstrapRecord()
-    keep: Callable[[BootstrapRecord], None] = lambda pledge: None
+    record: BootstrapRecord = BootstrapRecord()
+    keep_record: Callable[[BootstrapRecord], None] = lambda record: None
     #: How many voters an elastic group keeps; 0: the group does not manage its members.
     voters: int = 0
     #: Whether the survivors recover from a lost majority automatically.
@@ -53,8 +53,8 @@ class Seeds(NamedTuple):
         """Return a copy of these settings that loads and saves its state in `directory`. Raises StorageError if the
         stored state is corrupt."""
         return self._replace(
-            pledge=load_bootstrap_record(directory),
-            keep=partial(save_bootstrap_record, directory),
+            record=load_bootstrap_record(directory),
+            keep_record=partial(save_bootstrap_record, directory),
             seen_group=self.voters > 0 and has_seen_group(directory.files, directory.path),
             record_seen_group=partial(record_seen_group, directory.files, directory.path),
             promise=load_promise(directory.files, directory.path, directory.identity),

@@ -47,7 +47,7 @@ class DnsBootstrap(Bootstrap):
         self._missing: tuple[Membership | None, float] = None, math.inf
 
     def unlisted_members(self) -> list[str]:
-        founders = self.pledge.founders
+        founders = self.record.founders
         if founders is None or not self.is_possible:
             return []
         return [record.address for record in founders.members.values()]
@@ -68,10 +68,10 @@ class DnsBootstrap(Bootstrap):
             f"{obstacle or 'the processes listed in DNS are still choosing the initial members'}"
         )
 
-    def on_pledge(self, sender: Identity, pledge: BootstrapRecord) -> None:
+    def on_record(self, sender: Identity, record: BootstrapRecord) -> None:
         # A step reads all records, so a step for each response would be quadratic in the size of the answer.
-        changed = any(seed.identity == sender and seed.pledge != pledge for seed in self._empty.values())
-        self._note_pledge(sender, pledge)
+        changed = any(seed.identity == sender and seed.record != record for seed in self._empty.values())
+        self._store_record(sender, record)
         if changed:
             self.advance()
 
@@ -110,7 +110,7 @@ class DnsBootstrap(Bootstrap):
         if self._obstacle():
             self._missing = None, math.inf
             return 0
-        founders = self.pledge.founders
+        founders = self.record.founders
         if founders is None or _has_majority(founders, seeds):
             self._missing = None, math.inf
         elif self._missing[0] != founders:
@@ -128,9 +128,9 @@ class DnsBootstrap(Bootstrap):
             return proposed._replace(founders=self._membership_of(seeds))
         return proposed
 
-    def _can_start(self, pledge: BootstrapRecord, seeds: Mapping[str, EmptySeed]) -> bool:
+    def _can_start(self, record: BootstrapRecord, seeds: Mapping[str, EmptySeed]) -> bool:
         # Without a majority, this process would join a group that never elects a leader and block all later bootstraps.
-        return pledge.founders is not None and _has_majority(pledge.founders, seeds)
+        return record.founders is not None and _has_majority(record.founders, seeds)
 
 
 def _has_majority(founders: Membership, seeds: Mapping[str, EmptySeed]) -> bool:

@@ -61,7 +61,7 @@ class Served(member.Served):
         self._cut = names
 
     def transact(self, key, cut_at=None, names=(), timeout=50.0, deaf=False):
-        """cut_at: `cut` when this step of `coord.paxos.commit_protocol` is about to be sent. deaf: for good, and both
+        """cut_at: `cut` when this step of the commit protocol is about to be sent. deaf: for good, and both
         ways."""
         from transactions.databases import write
 

@@ -26,7 +26,7 @@ def why(pod):
 
 
 def pledge(pod):
-    return pod.replica.discovery._bootstrap.pledge
+    return pod.replica.discovery._bootstrap.record
 
 
 def show(pods, visible):

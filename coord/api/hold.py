@@ -135,8 +135,8 @@ class Hold:
     def held(self) -> bool:
         """Return whether the lock is still held, by checking the lease against the local clock. Never blocks."""
         lease, now = self._request.lease, self._loop.clock()
-        stands = not self._ended and lease is not None and lease.is_valid(now) and now < self._request.until
-        return stands and os.getpid() == self._pid
+        is_valid = not self._ended and lease is not None and lease.is_valid(now) and now < self._request.until
+        return is_valid and os.getpid() == self._pid
 
     def remaining(self) -> float:
         """Return how many seconds the lock stays held if the group stops responding, or 0 if the lock is not held."""

@@ -150,11 +150,11 @@ class Leadership(Hold):
 # Observing the leader.
 
 
-def read(sighting: LeaderInfo | None) -> Leader | None:
+def read(info: LeaderInfo | None) -> Leader | None:
     """Convert the internal leader info to a public `Leader`."""
-    if sighting is None:
+    if info is None:
         return None
-    return Leader(sighting.name, sighting.token, decode(sighting.value), sighting.since)
+    return Leader(info.name, info.token, decode(info.value), info.since)
 
 
 class Observation:
@@ -272,13 +272,13 @@ class Observation:
     def _has_update_or_ended(self) -> bool:
         return bool(self._updates) or self._closed or self._error is not None
 
-    def _put(self, sighting: LeaderInfo | None) -> None:
+    def _put(self, info: LeaderInfo | None) -> None:
         """Queue an update if the leader has changed. Runs on the loop's thread."""
-        known = None if sighting is None else sighting[:3]
+        known = None if info is None else info[:3]
         if known == self._known or self._closed:
             return
         self._known = known
-        self._updates.append(sighting)
+        self._updates.append(info)
         self._bell.ring()
         if self._callback is not None and not self._notified:
             self._notified = True
@@ -293,7 +293,7 @@ class Observation:
         assert self._callback is not None
         while not self._closed:
             try:
-                sighting = self._updates.popleft()
+                info = self._updates.popleft()
             except IndexError:
                 # Later updates will schedule a new task. Check again for one that arrived just before the flag was
                 # cleared.
@@ -304,7 +304,7 @@ class Observation:
                 continue
             try:
                 self._calling = threading.get_ident()
-                check_ignored(self._callback(read(sighting)), "observe(callback=...)")
+                check_ignored(self._callback(read(info)), "observe(callback=...)")
             except KeyboardInterrupt:
                 raise
             except BaseException:
@@ -339,12 +339,12 @@ class _LeaderFeed:
         """Stop forwarding updates in a forked child, where the parent's loop must not be used."""
         self._find = lambda: None
 
-    def _on_update(self, sighting: LeaderInfo | None) -> None:
+    def _on_update(self, info: LeaderInfo | None) -> None:
         observation = self._find()
         if observation is None:
             self.end()
         else:
-            observation._put(sighting)
+            observation._put(info)
 
     def _ended(self, error: CoordError) -> None:
         observation = self._find()

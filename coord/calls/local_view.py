@@ -196,7 +196,7 @@ class LocalView:
         return leader_info_of(self._loop.call(find, self._caller.default_timeout))
 
     def observe(
-        self, name: str, news: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
+        self, name: str, on_change: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:
         replica, loop, is_open = self._replica, self._loop, True
 
@@ -204,7 +204,7 @@ class LocalView:
             if replica.failure is not None:
                 ended(replica.failure)
             elif not replica.status.is_loading(loop.clock()):
-                news(leader_info_of(queries.election_leader(replica, name)))
+                on_change(leader_info_of(queries.election_leader(replica, name)))
 
         def notify_when_loaded() -> None:
             if is_open and replica.failure is None and replica.status.is_loading(loop.clock()):
@@ -298,19 +298,19 @@ class LocalView:
             raise Unavailable(f"leadership was not handed over: {failure}", leader=replica.core.leader)
 
     def change(self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | None) -> None:
-        loop, changing = self._loop, self._replica.membership_requests
+        loop, membership_requests = self._loop, self._replica.membership_requests
         deadline = self._caller.deadline(loop, timeout)
         waiter = loop.waiter()
-        wish = MembershipRequest(kind, name, address, learner, force, waiter.done)
-        loop.call(partial(changing.begin, wish), deadline - loop.clock())
+        request = MembershipRequest(kind, name, address, learner, force, waiter.done)
+        loop.call(partial(membership_requests.begin, request), deadline - loop.clock())
         try:
             answered = waiter.wait(deadline - loop.clock())
         except BaseException:
-            loop.post(partial(changing.abandon, wish))
+            loop.post(partial(membership_requests.abandon, request))
             raise
         if not answered:
-            loop.post(partial(changing.abandon, wish))
-            raise _membership_timeout_error(wish, self.leader())
+            loop.post(partial(membership_requests.abandon, request))
+            raise _membership_timeout_error(request, self.leader())
         if waiter.answer is not None:
             raise copy_error(waiter.answer)
 
@@ -359,15 +359,15 @@ def _explain_no_leader(replica: Replica) -> str:
     return "; ".join([why, *denied[:1], *list(refusals.from_other_groups.values())[:1]])
 
 
-def _membership_timeout_error(wish: MembershipRequest, leader: str | None) -> CoordError:
+def _membership_timeout_error(request: MembershipRequest, leader: str | None) -> CoordError:
     """Return the exception for a membership change that timed out, based on how far the change got."""
-    what = f"to {wish.kind} {wish.name!r}"
-    if not wish.sent and not wish.reason:
+    what = f"to {request.kind} {request.name!r}"
+    if not request.sent and not request.reason:
         return Unavailable(
             f"The request {what} could not reach a leader in time, so nothing was changed. It is safe to retry."
         )
-    if wish.answered and not wish.started:
-        return MembershipError(f"unable {what} before the timeout: {wish.reason}; nothing was changed")
+    if request.answered and not request.started:
+        return MembershipError(f"unable {what} before the timeout: {request.reason}; nothing was changed")
     return OutcomeUnknown(
         f"the request {what} timed out and may or may not have taken effect. Check members() before retrying.",
         leader=leader,

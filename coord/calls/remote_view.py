@@ -239,7 +239,7 @@ class RemoteView:
             return  # no valid key has this prefix
         waiter = self._loop.waiter()
 
-        def begun(error: CoordError | None) -> None:
+        def on_started(error: CoordError | None) -> None:
             if error is not None:
                 waiter.done(error)
                 return
@@ -256,7 +256,7 @@ class RemoteView:
             # Applications open watches at startup, which must not fail while the group forms. All keys are new then.
             self._loop.post(partial(self._subscribe, watch, place, True, None))
             return
-        self._loop.post(partial(self._subscribe, watch, place, initial, begun))
+        self._loop.post(partial(self._subscribe, watch, place, initial, on_started))
         if not waiter.wait(self._caller.default_timeout):
             raise self._caller.no_answer(True, None)
         if isinstance(waiter.answer, CoordError):
@@ -283,7 +283,7 @@ class RemoteView:
         watch: Watch,
         place: WatchPosition,
         initial: bool,
-        begun: Callable[[CoordError | None], None] | None,
+        on_started: Callable[[CoordError | None], None] | None,
         previous: KeySubscription | None = None,
     ) -> None:
         """Open the subscription for `watch`. Runs on the loop's thread."""
@@ -294,7 +294,7 @@ class RemoteView:
             if loop.running:
                 loop.post(partial(subscriptions.drop, number))
 
-        stream = subscriptions.watch(watch.prefix, place, WatchSink(watch, initial, watch.conflates, begun, lost))
+        stream = subscriptions.watch(watch.prefix, place, WatchSink(watch, initial, watch.conflates, on_started, lost))
         if stream is not None:
             number = self._numbers[watch] = stream.number
             if previous is not None:
@@ -313,9 +313,9 @@ class RemoteView:
         return _RemoteFollowing(self.remote, prefix, changed, ended)
 
     def observe(
-        self, name: str, news: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
+        self, name: str, on_change: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:
-        return self.remote.subscriptions.observe(name, news, ended)
+        return self.remote.subscriptions.observe(name, on_change, ended)
 
     # -- locks
 

@@ -183,13 +183,13 @@ class GroupView(Protocol):
         ...
 
     def observe(
-        self, name: str, news: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
+        self, name: str, on_change: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:
         """Observe an election, and return an idempotent function that cancels the observation.
 
-        `news` is called with the current leader, and again whenever the leader may have changed. `ended` is called with
-        the reason when this coordinator stops. This method, the callbacks and the returned function all run on the loop
-        thread.
+        `on_change` is called with the current leader, and again whenever the leader may have changed. `ended` is called
+        with the reason when this coordinator stops. This method, the callbacks and the returned function all run on the
+        loop thread.
         """
         ...
 

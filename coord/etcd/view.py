@@ -184,9 +184,9 @@ class EtcdView:
             return _sighting(self._lock(name, EXCLUSIVE, deadline))
 
     def observe(
-        self, name: str, news: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
+        self, name: str, on_change: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:
-        return self.engine.follow_lock(name, EXCLUSIVE, lambda state: news(_sighting(state)), ended).close
+        return self.engine.follow_lock(name, EXCLUSIVE, lambda state: on_change(_sighting(state)), ended).close
 
     def is_held(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
         if not is_valid_key_text(hold.name) or hold.cluster != self.engine.identity.cluster_id:

@@ -180,7 +180,7 @@ MUTANTS = {
     "a cached read does not raise the floor": (
         (two_caches,),
         GOES_BACK,
-        Edit(RemoteReader, "_shown", "self._view.caches.saw(mirror.changed_at)", "pass"),
+        Edit(RemoteReader, "_record_read", "self._view.caches.saw(mirror.changed_at)", "pass"),
     ),
     "an uncached read does not raise the floor": (
         (uncached_then_cached,),

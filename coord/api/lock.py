@@ -542,7 +542,7 @@ def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]
         for hold in facts.holders
     )
     waiting = tuple(
-        WaiterInfo(shown(other.owner), other.session, other.shared, other.priority, _seconds(now - other.asked_at))
+        WaiterInfo(shown(other.owner), other.session, other.shared, other.priority, _seconds(now - other.requested_at))
         for other in facts.queue
     )
     taken = {holder.slot for holder in holders}

@@ -98,7 +98,7 @@ def derive_initial_state(machine: Machine, term: int, gap: int, set_epoch: bytes
         index += 1
         machine.apply(index, term, time, payload)
     assert not machine.sessions and machine.epoch > old_epoch
-    state = read_state(machine.cut().chunks())
+    state = read_state(machine.capture().chunks())
     # The new group does not know the changes before this index. The store begins here, so that a watch from an older
     # revision fails with Compacted instead of waiting.
     store = ConfigStore(state.index, state.store.view()[1])

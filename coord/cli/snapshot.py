@@ -339,7 +339,7 @@ def _save_stopped(file: str, path: str, without_registers: bool) -> BackupMetada
             raise CommandError(
                 f"{path} has no membership entry that is known to be committed. Back up another member instead."
             )
-        identity, cut = stopped.identity, replayed.machine.cut()
+        identity, cut = stopped.identity, replayed.machine.capture()
         described = describe(cut, replayed.term, replayed.membership)
         saved = BackupMetadata(
             group=survey_of.group,

@@ -73,7 +73,7 @@ def snapshot_state(caller: Caller) -> tuple[bytes, StateCapture]:
     """
     replica = member_of(caller.running_loop())
     core, machine, identity = replica.core, replica.machine, replica.identity
-    cut, index = machine.cut(), machine.applied_index
+    cut, index = machine.capture(), machine.applied_index
     membership_index, membership = core.history.at(index)
     saved = BackupMetadata(
         group=caller.group,

@@ -146,7 +146,7 @@ class Frozen:
         self._catch_up()
         return sorted(self._before)
 
-    def dismantle(self, breathe: Callable[[], None]) -> None:
+    def dismantle(self, yield_gil: Callable[[], None]) -> None:
         """Free the rows in small batches, because freeing a million rows at once would block all threads.
 
         The rows must no longer be in use by the store or by another `Frozen` view.
@@ -155,7 +155,7 @@ class Frozen:
         while rows:
             for _ in range(min(STRIDE, len(rows))):
                 rows.popitem()
-            breathe()
+            yield_gil()
 
     def _catch_up(self) -> None:
         undo = self._seen

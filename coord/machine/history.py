@@ -63,7 +63,7 @@ class ChangeHistory:
             return 0.0
         return revision / self._revisions_max + (self._dropped_bytes + self._bytes) / self._bytes_max
 
-    def begin_anew(self, compacted: int) -> None:
+    def reset(self, compacted: int) -> None:
         """Clear the history and restart it at `compacted`, which must be at least the newest recorded revision."""
         self.compacted = compacted
         self._entries.clear()
@@ -86,7 +86,7 @@ class ChangeHistory:
 #: The maximum number of keys per sort, because sorting holds the GIL. Larger sets are first bucketed by revision.
 _SORTED_MAX = 4096
 #: Each bucketing pass splits the keys by this many bits of their revision.
-_HEAP_BITS = 10
+_BUCKET_BITS = 10
 
 
 class Difference:
@@ -110,25 +110,25 @@ class Difference:
         self._late: list[tuple[str, ...]] = []
         self._changes: Iterator[KeyChange] = iter(())
 
-    def compare(self, breathe: Callable[[], None]) -> None:
-        """Find the differences between the two stores. Calls `breathe` every STRIDE keys to yield the GIL."""
+    def compare(self, yield_gil: Callable[[], None]) -> None:
+        """Find the differences between the two stores. Calls `yield_gil` every STRIDE keys to yield the GIL."""
         before, after = self._before, self._after
-        seen, bits = before.revision, max(0, after.revision.bit_length() - _HEAP_BITS)
-        heaps: dict[int, list[str]] = {}
+        seen, bits = before.revision, max(0, after.revision.bit_length() - _BUCKET_BITS)
+        buckets: dict[int, list[str]] = {}
         late: list[str] = []
-        for key in _breathing(iter(after), breathe):
+        for key in _yielding_gil(iter(after), yield_gil):
             packed = after.get(key)
             assert packed is not None
             if differs(packed, before.get(key)):
                 revision = revision_in(packed)
                 if revision > seen:
-                    heaps.setdefault(revision >> bits, []).append(key)
+                    buckets.setdefault(revision >> bits, []).append(key)
                 else:
                     late.append(key)
-        deletes = [key for key in _breathing(iter(before), breathe) if after.get(key) is None]
-        self._late = _pieces(merge(late, _breathing(iter(deletes), breathe)))
-        for heap in sorted(heaps):
-            self._ordered += _pieces(_in_order(heaps.pop(heap), self._place, bits, breathe))
+        deletes = [key for key in _yielding_gil(iter(before), yield_gil) if after.get(key) is None]
+        self._late = _pieces(merge(late, _yielding_gil(iter(deletes), yield_gil)))
+        for bucket in sorted(buckets):
+            self._ordered += _pieces(_in_order(buckets.pop(bucket), self._sort_key, bits, yield_gil))
 
     def settle(self, current: ConfigStore) -> None:
         """Include the changes made to `current` since the comparison started, so that `take` can be called. Call this
@@ -146,19 +146,19 @@ class Difference:
                     late.append(key)
             elif held is None or differs(packed, pack(held)):
                 (ordered if revision_in(packed) > floor else late).append(key)
-        ordered.sort(key=self._place)
+        ordered.sort(key=self._sort_key)
         skipped = frozenset(touched)
-        puts = merge((key for key in _flat(self._ordered) if key not in skipped), ordered, key=self._place)
+        puts = merge((key for key in _flat(self._ordered) if key not in skipped), ordered, key=self._sort_key)
         rest = merge((key for key in _flat(self._late) if key not in skipped), late)
-        self._changes = self._told(puts, rest, floor, last)
+        self._changes = self._iter_changes(puts, rest, floor, last)
 
     def take(self, most: int) -> list[KeyChange]:
         """Return up to `most` further changes. A shorter list means that no more remain."""
         return list(islice(self._changes, most))
 
-    def _told(self, puts: Iterator[str], rest: Iterator[str], floor: int, last: int) -> Iterator[KeyChange]:
+    def _iter_changes(self, puts: Iterator[str], rest: Iterator[str], floor: int, last: int) -> Iterator[KeyChange]:
         # Watches have seen everything up to `floor` and never go back, so older puts are reported at `floor + 1`.
-        placed = ((min(max(self._place(key)[0], floor + 1), last), key) for key in puts)
+        placed = ((min(max(self._sort_key(key)[0], floor + 1), last), key) for key in puts)
         for revision, key in merge(placed, ((last, key) for key in rest)):
             packed = self._after.get(key)
             if packed is None:
@@ -166,7 +166,7 @@ class Difference:
             else:
                 yield KeyChange(PUT, key, KeyRecord(*unpack(packed)), revision, True)
 
-    def _place(self, key: str) -> tuple[int, str]:
+    def _sort_key(self, key: str) -> tuple[int, str]:
         packed = self._after.get(key)
         assert packed is not None
         return revision_in(packed), key
@@ -178,8 +178,8 @@ class InitialEvents:
     Any thread can do the bulk of the work in the constructor. `settle` only handles the changes made since then.
     """
 
-    def __init__(self, store: ConfigStore, prefix: str, breathe: Callable[[], None]) -> None:
-        """Collect the keys with `prefix`. Calls `breathe` every STRIDE keys to yield the GIL."""
+    def __init__(self, store: ConfigStore, prefix: str, yield_gil: Callable[[], None]) -> None:
+        """Collect the keys with `prefix`. Calls `yield_gil` every STRIDE keys to yield the GIL."""
         self._store, self._prefix, self._frozen = store, prefix, store.freeze()
         #: Keys and their packed rows, in tuples so that the garbage collector does not need to traverse them.
         self._pieces: list[tuple[tuple[str, bytes], ...]] = []
@@ -187,10 +187,10 @@ class InitialEvents:
         self._later: dict[str, bytes | None] = {}
         frozen = self._frozen
         self._revision = frozen.revision
-        ordered = _in_order(frozen.keys(prefix), self._place, frozen.revision.bit_length(), breathe)
+        ordered = _in_order(frozen.keys(prefix), self._sort_key, frozen.revision.bit_length(), yield_gil)
         while piece := tuple((key, self._held(key)) for key in islice(ordered, STRIDE)):
             self._pieces.append(piece)
-            breathe()
+            yield_gil()
         # Catch up on the changes made during the first pass, so that less work remains for `settle`.
         newer = store.freeze()
         if frozen.is_of(store):
@@ -213,16 +213,16 @@ class InitialEvents:
         for key, packed in list(later.items()):
             if packed is not None and revision_in(packed) <= self._revision:
                 del later[key]  # it was only renewed, and keeps its place in the order
-        news = [(key, packed) for key, packed in later.items() if packed is not None]
-        news.sort(key=lambda pair: (revision_in(pair[1]), pair[0]))
-        return _Puts(chain(chain.from_iterable(self._pieces), news), later)
+        changed = [(key, packed) for key, packed in later.items() if packed is not None]
+        changed.sort(key=lambda pair: (revision_in(pair[1]), pair[0]))
+        return _Puts(chain(chain.from_iterable(self._pieces), changed), later)
 
     def _held(self, key: str) -> bytes:
         packed = self._frozen.get(key)
         assert packed is not None, f"{key!r} is in the index but not in the table"
         return packed
 
-    def _place(self, key: str) -> tuple[int, str]:
+    def _sort_key(self, key: str) -> tuple[int, str]:
         return revision_in(self._held(key)), key
 
 
@@ -247,7 +247,7 @@ class _Puts:
 
 
 def _in_order(
-    keys: list[str], place: Callable[[str], tuple[int, str]], bits: int, breathe: Callable[[], None]
+    keys: list[str], sort_key: Callable[[str], tuple[int, str]], bits: int, yield_gil: Callable[[], None]
 ) -> Iterator[str]:
     """Yield `keys` ordered by revision and then by key. `keys` must be sorted, and their revisions may differ only in
     the lowest `bits` bits."""
@@ -255,16 +255,16 @@ def _in_order(
         yield from keys
         return
     if len(keys) <= _SORTED_MAX:
-        yield from sorted(keys, key=place)
-        breathe()
+        yield from sorted(keys, key=sort_key)
+        yield_gil()
         return
-    bits = max(0, bits - _HEAP_BITS)
-    heaps: dict[int, list[str]] = {}
-    for key in _breathing(iter(keys), breathe):
-        heaps.setdefault(place(key)[0] >> bits, []).append(key)
+    bits = max(0, bits - _BUCKET_BITS)
+    buckets: dict[int, list[str]] = {}
+    for key in _yielding_gil(iter(keys), yield_gil):
+        buckets.setdefault(sort_key(key)[0] >> bits, []).append(key)
     keys.clear()
-    for heap in sorted(heaps):
-        yield from _in_order(heaps.pop(heap), place, bits, breathe)
+    for bucket in sorted(buckets):
+        yield from _in_order(buckets.pop(bucket), sort_key, bits, yield_gil)
 
 
 def _pieces(keys: Iterator[str]) -> list[tuple[str, ...]]:
@@ -279,8 +279,8 @@ def _flat(pieces: list[tuple[str, ...]]) -> Iterator[str]:
         yield from piece
 
 
-def _breathing(keys: Iterator[str], breathe: Callable[[], None]) -> Iterator[str]:
+def _yielding_gil(keys: Iterator[str], yield_gil: Callable[[], None]) -> Iterator[str]:
     for number, key in enumerate(keys, 1):
         if number % STRIDE == 0:
-            breathe()
+            yield_gil()
         yield key

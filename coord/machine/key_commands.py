@@ -20,7 +20,7 @@ def satisfies(row: Row | None, compare: Command) -> bool:
 
 def renew(state: CommitContext, session: SessionRecord, index: int, command: Command) -> Reply:
     _, _, _, _, key, ttl, expected = command
-    if held := state.transactions.in_the_way((), [key]):
+    if held := state.transactions.find_conflict((), [key]):
         return replies.DENIED, *held
     compares = [] if expected == commands.ANY else [commands.compare_revision(key, expected)]
     conflict = state.plan(index, session, compares, ())
@@ -43,7 +43,7 @@ def delete_prefix(state: CommitContext, session: SessionRecord, index: int, comm
         return replies.QUOTA, "prefix_keys", commands.PREFIX_KEYS_MAX
     table = state.transactions
     # An intent may be about to create a key with this prefix, and its database may already have committed.
-    if table.intent_bytes and (held := table.in_the_way([commands.compare_empty(prefix)], keys)):
+    if table.intent_bytes and (held := table.find_conflict([commands.compare_empty(prefix)], keys)):
         return replies.DENIED, *held
-    state.carry_out(index, session, [commands.delete_operation(key) for key in keys])
+    state.apply_operations(index, session, [commands.delete_operation(key) for key in keys])
     return replies.OK, index, len(keys)

@@ -21,7 +21,7 @@ def apply(table: LockTable, session: SessionRecord, limits: Limits, index: int, 
     cluster time."""
     if command[0] in (commands.ACQUIRE, commands.ACQUIRE_FOR):
         return _acquire(table, session, limits, index, now, command)
-    return _OF_A_REQUEST[command[0]](table, session, index, now, command)
+    return _REQUEST_HANDLERS[command[0]](table, session, index, now, command)
 
 
 def empty_queues(table: LockTable, sessions: Mapping[int, SessionRecord], index: int, now: int) -> None:
@@ -58,7 +58,7 @@ def _acquire(table: LockTable, session: SessionRecord, limits: Limits, index: in
         return replies.QUOTA, "lock_requests", limits.lock_requests
     if lock is None:
         lock = table.make(name, permits)
-    asked: Waiting = tuple.__new__(
+    waiter: Waiting = tuple.__new__(
         Waiting, (name, id, request, session.owner, shared, priority, delay, value, now, index)
     )
     session.requests[request] = name
@@ -67,12 +67,12 @@ def _acquire(table: LockTable, session: SessionRecord, limits: Limits, index: in
     if slot >= 0:
         if reclaimed:
             table.lift_delay(lock, slot)
-        hold: HoldRecord | None = table.grant(lock, asked, slot, index, now)
+        hold: HoldRecord | None = table.grant(lock, waiter, slot, index, now)
         if lock.queue:
             # Shared requests in the queue may have been blocked only by the delay.
             table.pump(lock, index, now)
     else:
-        table.enqueue(lock, asked)
+        table.enqueue(lock, waiter)
         table.pump(lock, index, now)
         hold = table.hold(id, request)
     if table.gate.opens_at:
@@ -82,7 +82,7 @@ def _acquire(table: LockTable, session: SessionRecord, limits: Limits, index: in
 
 def _release(table: LockTable, session: SessionRecord, index: int, now: int, command: Command) -> Reply:
     _, id, _, _, name, request, token, successor = command
-    if not table.stands(name, id, request, token):
+    if not table.is_held(name, id, request, token):
         return replies.NOT_HELD_REPLY
     _remove(table, session, index, now, name, request, successor)
     return replies.OK, index, 1
@@ -121,7 +121,7 @@ def _remove(
 def _set_value(table: LockTable, session: SessionRecord, index: int, now: int, command: Command) -> Reply:
     _, id, _, _, name, request, token, value = command
     lock, hold = table.record(name), table.hold(id, request)
-    if lock is None or hold is None or not table.stands(name, id, request, token):
+    if lock is None or hold is None or not table.is_held(name, id, request, token):
         return replies.NOT_HELD_REPLY
     table.replace_hold(lock, hold._replace(value=value))
     return replies.OK, index, 1
@@ -140,7 +140,7 @@ def _downgrade(table: LockTable, session: SessionRecord, index: int, now: int, c
     """Downgrade a lock from exclusive to shared. The holder gets a new token, but the original grant time is kept."""
     _, id, _, _, name, request, token = command
     lock, hold = table.record(name), table.hold(id, request)
-    if lock is None or hold is None or not table.stands(name, id, request, token):
+    if lock is None or hold is None or not table.is_held(name, id, request, token):
         return replies.NOT_HELD_REPLY
     if hold.shared or lock.permits != 1:
         return replies.NOT_HELD_REPLY
@@ -150,7 +150,7 @@ def _downgrade(table: LockTable, session: SessionRecord, index: int, now: int, c
     return replies.GRANTED, shared.token, shared.slot
 
 
-_OF_A_REQUEST: dict[int, Callable[[LockTable, SessionRecord, int, int, Command], Reply]] = {
+_REQUEST_HANDLERS: dict[int, Callable[[LockTable, SessionRecord, int, int, Command], Reply]] = {
     commands.RELEASE: _release,
     commands.CANCEL: _cancel,
     commands.SET_VALUE: _set_value,

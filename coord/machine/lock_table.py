@@ -1,6 +1,6 @@
 """The locks: their holders, their waiters, and their lock-delays.
 
-Only the thread that applies commands writes. Any thread may call `hold`, `waiting` and `stands`. The entry that
+Only the thread that applies commands writes. Any thread may call `hold`, `waiting` and `is_held`. The entry that
 releases a lock also grants it to the head of its queue, so clients do not poll and only the new holder is woken.
 
 The table does not modify sessions. A caller that removes a request must also delete it from `Session.requests`.
@@ -73,9 +73,9 @@ class Waiting(NamedTuple):
     #: The value that the requester publishes.
     value: bytes
     #: Cluster time, nanoseconds.
-    asked_at: int
+    requested_at: int
     #: The log index of the acquire command.
-    asked: int
+    requested: int
 
 
 class LockEvent(NamedTuple):
@@ -219,7 +219,7 @@ class LockTable:
         """
         return self._waits.get((session, request))
 
-    def stands(self, name: str, session: int, request: int, token: int) -> bool:
+    def is_held(self, name: str, session: int, request: int, token: int) -> bool:
         """Return whether this request holds the lock `name` with exactly this token."""
         hold = self._holds.get((session, request))
         return hold is not None and hold.token == token and hold.name == name
@@ -324,10 +324,10 @@ class LockTable:
         self._waits[waiting.session, waiting.request] = waiting
         self._touched[lock.name] = lock
 
-    def grant(self, lock: LockRecord, asked: Waiting, slot: int, index: int, now: int) -> HoldRecord:
+    def grant(self, lock: LockRecord, waiter: Waiting, slot: int, index: int, now: int) -> HoldRecord:
         """Grant `slot` to a request. The slot must be available, and the caller must remove the request from the queue
         if it is queued."""
-        _, session, request, owner, shared, _, delay, value, _, _ = asked
+        _, session, request, owner, shared, _, delay, value, _, _ = waiter
         name = lock.name
         # Shared holds have one token: a higher one for a new reader would fence off the present readers.
         joins = shared and lock.holders

@@ -92,7 +92,7 @@ class CommitHistory:
             key, oldest = next(iter(self.blocks.items()))
             if self._bytes <= BYTES_MAX and now - oldest.time <= RETENTION:
                 break
-            self._note_eviction(self._pop(key), is_live)
+            self._record_eviction(self._pop(key), is_live)
 
     def put(self, block: CommitBlock) -> None:
         """Append a block. No block with the same key may exist yet."""
@@ -121,7 +121,7 @@ class CommitHistory:
         self._blocks_digest -= transaction_digest(block)
         return block
 
-    def _note_eviction(self, block: CommitBlock, is_live: Callable[[int], object]) -> None:
+    def _record_eviction(self, block: CommitBlock, is_live: Callable[[int], object]) -> None:
         self.horizon = block.time
         opened = int(block.stem.rpartition("-")[2])
         highest = block.first + int.from_bytes(block.bits, "little").bit_length() - 1

@@ -43,17 +43,19 @@ class Roster(NamedTuple):
         """Return the next roster in the transition to the given `members`, with `voters` as the acceptors. Return
         `self` if no step is needed now."""
         seats, last = {(seat.name, seat.incarnation): seat for seat in self.seats}, self.last_number
-        for who in (*voters, *members):
-            if who not in seats:
+        for member_id in (*voters, *members):
+            if member_id not in seats:
                 last += 1
-                seats[who] = Seat(last, *who, 0)
-        wanted = tuple(sorted(seats[who].number for who in voters))
+                seats[member_id] = Seat(last, *member_id, 0)
+        wanted = tuple(sorted(seats[member_id].number for member_id in voters))
         if self.incoming == wanted and not rescanned:
             return self
         acceptors = wanted if self.incoming == wanted else self.acceptors or wanted
         incoming = () if self.incoming or acceptors == wanted else wanted
         new = {*acceptors, *incoming} - {*self.acceptors, *self.incoming}
-        kept = [seat for who, seat in seats.items() if who in members or seat.number in acceptors + incoming]
+        kept = [
+            seat for member_id, seat in seats.items() if member_id in members or seat.number in acceptors + incoming
+        ]
         kept = [seat._replace(since=self.epoch + 1) if seat.number in new else seat for seat in kept]
         step = Roster(self.epoch + 1, tuple(kept), acceptors, incoming, last)
         return self if step[1:] == self[1:] else step

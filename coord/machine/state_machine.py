@@ -45,9 +45,9 @@ TICK_LOCKS_MAX = 1000
 HASH_REPORTS_MAX = 4
 
 #: The first bytes of every put: an array of nine fields, and the operation number.
-_PUT_BEGINS = bytes([0x99, commands.PUT])
+_PUT_PREFIX = bytes([0x99, commands.PUT])
 #: The last bytes of a plain put: not ephemeral, no TTL, any revision.
-_PLAIN_PUT_ENDS = b"\xc2\x00\xff"
+_PLAIN_PUT_SUFFIX = b"\xc2\x00\xff"
 _unpackb = msgpack.unpackb
 _NO_SESSION = SessionRecord(0, "", 0, 0, 0)
 
@@ -59,7 +59,8 @@ class Machine:
     """The replicated state.
 
     The state is a function of the commands applied so far and their indexes, terms and times. The exceptions are
-    `hash_reports`, `eventful`, `history`, `_pending` and the events, which record this member's local observations.
+    `hash_reports`, `complex_commands`, `history`, `_pending` and the events, which record this member's local
+    observations.
     """
 
     def __init__(
@@ -87,7 +88,7 @@ class Machine:
         self.hash_reports: dict[int, dict[str, int]] = {}
         self.hash_report_count = 0
         #: Incremented by everything except plain puts, which affect no session, lock or timer.
-        self.eventful = 0
+        self.complex_commands = 0
         self.store = ConfigStore()
         self.locks = LockTable()
         self.transactions = TransactionTable()
@@ -191,7 +192,7 @@ class Machine:
         self.applied_index = index
         if time > self._clock.now:
             self._clock.advance(time)
-        if payload[:2] == _PUT_BEGINS and len(payload) <= self._plain_bytes:
+        if payload[:2] == _PUT_PREFIX and len(payload) <= self._plain_bytes:
             outcome = self._put_plain(index, payload)
             if outcome is not None:
                 return outcome
@@ -202,28 +203,28 @@ class Machine:
 
         `runs` yields (term, time, payloads). The history is cleared.
         """
-        index, unseen = self.applied_index, None
+        index, overwrites = self.applied_index, None
         for term, time, payloads in runs:
             self._clock.advance(time)
             for payload in payloads:
                 index += 1
-                if payload[:2] == _PUT_BEGINS and len(payload) <= self._plain_bytes:
-                    unseen = unseen or Overwrites(self.store, self.limits)
-                    if self._put_plain(index, payload, unseen):
+                if payload[:2] == _PUT_PREFIX and len(payload) <= self._plain_bytes:
+                    overwrites = overwrites or Overwrites(self.store, self.limits)
+                    if self._put_plain(index, payload, overwrites):
                         continue
-                if unseen is not None:
-                    unseen.commit()
-                    unseen = None
+                if overwrites is not None:
+                    overwrites.commit()
+                    overwrites = None
                 self._apply_any(index, term, payload)
-        if unseen is not None:
-            unseen.commit()
+        if overwrites is not None:
+            overwrites.commit()
         self.applied_index = index
-        self.history.begin_anew(self.store.revision)
+        self.history.reset(self.store.revision)
         self.drop_changes()
 
     def _apply_any(self, index: int, term: int, payload: bytes) -> Outcome | None:
         """Apply a command of any kind."""
-        self.eventful += 1
+        self.complex_commands += 1
         try:
             command = command_checks.decode(payload, self.protocol)
         except BadCommand as error:
@@ -299,12 +300,12 @@ class Machine:
         self._sessions.touch(session)
         return id, sequence, reply
 
-    def _put_plain(self, index: int, payload: bytes, unseen: Overwrites | None = None) -> Outcome | None:
+    def _put_plain(self, index: int, payload: bytes, overwrites: Overwrites | None = None) -> Outcome | None:
         """Apply an unconditional put on the fast path, which is twice as fast as the general path.
 
         Most entries are plain puts, which have no condition, TTL or owning session. Returns None without changing
-        anything if the command is not a plain put or would be rejected; the general path then handles it. If `unseen`
-        is given, it buffers the put instead of the store and the history.
+        anything if the command is not a plain put or would be rejected; the general path then handles it. If
+        `overwrites` is given, it buffers the put instead of the store and the history.
         """
         try:
             _, id, sequence, low_water, key, value, ephemeral, ttl, expected = _unpackb(payload, use_list=False)
@@ -328,7 +329,7 @@ class Machine:
                 return None
         except (ValueError, TypeError, KeyError, msgpack.UnpackException):
             return None
-        if unseen is None:
+        if overwrites is None:
             writes = self.store.put_plain(index, key, value, self.limits)
             if writes is None:
                 return None
@@ -336,7 +337,7 @@ class Machine:
             size = CHANGE_OVERHEAD_BYTES + len(key) + len(value)
             self.history.add(index, writes, size if before is None else size + len(before[0]))
             self._pending.append((index, writes, False))
-        elif not unseen.put(index, key, value):
+        elif not overwrites.put(index, key, value):
             return None
         if low_water > session.low_water:
             session.acknowledge(low_water)
@@ -422,7 +423,7 @@ class Machine:
 
     def _put(self, index: int, session: SessionRecord, command: Command) -> Reply:
         _, _, _, _, key, value, ephemeral, ttl, expected = command
-        if self.transactions.intent_bytes and (held := self.transactions.in_the_way((), [key])):
+        if self.transactions.intent_bytes and (held := self.transactions.find_conflict((), [key])):
             return replies.DENIED, *held
         before = self.store.row(key)
         if expected != commands.ANY and _revision(before) != expected:
@@ -432,7 +433,7 @@ class Machine:
 
     def _delete(self, index: int, session: SessionRecord, command: Command) -> Reply:
         _, _, _, _, key, expected = command
-        if self.transactions.intent_bytes and (held := self.transactions.in_the_way((), [key])):
+        if self.transactions.intent_bytes and (held := self.transactions.find_conflict((), [key])):
             return replies.DENIED, *held
         before = self.store.row(key)
         if expected != commands.ANY and _revision(before) != expected:
@@ -449,11 +450,11 @@ class Machine:
     ) -> Reply | list[Write]:
         """Return the writes that a transaction would make, or an error reply if the transaction is rejected."""
         table = self.transactions
-        if table.intent_bytes and (held := table.in_the_way(compares, [operation[1] for operation in operations])):
+        if table.intent_bytes and (held := table.find_conflict(compares, [operation[1] for operation in operations])):
             return replies.DENIED, *held
         for compare in compares:
             if compare[0] == commands.COMPARE_HOLD:
-                if not self.locks.stands(*compare[1:]):
+                if not self.locks.is_held(*compare[1:]):
                     return replies.HOLD_GONE, compare[1]
                 continue
             key = compare[1]
@@ -482,7 +483,7 @@ class Machine:
             return replies.QUOTA, "transaction_bytes", self.limits.transaction_bytes
         return writes
 
-    def carry_out(self, index: int, session: SessionRecord | None, operations: Sequence[Command]) -> None:
+    def apply_operations(self, index: int, session: SessionRecord | None, operations: Sequence[Command]) -> None:
         """Apply the `operations` of a committed transaction, without checking limits. `session` is None if the session
         has ended, in which case its ephemeral puts become deletes."""
         writes: list[Write] = []
@@ -567,7 +568,7 @@ class Machine:
             self.move,
         )
 
-    def cut(self) -> StateCapture:
+    def capture(self) -> StateCapture:
         """Capture the current state, so that another thread can encode it later. This takes about 25 ns per key and
         150 ns per lock."""
         return StateCapture(self._state())
@@ -594,9 +595,9 @@ class Machine:
                 "watches and readers would go back in time. Restore it into a new state machine instead."
             )
         self._pending.extend((number, writes, True) for number, writes in self.store.differences(state.store))
-        self.eventful += 1
+        self.complex_commands += 1
         state.sessions.follow(self._sessions)
-        self.history.begin_anew(max(self.store.revision, state.store.revision))
+        self.history.reset(max(self.store.revision, state.store.revision))
         self._sessions = state.sessions
         self._clock = ClusterClock(state.time)
         self.limits, self.limits_index = state.limits, state.limits_index
@@ -609,7 +610,7 @@ class Machine:
 
 def is_plain_put(payload: bytes) -> bool:
     """Return whether `payload` looks like an unconditional put. Almost every such put creates a revision."""
-    return payload.startswith(_PUT_BEGINS) and payload.endswith(_PLAIN_PUT_ENDS)
+    return payload.startswith(_PUT_PREFIX) and payload.endswith(_PLAIN_PUT_SUFFIX)
 
 
 def _revision(row: Row | None) -> int:

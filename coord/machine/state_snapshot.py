@@ -13,7 +13,7 @@ msgpack array of rows. The rows are::
     delays       lock, slot, not before, not before for shared requests, owner that was lost      by lock and slot
     holds        lock, session, request, shared, slot, token, delay, value, granted at, granted
                  by lock, then as they were granted
-    waiting      lock, session, request, shared, priority, delay, value, asked at, asked
+    waiting      lock, session, request, shared, priority, delay, value, requested at, requested
                  by lock, then as they will be granted
 
 Format 3 appends rows that start with their kind. A state without such rows is written as format 2, so members that run
@@ -171,17 +171,17 @@ class StateCapture:
             *counts,
         )
 
-    def chunks(self, breathe: Callable[[], None] = nothing) -> Iterator[bytes]:
+    def chunks(self, yield_gil: Callable[[], None] = nothing) -> Iterator[bytes]:
         """Yield the snapshot's bytes, in pieces of about CHUNK_BYTES. May be called more than once.
 
-        `breathe` is called every STRIDE rows to yield the GIL."""
+        `yield_gil` is called every STRIDE rows to yield the GIL."""
         yield MAGIC + bytes([self._format])
         packer = msgpack.Packer()
         packed: list[bytes] = []
         size = 0
         for number, row in enumerate(self._all_rows(), 1):
             if number % STRIDE == 0:
-                breathe()
+                yield_gil()
             packed.append(packer.pack(row))
             size += len(packed[-1])
             if size >= CHUNK_BYTES:
@@ -220,12 +220,12 @@ def _transaction_rows(table: TransactionTable) -> Iterator[_Row]:
         yield from (("floor", *floor) for floor in (*sorted(kept.live_floors.items()), *kept.ended_floors.items()))
 
 
-def read_state(chunks: Iterable[bytes], breathe: Callable[[], None] = nothing) -> MachineState:
+def read_state(chunks: Iterable[bytes], yield_gil: Callable[[], None] = nothing) -> MachineState:
     """Decode a snapshot that `StateCapture.chunks` produced. The chunks may have any length. Raises DamagedState if the
     snapshot is invalid.
 
     This is slow for a large state, but touches no shared data and can run on any thread. See `StateCapture.chunks` for
-    `breathe`.
+    `yield_gil`.
     """
     source = _ChunkReader(chunks)
     head = source.take(len(MAGIC) + 1)
@@ -234,11 +234,11 @@ def read_state(chunks: Iterable[bytes], breathe: Callable[[], None] = nothing) -
     if head[-1] not in _READERS:
         readable = ", ".join(map(str, sorted(_READERS)))
         raise DamagedState(f"unsupported format version {head[-1]}; this release reads {readable}")
-    return _READERS[head[-1]](source, breathe)
+    return _READERS[head[-1]](source, yield_gil)
 
 
-def _read(source: _ChunkReader, breathe: Callable[[], None], *, format: int) -> MachineState:
-    rows = _rows_of(source, breathe)
+def _read(source: _ChunkReader, yield_gil: Callable[[], None], *, format: int) -> MachineState:
+    rows = _rows_of(source, yield_gil)
     header = next(rows, None)
     _check(type(header) is tuple and len(header) == 15, "header")
     assert header is not None
@@ -248,13 +248,13 @@ def _read(source: _ChunkReader, breathe: Callable[[], None], *, format: int) -> 
     _check(_is_number(epoch, 0, commands.EPOCH_MAX), "epoch")
     _check(_is_number(state_hash, 0, commands.UNSIGNED_MAX) and all(_is_number(n, 0) for n in counts), "header")
     try:
-        in_force = limits.read_limits(limits_row)
+        current_limits = limits.read_limits(limits_row)
     except ValueError as error:
         raise DamagedState(f"invalid limits: {error}") from error
     sessions = _read_sessions(rows, index, *counts[:3])
     store = ConfigStore(revision, _read_records(rows, revision, sessions.live, counts[3]))
     locks = _read_locks(rows, index, time, epoch, sessions.live, counts[4:])
-    state = MachineState(index, time, in_force, limits_index, sessions, store, locks)
+    state = MachineState(index, time, current_limits, limits_index, sessions, store, locks)
     for row in rows:
         if format == PLAIN_FORMAT:
             raise DamagedState("there is extra data after the end of the state")
@@ -304,7 +304,7 @@ class _ChunkReader:
         return False
 
 
-def _rows_of(source: _ChunkReader, breathe: Callable[[], None]) -> Iterator[Any]:
+def _rows_of(source: _ChunkReader, yield_gil: Callable[[], None]) -> Iterator[Any]:
     """Yield each row of each frame."""
     while not source.at_end():
         (length,) = _LENGTH.unpack(source.take(_LENGTH.size))
@@ -318,7 +318,7 @@ def _rows_of(source: _ChunkReader, breathe: Callable[[], None]) -> Iterator[Any]
         _check(type(rows) is tuple and len(rows) > 0, "frame")
         for start in range(0, len(rows), STRIDE):
             if start:
-                breathe()
+                yield_gil()
             yield from rows[start : start + STRIDE]
 
 
@@ -497,14 +497,16 @@ def _read_waiting(
     index, time = now
     previous = ""
     for row in _take(rows, count, 9, "waiting request"):
-        name, id, request, shared, priority, delay, value, asked_at, asked = row
+        name, id, request, shared, priority, delay, value, requested_at, requested = row
         lock = _find_lock(locks, name, previous)
         session = _read_request(id, request, name, sessions)
         _check(type(shared) is bool and (not shared or lock.permits == 1), "lock request mode")
         _check(_is_number(priority, -commands.PRIORITY_MAX, commands.PRIORITY_MAX), "lock request priority")
         _check(_is_number(delay, 0, commands.LOCK_DELAY_MAX) and commands.is_lock_value(value), "waiting request")
-        _check(_is_number(asked_at, 0, time) and _is_number(asked, 1, index), "lock request age")
-        lock.queue.append(Waiting(name, id, request, session.owner, shared, priority, delay, value, asked_at, asked))
+        _check(_is_number(requested_at, 0, time) and _is_number(requested, 1, index), "lock request age")
+        lock.queue.append(
+            Waiting(name, id, request, session.owner, shared, priority, delay, value, requested_at, requested)
+        )
         previous = name
 
 

@@ -53,7 +53,7 @@ class CommitContext(Protocol):
 
     def refusal(self, session: SessionRecord, writes: list[Write]) -> Reply | None: ...
 
-    def carry_out(self, index: int, session: SessionRecord | None, operations: Sequence[Command]) -> None: ...
+    def apply_operations(self, index: int, session: SessionRecord | None, operations: Sequence[Command]) -> None: ...
 
 
 def apply(state: CommitContext, session: SessionRecord, index: int, command: Command) -> Reply:
@@ -125,7 +125,7 @@ def _commit(state: CommitContext, session: SessionRecord, index: int, command: C
             return replies.QUOTA, "state_bytes", state.limits.state_bytes
         record = record._replace(state=INTENT, revision=0, compares=compares, operations=operations)
     else:
-        state.carry_out(index, session, operations)
+        state.apply_operations(index, session, operations)
     state.locks.pin(id, pins)
     return _keep(state, index, record)
 
@@ -147,7 +147,7 @@ def _resolve(state: CommitContext, index: int, command: Command) -> Reply:
         return _reply(record)
     if not committed:
         return _keep(state, index, decided._replace(state=ABORTED, pending=()))
-    state.carry_out(index, session, record.operations)
+    state.apply_operations(index, session, record.operations)
     return _keep(state, index, decided._replace(state=COMMITTED, revision=index))
 
 

@@ -133,7 +133,7 @@ class TransactionTable:
     def of_session(self, opened: int) -> list[str]:
         return sorted(self._of_session.get(opened, ()))
 
-    def in_the_way(self, compares: Sequence[Command], written: Iterable[str]) -> tuple[str, str] | None:
+    def find_conflict(self, compares: Sequence[Command], written: Iterable[str]) -> tuple[str, str] | None:
         """Find a pending transaction (an intent) that conflicts with these comparisons or written keys. Return the
         conflicting key and the transaction's ID, or None."""
         for key in written:
@@ -152,9 +152,9 @@ class TransactionTable:
         ceiling, exceptions = self.closed.get(opened, (0, ()))
         return number <= ceiling and number not in exceptions
 
-    def close(self, opened: int, said: Closed) -> None:
-        """Add `said` to the session's set of closed transactions. A late command never reopens a transaction."""
-        (low, open_below), (high, exceptions) = sorted((said, self.closed.get(opened, (0, ()))))
+    def close(self, opened: int, closed_now: Closed) -> None:
+        """Add `closed_now` to the session's set of closed transactions. A late command never reopens a transaction."""
+        (low, open_below), (high, exceptions) = sorted((closed_now, self.closed.get(opened, (0, ()))))
         self.closed[opened] = high, tuple(number for number in exceptions if number > low or number in open_below)
 
     def digest(self) -> int:

@@ -20,7 +20,7 @@ from coord.member.elastic.spares import Spares
 from coord.member.joining import JoinContext, Joining
 from coord.member.seeds import Seeds
 from coord.raft.membership import ADD, REPLACE, MemberChange, placeholder_name
-from coord.raft.membership_changes import note_address
+from coord.raft.membership_changes import record_address
 from coord.system.logs import Log
 from coord.transports.address import parse_peer
 from coord.wire.frame import Identity
@@ -64,7 +64,7 @@ def answer(replica: AdmissionContext, sender: Identity, seek: Seek) -> tuple[See
         )
     if sender.group_number and core.membership.has(name, sender.incarnation):
         replica.joining.introduced(sender, Introduction(0, seek.group, False, seek.address))
-        note_address(core, replica.now, name, sender.incarnation, seek.address)
+        record_address(core, replica.now, name, sender.incarnation, seek.address)
     if core.is_established_leader and not seek.belonged:
         # The sender may still have entries, from a leader whose membership change was rolled back.
         return _admit(replica, sender, seek)

@@ -80,7 +80,7 @@ class Applier:
         self._freshness = replica.freshness
         self._registers = replica.registers
         self._leaders = replica.leaders
-        #: `Machine.eventful` at the last `publish`.
+        #: `Machine.complex_commands` at the last `publish`.
         self._published = -1
 
     def handlers(self) -> dict[type[Command], Callable[[Any], None]]:
@@ -168,7 +168,7 @@ class Applier:
             self._watches.publish(changes)
         else:
             changed = self._snapshots.drop_changes()
-        eventful, self._published = self._published != self._machine.eventful, self._machine.eventful
+        eventful, self._published = self._published != self._machine.complex_commands, self._machine.complex_commands
         if eventful:
             was_open = self._own.is_open
             self._own.applied()

@@ -141,20 +141,24 @@ class Bootstrap:
     def start_if_chosen(self) -> None:
         """Start this process as an initial member if it was chosen as one. The membership is read from the bootstrap
         record until the log contains it."""
-        replica, founders = self._replica, self.record.founders
+        replica, initial_members = self._replica, self.record.initial_members
         core = replica.core
-        if founders is None or founders.group_number != replica.identity.group_number or core.leader is not None:
+        if (
+            initial_members is None
+            or initial_members.group_number != replica.identity.group_number
+            or core.leader is not None
+        ):
             return
-        if not core.log.last_index and not core.membership.members and founders.has(core.name, core.incarnation):
-            _log.info("%s: bootstrapping the group with the members %s", core.name, ", ".join(founders.members))
-            sender_check.join(core, replica.now, founders)
-            election.found(core)
+        if not core.log.last_index and not core.membership.members and initial_members.has(core.name, core.incarnation):
+            _log.info("%s: bootstrapping the group with the members %s", core.name, ", ".join(initial_members.members))
+            sender_check.join(core, replica.now, initial_members)
+            election.schedule_first_election(core)
 
     def _objection(self, address: str) -> str:
         return self._objections.get(address) or self._replica.refusals.denied.get(UNNAMED_PREFIX + address, "no answer")
 
     def _check_chosen(self, sender: Identity, record: BootstrapRecord) -> None:
-        if record.founders is not None and record.founders.group_number == sender.group_number:
+        if record.initial_members is not None and record.initial_members.group_number == sender.group_number:
             self._adopt(record)
 
     def _store_record(self, sender: Identity, record: BootstrapRecord) -> None:
@@ -200,16 +204,16 @@ class Bootstrap:
     def _adopt(self, record: BootstrapRecord) -> None:
         """Adopt the final membership in `record`. A seed that was not chosen joins later, once the group has a
         leader."""
-        replica, founders = self._replica, record.founders
+        replica, initial_members = self._replica, record.initial_members
         own = replica.identity
-        if founders is None or not founders.has(own.name, own.incarnation):
+        if initial_members is None or not initial_members.has(own.name, own.incarnation):
             return
-        if self.record.founders != founders:
-            record = BootstrapRecord(max(record.promised, self.record.promised), record.accepted, founders)
+        if self.record.initial_members != initial_members:
+            record = BootstrapRecord(max(record.promised, self.record.promised), record.accepted, initial_members)
         else:
             record = self.record
-        if own.group_number in (0, founders.group_number) and self._save(record):
-            replica.keep_group(founders.group_number, fingerprint(self._group, founders.members))
+        if own.group_number in (0, initial_members.group_number) and self._save(record):
+            replica.keep_group(initial_members.group_number, fingerprint(self._group, initial_members.members))
             self.start_if_chosen()
 
 

@@ -18,7 +18,7 @@ from coord.member.seeds import Seeds
 from coord.member.split_brain import FIRST_PROBE, DiscoveryContext, SplitBrainDetector
 from coord.raft.bootstrap import NO_BALLOT
 from coord.raft.membership import ANY
-from coord.raft.membership_changes import note_address
+from coord.raft.membership_changes import record_address
 from coord.system.logs import Log
 from coord.transports.base import UNNAMED_PREFIX
 from coord.wire.frame import BadFrame, Identity, group_hash, read_header, same_cluster
@@ -110,7 +110,7 @@ class Discovery:
             elif address in self.seed_list.addresses:
                 self._bootstrap.record_empty(address, replica.identity, address)
         if core.leader == core.name:
-            note_address(core, replica.now, core.name, core.incarnation, self._address)
+            record_address(core, replica.now, core.name, core.incarnation, self._address)
         elif core.leader is not None and self._has_moved():
             self._probe(core.leader, len(self._seeds.addresses))
         self._bootstrap.advance()
@@ -140,7 +140,7 @@ class Discovery:
         elif self._probed and isinstance(message, SeekResponse):
             self._on_response(sender, message)
         elif self._probed and isinstance(message, BootstrapMessage):
-            self._bootstrap.on_record(sender, message.pledge)
+            self._bootstrap.on_record(sender, message.record)
 
     def on_rejected_frame(self, frame: bytes) -> None:
         """Inspect a frame that was not addressed to this member. The frame may show that a group is trying to reach
@@ -150,7 +150,7 @@ class Discovery:
         if not self._has_seeds or replica.core.belonged:
             return
         try:
-            recipient = read_header(frame, replica.identity.speaks).recipient_incarnation
+            recipient = read_header(frame, replica.identity.max_version).recipient_incarnation
             sender, message = decode(frame, replica.identity._replace(incarnation=recipient))
         except BadFrame:
             return
@@ -190,20 +190,20 @@ class Discovery:
         replica.send_frame(peer, encode(replica.identity, "", seek, version=_VERSION))
 
     def _on_response(self, sender: Identity, message: SeekResponse) -> None:
-        replica, status = self._replica, message.standing
+        replica, status = self._replica, message.status
         address = self._targets.get(message.seed, "")
         if address in self.seed_list.addresses:
             if status == SeedStatus.EMPTY and admission.is_address(message.text):
                 self._bootstrap.record_empty(address, sender, message.text)
             else:
-                self._bootstrap.record_other(address, message.text if status == SeedStatus.APART else None)
+                self._bootstrap.record_other(address, message.text if status == SeedStatus.UNAVAILABLE else None)
         if status == SeedStatus.MEMBER:
             self._on_group_found(sender, message.text)
         elif status == SeedStatus.REFUSES:
             self._on_group_found(sender, "")
             replica.refusals.on_refusal(sender.name, message.text)
         elif status == SeedStatus.REMOVED and self._may_be_removed(sender):
-            replica.core.note_removal(replica.now, message.text)
+            replica.core.record_removal(replica.now, message.text)
 
     def _may_be_removed(self, sender: Identity) -> bool:
         """Return whether to accept the sender's report that this member was removed."""
@@ -223,7 +223,7 @@ class Discovery:
         replica = self._replica
         number = replica.identity.group_number
         if seek.group != group_hash(self._group):
-            status, text = SeedStatus.APART, f"belongs to the group {self._group!r}"
+            status, text = SeedStatus.UNAVAILABLE, f"belongs to the group {self._group!r}"
         elif number and sender.group_number and not same_cluster(sender, replica.identity):
             self.split_brain.answer(sender, seek)
             return
@@ -232,7 +232,7 @@ class Discovery:
         else:
             status, text = self._without_group()
         self._reply(sender, SeekResponse(0, seek.seed, status, text))
-        may_be_initial_member = status not in (SeedStatus.APART, SeedStatus.SPARE) and not seek.belonged
+        may_be_initial_member = status not in (SeedStatus.UNAVAILABLE, SeedStatus.SPARE) and not seek.belonged
         if may_be_initial_member and self._bootstrap.record.promised != NO_BALLOT:
             self._reply(sender, BootstrapMessage(0, self._bootstrap.record))
 
@@ -240,7 +240,7 @@ class Discovery:
         """Return the response to send while this process does not belong to a group."""
         if self._bootstrap.is_possible:
             return SeedStatus.EMPTY, self._address
-        return SeedStatus.APART, "is waiting for an existing group and will not bootstrap a new group"
+        return SeedStatus.UNAVAILABLE, "is waiting for an existing group and will not bootstrap a new group"
 
     def _reply(self, to: Identity, message: AnyMessage) -> None:
         replica = self._replica

@@ -54,7 +54,7 @@ class FastPath:
         has_leader = core.leader is not None and (core.leading is None or core.is_established_leader)
         self.until = now + _FAST_HEARTBEATS * heartbeat if has_leader and own.is_valid else -math.inf
         self._due = min(due, now + _FULL_HEARTBEATS * heartbeat)
-        self._lease, self._eventful = own.lease, replica.machine.eventful
+        self._lease, self._eventful = own.lease, replica.machine.complex_commands
 
     def stop(self) -> None:
         """Leave the fast path for the current iteration, because something other than replication has happened."""
@@ -67,9 +67,9 @@ class FastPath:
             return None
         due, tasks = self._due, replica.leader_tasks
         if tasks is not None:
-            if replica.machine.eventful != self._eventful:
+            if replica.machine.complex_commands != self._eventful:
                 # A command may have started a TTL or a lock-delay.
-                self._eventful = replica.machine.eventful
+                self._eventful = replica.machine.complex_commands
                 self._due = due = min(due, tasks.deadline())
             due = min(due, replica.core.deadline())  # commit notices and deferred appends
             if replica.now - replica.freshness.fresh_at > replica.options.heartbeat:

@@ -115,7 +115,7 @@ class Inbox:
             is_joining = error.reason == "cluster" and replica.elastic and not replica.identity.group_number
             if not is_joining and replica.counters.dropped(error.reason):
                 _log.warning("%s: dropped a frame: %s (logged only once per reason)", replica.identity.name, error)
-            replica.refusals.answer(error.stranger)
+            replica.refusals.answer(error.unknown_peer)
             for on_rejected_frame in self.rejected_frame_hooks:
                 on_rejected_frame(frame)
             return
@@ -132,7 +132,7 @@ class Inbox:
         core = self._replica.core
         return (
             core.membership.pinned.get(sender.name) == sender.incarnation
-            and core.speaks.get(sender.name) == sender.speaks >= core.membership.protocol
+            and core.max_versions.get(sender.name) == sender.max_version >= core.membership.protocol
             and not core.provisional_senders
         )
 
@@ -147,15 +147,15 @@ class Inbox:
         membership = replica.core.membership
         if type(message) is Unknown and not same_cluster(sender, replica.identity):
             replica.refusals.on_foreign_refusal(sender, message.reason)
-        elif sender.speaks < membership.protocol:
-            reason = protocol.objection(membership.protocol, sender.speaks)
+        elif sender.max_version < membership.protocol:
+            reason = protocol.objection(membership.protocol, sender.max_version)
             replica.refusals.record_unknown_peer(sender)
             replica.send(sender.name, Unknown(replica.core.term, reason))
         elif type(message) in CORE_MESSAGES:
             if membership.has(sender.name, sender.incarnation):
                 replica.status.last_contact[sender.name] = replica.now
-                if replica.core.speaks.get(sender.name) != sender.speaks:
-                    replica.core.note_version(sender.name, sender.speaks)
+                if replica.core.max_versions.get(sender.name) != sender.max_version:
+                    replica.core.record_version(sender.name, sender.max_version)
                     self.forget_headers()
             else:
                 replica.refusals.record_unknown_peer(sender)
@@ -169,7 +169,7 @@ class Inbox:
         elif isinstance(message, KeepaliveResponse):
             replica.freshness.renewal_answered(message)
             if replica.own.is_pending(message.session, message.number):
-                replica.core.note_cluster_time(sender.name, message.term, message.time)
+                replica.core.record_cluster_time(sender.name, message.term, message.time)
             replica.own.answered(message.session, message.number, message.alive)
         elif isinstance(message, Introduction):
             replica.joining.introduced(sender, message)

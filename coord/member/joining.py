@@ -220,7 +220,7 @@ class Joining:
         core = self._replica.core
         record = core.membership.members.get(name)
         known = record is not None and (record.incarnation or core.seen.get(name)) == incarnation
-        return known or sender_check.stand_in(core, name) == incarnation
+        return known or sender_check.provisional_incarnation(core, name) == incarnation
 
     def cancel_bootstrap(self) -> None:
         """Cancel the bootstrap, because a group of this name already exists and does not know this member.

@@ -35,7 +35,7 @@ def load_log(name: str, start: InitialState, storage: Storage, options: Options)
         _log.info("%s: replacing %d bytes of the log with a snapshot before starting", name, size)
         machine, meta = _replay(start, old, storage, options)
         try:
-            meta = snapshots.save(storage, meta, machine.cut().chunks())
+            meta = snapshots.save(storage, meta, machine.capture().chunks())
         except OSError as error:
             _log.warning("%s: cannot write a snapshot: %s. Loading the whole log into memory instead.", name, error)
         else:

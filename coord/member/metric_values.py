@@ -36,7 +36,7 @@ def metric_values_of(loop: Loop) -> dict[str, float]:
         "election_timeout": options.election_timeout[0],
         "snapshot_entries": options.snapshot_entries,
         "protocol": core.membership.protocol,
-        "speaks": replica.identity.speaks,
+        "speaks": replica.identity.max_version,
         "keys": len(machine.store),
         "state_bytes": machine.store.state_bytes,
         "sessions": len(machine.sessions),

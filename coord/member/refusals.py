@@ -76,7 +76,9 @@ class Refusals:
         """Reject the sender of the current frame, which is using another member's name, and send it the reason."""
         core = self._replica.core
         self.record_unknown_peer(sender)
-        self._replica.send(sender.name, Unknown(core.term, sender_check.why_not(core, sender.name, sender.incarnation)))
+        self._replica.send(
+            sender.name, Unknown(core.term, sender_check.rejection_reason(core, sender.name, sender.incarnation))
+        )
 
     def recipient_of(self, name: str) -> int:
         """Return the incarnation to which a rejection for `name` should be addressed.
@@ -115,7 +117,9 @@ class Refusals:
         if awaited or name not in core.membership.members:
             identity = identity._replace(fingerprint=group_hash(self._group))
         why = (
-            f"{core.name} is waiting for {name!r} to join" if awaited else sender_check.why_not(core, name, incarnation)
+            f"{core.name} is waiting for {name!r} to join"
+            if awaited
+            else sender_check.rejection_reason(core, name, incarnation)
         )
         if name not in core.membership.members:
             why += "; to join this group, run `coord member add`"

@@ -163,9 +163,9 @@ class Replica(EngineBase):
         if start.snapshot is not None:
             self._restore(start.snapshot)
         self.core = Core(identity.name, identity.incarnation, RaftSettings.of(options), rng, start, now)
-        protocol.check(self.core.membership.protocol, identity.speaks)
-        self.core.note_version(identity.name, identity.speaks)
-        self.core.found(now)
+        protocol.check(self.core.membership.protocol, identity.max_version)
+        self.core.record_version(identity.name, identity.max_version)
+        self.core.schedule_first_election(now)
         self.snapshots.attach(self.core)
         self._durable, self._awaits_disk = 0, True
 
@@ -515,7 +515,7 @@ class Replica(EngineBase):
 
     def _on_membership(self, command: MembershipChange) -> None:
         self.connect()
-        problem = protocol.objection(command.membership.protocol, self.identity.speaks)
+        problem = protocol.objection(command.membership.protocol, self.identity.max_version)
         if problem:
             self.fail(IdentityError(problem))
             return

@@ -221,7 +221,7 @@ def _lock(lock: LockRecord, now: int) -> dict[str, Any]:
         ],
         "holder_count": len(lock.holders),
         "queue": [
-            {"owner": shown(waiting.owner), "waited": max(0, now - waiting.asked_at) / NANOSECONDS}
+            {"owner": shown(waiting.owner), "waited": max(0, now - waiting.requested_at) / NANOSECONDS}
             for waiting in lock.queue[:_REQUESTS_MAX]
         ],
         "queue_count": len(lock.queue),

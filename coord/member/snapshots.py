@@ -254,7 +254,9 @@ class Snapshots:
             return
         meta = self._metadata(core, core.applied, term)
         try:
-            finished = save(self._storage, meta, _until(until, self._machine.cut().chunks(yield_gil)), optional=True)
+            finished = save(
+                self._storage, meta, _until(until, self._machine.capture().chunks(yield_gil)), optional=True
+            )
         except OSError as error:
             _log.info("%s: skipped the final snapshot: %s. The next start will replay the log.", self._name, error)
         else:
@@ -264,7 +266,7 @@ class Snapshots:
         self._taking, self.started_index = True, last
         meta = self._metadata(core, last, term)
         # The reference to the frozen state is released after the last chunk is consumed.
-        chunks = self._machine.cut().chunks(yield_gil)
+        chunks = self._machine.capture().chunks(yield_gil)
         self._background(lambda: self._write(meta, chunks))
 
     def _metadata(self, core: Core, last: int, term: int) -> SnapshotMeta:

@@ -36,7 +36,7 @@ FIRST_PROBE = 1 << 32
 _RECHECK_TIMEOUTS = 3
 #: With DNS: the interval for re-probing harmless addresses, in maximum election timeouts, and the connection limit.
 _HARMLESS_TIMEOUTS, _OUTSIDERS_MAX = 20, 32
-#: The texts of `SeedStatus.APART` between groups of one name. Members compare them, so they must not change.
+#: The texts of `SeedStatus.UNAVAILABLE` between groups of one name. Members compare them, so they must not change.
 _UNRELATED = "is of another group of this name"
 _RIVAL = "is of another group of this name, which lists this member"
 _SERVING = "serves another group of this name, which lists this member"
@@ -140,7 +140,7 @@ class SplitBrainDetector:
         route = replica.refusals.route
 
         def reply(text: str) -> None:
-            response = SeekResponse(0, seek.seed, SeedStatus.APART, text)
+            response = SeekResponse(0, seek.seed, SeedStatus.UNAVAILABLE, text)
             to, version = sender.incarnation, features["seeds"]
             replica.reply(
                 route, encode(replica.identity, sender.name, response, recipient_incarnation=to, version=version)

@@ -59,24 +59,24 @@ class WorkerVersions:
                 supported = {lowest}  # a raised version cannot be taken back, so wait until the workers are known
             # It is too late for workers below the cluster's version, so they do not hold it back any further.
             version = min(one for one in (NEWEST, *supported) if one >= lowest)
-        if version != replica.identity.speaks:
+        if version != replica.identity.max_version:
             if version < NEWEST:
                 _log.info(
                     "%s: staying at protocol version %d because some workers run an older release",
                     replica.identity.name,
                     version,
                 )
-            replica.identity = replica.identity._replace(speaks=version)
-            replica.core.note_version(replica.identity.name, version)
+            replica.identity = replica.identity._replace(max_version=version)
+            replica.core.record_version(replica.identity.name, version)
 
     def on_rejected_frame(self, frame: bytes) -> None:
         """Advertise a newer version if a rejected frame shows that the group has already upgraded its protocol.
         Otherwise this member could never follow the leader."""
         identity = self._replica.identity
-        if identity.speaks == NEWEST:
+        if identity.max_version == NEWEST:
             return
         try:
-            _, message = decode(frame, identity._replace(speaks=NEWEST))
+            _, message = decode(frame, identity._replace(max_version=NEWEST))
         except BadFrame:
             return
         if type(message) in CORE_MESSAGES or type(message) is Introduction:

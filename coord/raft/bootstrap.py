@@ -28,14 +28,14 @@ _ATTEMPTS_MAX = 1 << 62
 class BootstrapRecord(NamedTuple):
     #: This seed accepts nothing under a lower ballot.
     promised: Ballot = NO_BALLOT
-    #: The ballot under which it accepted `founders`.
+    #: The ballot under which it accepted `initial_members`.
     accepted: Ballot = NO_BALLOT
     #: Includes the group number and each initial member's incarnation, so that a wiped disk is not mistaken for one.
-    founders: Membership | None = None
+    initial_members: Membership | None = None
 
     def encode(self) -> bytes:
-        founders = self.founders.encode() if self.founders else b""
-        encoded: bytes = msgpack.packb([*self.promised, *self.accepted, founders])
+        initial_members = self.initial_members.encode() if self.initial_members else b""
+        encoded: bytes = msgpack.packb([*self.promised, *self.accepted, initial_members])
         return encoded
 
 
@@ -49,10 +49,15 @@ def read_bootstrap_record(encoded: bytes) -> BootstrapRecord:
         raise ValueError(f"cannot decode the bootstrap record: {error}") from error
     if type(row) is not list or [*map(type, row)] != [int, int, int, int, bytes] or min(row[:4]) < 0:
         raise ValueError(f"invalid bootstrap record: {row!r}")
-    founders = read_membership(row[4]) if row[4] else None
-    record = BootstrapRecord((row[0], row[1]), (row[2], row[3]), founders)
-    whole = record.accepted <= record.promised and (founders is None) == (record.accepted == NO_BALLOT)
-    if not whole or row[0] > _ATTEMPTS_MAX or (founders and not founders.group_number) or record.encode() != encoded:
+    initial_members = read_membership(row[4]) if row[4] else None
+    record = BootstrapRecord((row[0], row[1]), (row[2], row[3]), initial_members)
+    whole = record.accepted <= record.promised and (initial_members is None) == (record.accepted == NO_BALLOT)
+    if (
+        not whole
+        or row[0] > _ATTEMPTS_MAX
+        or (initial_members and not initial_members.group_number)
+        or record.encode() != encoded
+    ):
         raise ValueError(f"invalid bootstrap record: {row!r}")
     return record
 
@@ -71,20 +76,26 @@ def follow(own: BootstrapRecord, other: BootstrapRecord) -> BootstrapRecord:
 
 
 def propose(
-    own: BootstrapRecord, incarnation: int, others: Collection[BootstrapRecord], expect: int, founders: Membership
+    own: BootstrapRecord,
+    incarnation: int,
+    others: Collection[BootstrapRecord],
+    expect: int,
+    initial_members: Membership,
 ) -> BootstrapRecord:
     """Add a proposed membership to the record `own` if its ballot has enough promises, and return the record.
 
     The proposal is the most recently accepted membership, which may already be chosen. If no membership has been
-    accepted, the proposal is `founders`.
+    accepted, the proposal is `initial_members`.
     """
     promises = [record for record in (own, *others) if record.promised == own.promised]
     if own.promised[1] != incarnation or len(promises) < expect:
         return own
     newest = max(promises, key=lambda record: record.accepted)
-    return BootstrapRecord(own.promised, own.promised, newest.founders or founders)
+    return BootstrapRecord(own.promised, own.promised, newest.initial_members or initial_members)
 
 
 def is_chosen(own: BootstrapRecord, others: Collection[BootstrapRecord], expect: int) -> bool:
     """Return whether a quorum of seeds has accepted the initial membership in the record `own`."""
-    return own.founders is not None and sum(record.accepted == own.accepted for record in (own, *others)) >= expect
+    return (
+        own.initial_members is not None and sum(record.accepted == own.accepted for record in (own, *others)) >= expect
+    )

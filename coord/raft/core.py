@@ -97,7 +97,7 @@ class Core(RaftState):
         """Verify the sender of a message and handle the message. The driver has already checked that the frame belongs
         to this group."""
         self.begin(now)
-        self.speaker = incarnation
+        self.sender_incarnation = incarnation
         if self.halted or self.withdrawn or not sender_check.known(self, sender, incarnation, message):
             return
         self.gone.discard(sender)
@@ -153,13 +153,13 @@ class Core(RaftState):
         progress = self.progress_of(name)
         if progress is None:
             return False
-        membership_changes.note_catch_up(self, progress)
-        return progress.caught_up and self.now - progress.round_began <= self.settings.election_timeout[0]
+        membership_changes.update_catch_up(self, progress)
+        return progress.caught_up and self.now - progress.round_started_at <= self.settings.election_timeout[0]
 
     def forget_member(self, name: str) -> None:
         """Discard the state kept for member `name`, whose removal has committed."""
         self.gone.discard(name)
-        for records in (self.seen, self.provisional_senders, self.speaks, self.refusing):
+        for records in (self.seen, self.provisional_senders, self.max_versions, self.refusing):
             records.pop(name, None)
         if self.leading is not None and name not in self.leading.progress:
             for table in (self.leading.proposed, self.leading.awaited, self.leading.notices.awaited):
@@ -185,13 +185,13 @@ class Core(RaftState):
             if state is not None and self.role == CANDIDATE and (state.term, state.vote) == (self.term, self.name):
                 # A candidate's own vote counts only once it is on disk (pitfall 2).
                 election.count_vote(self, self.name, True)
-                self.looked = False
+                self.output_ready = False
         leading = self.leading
         if leading is None:
             if self.leader_persisted > self.commit and follower_commit.advance(self):
-                self.looked = False
+                self.output_ready = False
         elif leader.advance_commit(self, leading):
-            self.looked = False
+            self.output_ready = False
         if self.leading is not None and self.leading.notices.forwarded:
             follower_commit.announce(self, self.leading, before)
 
@@ -202,22 +202,22 @@ class Core(RaftState):
         )
         self.applied = index
 
-    def found(self, now: float) -> None:
+    def schedule_first_election(self, now: float) -> None:
         """Schedule an early first election on a new member, so that a new group does not wait a full election timeout
         for its first leader."""
         self.begin(now)
         if self.term == 0 and not self.lone:
-            election.found(self)
+            election.schedule_first_election(self)
 
-    def peer_gone(self, now: float, peer: str, fate: str = "is gone") -> None:
-        """Record that the process of `peer` has exited or is paused. `fate` describes which, for the log.
+    def peer_gone(self, now: float, peer: str, peer_status: str = "is gone") -> None:
+        """Record that the process of `peer` has exited or is paused. `peer_status` describes which, for the log.
 
         If `peer` was the leader, an election can start early. A false alarm is harmless, because the other members deny
         their votes while they are in contact with the leader.
         """
         self.begin(now)
         self.gone.add(peer)
-        election.leader_gone(self, peer, fate)
+        election.leader_gone(self, peer, peer_status)
 
     def refused_by(self, now: float, name: str, incarnation: int, reason: str) -> None:
         """Record that member `name` has rejected this member's data directory.
@@ -228,7 +228,7 @@ class Core(RaftState):
         if not self.halted and self.membership.has(name, incarnation):
             sender_check.refused_by(self, name, reason)
 
-    def note_removal(self, now: float, reason: str) -> None:
+    def record_removal(self, now: float, reason: str) -> None:
         """Record a report from another member that this member was removed. The next call to `take` halts this
         member."""
         self.begin(now)
@@ -240,11 +240,11 @@ class Core(RaftState):
         self.withdrawn = True
         self.become_follower(self.term, None, "left the group, which has lost its majority")
 
-    def note_version(self, name: str, version: int) -> None:
+    def record_version(self, name: str, version: int) -> None:
         """Record the newest protocol version that member `name` supports. `name` may be this member."""
-        self.speaks[name] = version
+        self.max_versions[name] = version
 
-    def note_cluster_time(self, sender: str, term: int, time: int) -> None:
+    def record_cluster_time(self, sender: str, term: int, time: int) -> None:
         """Record the cluster time that `sender` reported in `term`, if `sender` is this follower's current leader."""
         if (sender, term) == (self.leader, self.term) and self.leading is None:
             self.clock_base = max(self.clock_base, time)
@@ -296,13 +296,13 @@ class Core(RaftState):
         Sends come before the `Persist` command, because they do not depend on it and a slow disk must not delay them
         (dissertation 10.2.1).
         """
-        if not self.looked and not self.halted:
-            self._look()
-            self.looked = True
+        if not self.output_ready and not self.halted:
+            self._generate_commands()
+            self.output_ready = True
         out, self._out = self._out, []
         return out
 
-    def _look(self) -> None:
+    def _generate_commands(self) -> None:
         """Generate the commands that result from all inputs since the last `take`."""
         if self.leading is not None:
             leader.replicate_all(self, self.leading)

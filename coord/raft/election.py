@@ -31,7 +31,7 @@ from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 from coord.raft.state import RaftState
 
 #: Number of election attempts that use a shortened timeout once the leader is known to be gone.
-HURRIED_ROUNDS = 7
+FAST_ELECTION_ROUNDS = 7
 #: Number of times that a voter with a higher priority may deny a pre-vote before it lets another member win.
 VETOES_MAX = 3
 
@@ -39,7 +39,7 @@ VETOES_MAX = 3
 #: Messages that only a leader sends. A follower accepts them even from an unknown sender, because the voters that
 #: elected the sender know it. The follower may lack the entry that added the sender, and could never receive that entry
 #: otherwise.
-_LEADERS_WORD = (
+_LEADER_MESSAGES = (
     Append,
     Heartbeat,
     LeaderPersisted,
@@ -51,7 +51,7 @@ _LEADERS_WORD = (
 )
 
 
-def found(core: RaftState) -> None:
+def schedule_first_election(core: RaftState) -> None:
     """Schedule the first campaign of a new member, leaving the other members a short time to start.
 
     This member has never had a leader, so there is probably no leader to wait for. If a leader does exist, a pre-vote
@@ -60,7 +60,7 @@ def found(core: RaftState) -> None:
     core.election.due = core.now + core.settings.heartbeat * core.rng.uniform(1, 3)
 
 
-def hurry(core: RaftState) -> None:
+def schedule_early_campaign(core: RaftState) -> None:
     """Schedule an early campaign because the leader is known to be gone. Survivors are staggered to avoid a split
     vote."""
     survivors = [name for name in core.membership.electorate() if name not in core.gone]
@@ -111,14 +111,16 @@ def timed_out(core: RaftState) -> None:
         core.become_pre_candidate(f"heard nothing from {core.leader} in time")
     else:
         core.become_pre_candidate(
-            f"the leader's process {core.election.fate}" if core.election.haste else "heard no leader in time"
+            f"the leader's process {core.election.peer_status}"
+            if core.election.fast_rounds
+            else "heard no leader in time"
         )
     core.election.attempts += 1
     _retry_soon(core)
     if _result(core) == WON:
         campaign(core, "alone", transfer=False)
     else:
-        _ask(core, core.term + 1, pre=True, transfer=False)
+        _request_votes(core, core.term + 1, pre=True, transfer=False)
 
 
 def campaign(core: RaftState, reason: str, *, transfer: bool) -> None:
@@ -130,10 +132,10 @@ def campaign(core: RaftState, reason: str, *, transfer: bool) -> None:
     core.become_candidate(reason)
     state.reset_timer(core)
     _retry_soon(core)
-    _ask(core, core.term, pre=False, transfer=transfer)
+    _request_votes(core, core.term, pre=False, transfer=transfer)
 
 
-def leader_gone(core: RaftState, peer: str, fate: str) -> None:
+def leader_gone(core: RaftState, peer: str, peer_status: str) -> None:
     """Schedule an early campaign if `peer`, whose process has exited or is paused, was the leader.
 
     With lease reads, the campaign does not start before the read lease expires. This member also becomes willing to
@@ -141,10 +143,10 @@ def leader_gone(core: RaftState, peer: str, fate: str) -> None:
     """
     if core.role == LEADER or peer != core.leader:
         return
-    core.become_follower(core.term, None, f"the process of leader {peer} {fate}")
-    core.election.haste = HURRIED_ROUNDS
-    core.election.fate = fate
-    hurry(core)
+    core.become_follower(core.term, None, f"the process of leader {peer} {peer_status}")
+    core.election.fast_rounds = FAST_ELECTION_ROUNDS
+    core.election.peer_status = peer_status
+    schedule_early_campaign(core)
     if core.settings.lease_reads:
         core.election.due = max(core.election.due, core.leader_contact + core.settings.election_timeout[0])
 
@@ -154,7 +156,7 @@ def on_vote_request(core: RaftState, sender: str, message: VoteRequest) -> None:
         # Respond anyway, so that the sender learns the newer term (pitfall 9).
         core.send(sender, VoteResponse(core.term, False, message.pre))
         return
-    if _hears_a_leader(core, message):
+    if _has_leader_contact(core, message):
         # This applies even in this member's own term, which it may have entered after granting a lease to an older
         # leader.
         core.send(sender, VoteResponse(core.term, False, message.pre))
@@ -185,12 +187,12 @@ def on_vote_response(core: RaftState, sender: str, message: VoteResponse) -> Non
         core.become_follower(message.term, None, f"{sender} is in a newer term")
         state.reset_timer(core)
         return
-    asking = core.role == (PRE_CANDIDATE if message.pre else CANDIDATE)
-    asked_for = core.term + 1 if message.pre else core.term
-    if asking and message.term < core.term and _result(core) == WON:
+    campaigning = core.role == (PRE_CANDIDATE if message.pre else CANDIDATE)
+    requested_term = core.term + 1 if message.pre else core.term
+    if campaigning and message.term < core.term and _result(core) == WON:
         return  # the bootstrap wait has expired, but a message from an older term must not start a new term
     # A rejection may come from a voter that is still in contact with the leader of an older term.
-    if asking and (message.term == asked_for if message.granted else message.term <= core.term):
+    if campaigning and (message.term == requested_term if message.granted else message.term <= core.term):
         count_vote(core, sender, message.granted)
 
 
@@ -215,12 +217,12 @@ def _result(core: RaftState) -> str:
     result = joint_result(core.quorums, core.election.granted, core.election.refused)
     if result != WON or core.role != PRE_CANDIDATE or core.log.last_index > 0:
         return result
-    patient = core.now < core.election.patient_until
-    wanted = min(core.election.expect or (len(core.voters) if patient else 0), len(core.voters))
+    may_wait = core.now < core.election.wait_for_all_until
+    wanted = min(core.election.expect or (len(core.voters) if may_wait else 0), len(core.voters))
     return WON if len(core.election.granted) >= wanted else PENDING
 
 
-def _ask(core: RaftState, term: int, *, pre: bool, transfer: bool) -> None:
+def _request_votes(core: RaftState, term: int, *, pre: bool, transfer: bool) -> None:
     request = VoteRequest(term, core.log.last_index, core.log.last_term, pre, transfer, core.settings.priority)
     for name in core.membership.electorate():
         if name != core.name:
@@ -237,9 +239,9 @@ def _retry_soon(core: RaftState) -> None:
     number of attempts is limited, because no leader would ever be elected if responses always took longer than the
     delay.
     """
-    if core.election.haste > 0:
-        wait = core.settings.heartbeat / 8 * 2 ** (HURRIED_ROUNDS - core.election.haste)
-        core.election.haste -= 1
+    if core.election.fast_rounds > 0:
+        wait = core.settings.heartbeat / 8 * 2 ** (FAST_ELECTION_ROUNDS - core.election.fast_rounds)
+        core.election.fast_rounds -= 1
         core.election.due = min(core.election.due, core.now + core.rng.uniform(wait, 2 * wait))
 
 
@@ -249,21 +251,21 @@ def could_win(core: RaftState, message: VoteRequest) -> bool:
     The candidate's identity, term and `transfer` flag are ignored. The term is ignored because a candidate with a stale
     term may learn the newer term only from this member's response (pitfall 9).
     """
-    return not _hears_a_leader(core, replace(message, transfer=False)) and _up_to_date(core, message)
+    return not _has_leader_contact(core, replace(message, transfer=False)) and _up_to_date(core, message)
 
 
-def _hears_a_leader(core: RaftState, message: VoteRequest) -> bool:
+def _has_leader_contact(core: RaftState, message: VoteRequest) -> bool:
     """Return whether leader stickiness applies: a leader is alive and has not transferred leadership to the
     candidate."""
     if message.transfer:
         return False
-    patience = core.settings.election_timeout[0]
+    timeout = core.settings.election_timeout[0]
     if core.role == LEADER:
-        return core.now - core.quorum_contact() < patience
-    heard = core.now - core.leader_contact < patience
+        return core.now - core.quorum_contact() < timeout
+    recent_contact = core.now - core.leader_contact < timeout
     if core.settings.lease_reads:
-        return heard
-    return heard and core.leader is not None
+        return recent_contact
+    return recent_contact and core.leader is not None
 
 
 def _may_vote_for(core: RaftState, sender: str, message: VoteRequest) -> bool:
@@ -308,7 +310,7 @@ def is_ahead(core: RaftState, message: Message) -> bool:
     A leader always qualifies. A candidate may qualify, and may need this member's vote. A candidate with an empty log
     does not, because it may have lost its disk. Neither does a removed candidate while there is a leader.
     """
-    if isinstance(message, _LEADERS_WORD):
+    if isinstance(message, _LEADER_MESSAGES):
         return core.role != LEADER and message.term >= core.term
     return isinstance(message, VoteRequest) and message.last_index > 0 and could_win(core, message)
 
@@ -319,7 +321,7 @@ def candidate(core: RaftState, sender: str) -> str:
     The name includes the sender's incarnation if this is not the expected incarnation. Otherwise two processes with the
     same name could both get this member's vote in one term.
     """
-    record, incarnation = core.membership.members.get(sender), core.speaker
+    record, incarnation = core.membership.members.get(sender), core.sender_incarnation
     expected = (record.incarnation or core.seen.get(sender, ANY)) if record is not None else ANY
     is_member = incarnation == expected and core.membership.has(sender, incarnation)
     return sender if is_member else placeholder_of(sender, incarnation)

@@ -24,14 +24,14 @@ class ElectionState:
     needed: bool = False
 
     #: How many more campaigns use a shortened timeout, because the leader's process is known to be gone.
-    haste: int = 0
+    fast_rounds: int = 0
     #: What happened to that process, as text for the log.
-    fate: str = "is gone"
+    peer_status: str = "is gone"
 
     #: How many pre-votes the group's first leader needs, or 0. See `InitialState.expect`.
     expect: int
     #: Without `expect`, the group's first leader needs the pre-votes of all members until this time.
-    patient_until: float
+    wait_for_all_until: float
 
     def leader_elected(self) -> None:
         """Reset the counters and flags that apply only while there is no leader."""

@@ -79,11 +79,11 @@ def on_append(core: RaftState, sender: str, message: Append) -> None:
 def _acknowledge(core: RaftState, leader: str, index: int, round_number: int) -> None:
     """Acknowledge the entries up to `index` once they are durable. Appends that share a disk write get a single
     response."""
-    riding = core.writes.riding
-    earlier = riding[-1].message if riding and riding[-1].to == leader else None
+    deferred_sends = core.writes.deferred_sends
+    earlier = deferred_sends[-1].message if deferred_sends and deferred_sends[-1].to == leader else None
     if isinstance(earlier, AppendResponse) and earlier.success and earlier.term == core.term:
         index, round_number = max(index, earlier.index), max(round_number, earlier.round)
-        riding.pop()
+        deferred_sends.pop()
     core.send_when_durable(leader, AppendResponse(core.term, True, index, round_number, disk_slow=core.disk_stalled()))
 
 
@@ -116,7 +116,7 @@ def on_propose_response(core: RaftState, sender: str, message: ProposeResponse) 
 def forward_reads(core: RaftState) -> None:
     """Send the leader a single request for all new local reads, or resend a request that has not been answered."""
     assert core.leader is not None
-    number = core.forwarded.ask(core.now, core.read_retry)
+    number = core.forwarded.next_request(core.now, core.read_retry)
     if number is not None:
         core.send(core.leader, ReadRequest(core.term, number))
 

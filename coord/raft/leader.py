@@ -53,9 +53,9 @@ def lead(core: RaftState) -> None:
     leading.rounds.begin(core.now)
     for read_id in core.forwarded.drop():
         leading.reads.add(read_id, parked=True)
-    founding = membership_to_pin(core, leading) if core.log.last_index == 0 else None
-    if founding is not None:
-        core.append_membership(founding)
+    initial = membership_to_pin(core, leading) if core.log.last_index == 0 else None
+    if initial is not None:
+        core.append_membership(initial)
     else:
         core.append_entries(NOOP, [encode_entry(f"{core.name} {core.reason}".encode())])
 
@@ -63,7 +63,7 @@ def lead(core: RaftState) -> None:
 def tick_leader(core: RaftState, leading: LeaderState) -> None:
     if core.now >= leading.heartbeat_due:
         leadership_transfer.repeat(core, leading)
-        _mind_the_host(core, leading, core.now - leading.heartbeat_due)
+        _transfer_after_pause(core, leading, core.now - leading.heartbeat_due)
         leading.rounds.begin(core.now)
         leading.heartbeat_due = core.now + core.settings.heartbeat
         _acknowledge_proposals(core, leading)
@@ -84,13 +84,13 @@ def tick_leader(core: RaftState, leading: LeaderState) -> None:
         leading.stall_handled = True
 
 
-def _mind_the_host(core: RaftState, leading: LeaderState, late: float) -> None:
+def _transfer_after_pause(core: RaftState, leading: LeaderState, late: float) -> None:
     """Transfer leadership after a long pause, because a machine that paused once is likely to pause again.
 
     The target must be a voter that responds promptly. If no voter does, the other machines are no healthier than this
     one.
     """
-    core.overslept += late
+    core.paused_seconds += late
     if late > core.settings.election_timeout[0]:
         leading.woke_at = core.now
     elif leading.woke_at > float("-inf"):
@@ -103,7 +103,7 @@ def replicate_all(core: RaftState, leading: LeaderState) -> None:
     """Send each follower its missing entries. Send a heartbeat if no append carries the latest round or commit
     index."""
     if leading.reads.gathering:
-        leading.reads.ride(leading.rounds.begin(core.now), core.commit_bound)
+        leading.reads.assign_round(leading.rounds.begin(core.now), core.commit_bound)
     if core.quorums == ((core.name,),):
         confirm_reads(core, leading)
     built: dict[tuple[int, int], Append] = {}
@@ -172,7 +172,7 @@ def on_append_response(core: RaftState, sender: str, message: AppendResponse) ->
     if leading is None or (progress := leading.progress.get(sender)) is None:
         return
     progress.disk_slow = message.disk_slow
-    note_round(core, leading, progress, message.round)
+    record_round(core, leading, progress, message.round)
     if not message.success:
         _refused(core, leading, sender, progress, message)
     elif _ends_a_batch(core, message.index):
@@ -193,16 +193,16 @@ def on_heartbeat_response(core: RaftState, sender: str, message: HeartbeatRespon
     if leading is None or (progress := leading.progress.get(sender)) is None:
         return
     progress.disk_slow = message.disk_slow
-    note_round(core, leading, progress, message.round)
+    record_round(core, leading, progress, message.round)
     if progress.state == PROBE and progress.probe_sent < message.round:
         progress.paused = False
     elif progress.state == REPLICATE and progress.lost_since(message.round, message.verified):
         progress.become_probe(progress.match + 1)
     elif progress.state == REPLICATE and progress.inflight:
-        _ask_again(core, leading, sender, progress, message)
+        _request_missing_ack(core, leading, sender, progress, message)
 
 
-def _ask_again(
+def _request_missing_ack(
     core: RaftState, leading: LeaderState, name: str, progress: Progress, message: HeartbeatResponse
 ) -> None:
     """Send an empty append to request a missing acknowledgement, at most once per heartbeat.
@@ -348,8 +348,8 @@ def membership_to_pin(core: RaftState, leading: LeaderState) -> Membership | Non
     if not pinned.group_number:
         pinned = replace(pinned, group_number=core.rng.getrandbits(64) | 1)
     for name, record in membership.members.items():
-        if not record.incarnation or core.speaks.get(name) != record.protocol:
-            known = _as_heard(core, name, record)
+        if not record.incarnation or core.max_versions.get(name) != record.protocol:
+            known = _with_learned_details(core, name, record)
             if known != record:
                 pinned = pinned.with_record(name, known)
     protocol = min([record.protocol for record in pinned.members.values()])
@@ -358,16 +358,16 @@ def membership_to_pin(core: RaftState, leading: LeaderState) -> Membership | Non
     return pinned if pinned is not membership else None
 
 
-def _as_heard(core: RaftState, name: str, record: MemberRecord) -> MemberRecord:
-    incarnation, speaks = core.seen.get(name, 0), core.speaks.get(name, 0)
+def _with_learned_details(core: RaftState, name: str, record: MemberRecord) -> MemberRecord:
+    incarnation, max_version = core.seen.get(name, 0), core.max_versions.get(name, 0)
     if name == core.name:
         # While this leader is being replaced, the record belongs to its successor.
         incarnation = core.incarnation if core.membership.has(name, core.incarnation) else 0
     if not record.incarnation and incarnation:
         record = replace(record, incarnation=incarnation)
     # Record a lower version too: a member may be downgraded until the cluster protocol version has been raised.
-    news = speaks not in (0, record.protocol) and record.incarnation
-    return replace(record, protocol=speaks) if news else record
+    is_new = max_version not in (0, record.protocol) and record.incarnation
+    return replace(record, protocol=max_version) if is_new else record
 
 
 def _introduce(core: RaftState, leading: LeaderState) -> None:
@@ -420,7 +420,7 @@ def _refused(core: RaftState, leading: LeaderState, sender: str, progress: Progr
     progress.next = max(progress.match, index) + 1
 
 
-def note_round(core: RaftState, leading: LeaderState, progress: Progress, number: int) -> None:
+def record_round(core: RaftState, leading: LeaderState, progress: Progress, number: int) -> None:
     if progress.acked_round < number <= leading.rounds.newest:
         progress.acked_round = number
         sent_at = leading.rounds.sent_at(number)

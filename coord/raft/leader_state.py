@@ -52,7 +52,7 @@ class LeaderState:
     woke_at: float = -math.inf
 
     #: Requested membership changes that wait for enough voters to respond, and when each was requested.
-    asked_for: dict[MemberChange, float] = field(default_factory=dict)
+    requested_changes: dict[MemberChange, float] = field(default_factory=dict)
     #: Incarnations of removed members that have yet to be notified of their removal.
     removed_members: dict[str, int] = field(default_factory=dict)
     #: Added or replaced members that have yet to prove their identity, as (incarnation, round that the next response

@@ -63,10 +63,10 @@ def best_target(core: RaftState, leading: LeaderState, since: float) -> str | No
 def proceed(core: RaftState) -> None:
     """Send `TimeoutNow` to the target once it has the whole log."""
     state = core.leading.transfer_state if core.leading is not None else None
-    if state is None or state.told or core.match(state.target) < core.log.last_index:
+    if state is None or state.notified or core.match(state.target) < core.log.last_index:
         return
-    state.told = True
-    _tell(core, state)
+    state.notified = True
+    _send_timeout_now(core, state)
 
 
 def tick(core: RaftState) -> None:
@@ -79,8 +79,8 @@ def repeat(core: RaftState, leading: LeaderState) -> None:
     """Resend `TimeoutNow` on each heartbeat, in case it was lost. If no transfer is in progress and this leader has a
     negative priority, look for a successor."""
     if leading.transfer_state is not None:
-        if leading.transfer_state.told:
-            _tell(core, leading.transfer_state)
+        if leading.transfer_state.notified:
+            _send_timeout_now(core, leading.transfer_state)
     elif core.settings.priority < 0:
         target = best_target(core, leading, core.now - core.settings.election_timeout[0])
         # Writes are blocked while a target catches up, so choose only a target that has all committed entries.
@@ -92,11 +92,11 @@ def abort(core: RaftState, leading: LeaderState, reason: str) -> None:
     """Abort the transfer and remain the leader. A new entry invalidates any delayed `TimeoutNow`, and the read lease is
     suspended until no election started by that message can succeed."""
     assert leading.transfer_state is not None
-    target, told = leading.transfer_state.target, leading.transfer_state.told
+    target, notified = leading.transfer_state.target, leading.transfer_state.notified
     leading.transfer_state, leading.transfer_failure = None, reason
     if target in leading.progress:
         leading.progress[target].declined += 1
-    if told:
+    if notified:
         leading.lease_not_before = core.now + core.settings.election_timeout[1]
         core.append_entries(NOOP, [encode_entry(b"")])
         # Until a quorum has this entry, a late TimeoutNow can still lead to a new leader in spite of the lease.
@@ -111,5 +111,5 @@ def on_transfer_refused(core: RaftState, sender: str, message: TransferRefused) 
         abort(core, leading, f"{sender} refused: {message.reason}")
 
 
-def _tell(core: RaftState, state: Transfer) -> None:
+def _send_timeout_now(core: RaftState, state: Transfer) -> None:
     core.send(state.target, TimeoutNow(core.term, core.log.last_index))

@@ -37,7 +37,7 @@ class RaftLog:
     def first_index(self) -> int:
         return self.base + 1
 
-    def _note_end(self) -> None:
+    def _update_last(self) -> None:
         """Update the cached index, term and time of the last entry."""
         if self._batches:
             last = self._batches[-1]
@@ -80,7 +80,7 @@ class RaftLog:
         assert self._firsts[position] == index, f"cannot truncate at {index}, inside {self._batches[position]!r}"
         self.bytes -= sum(len(batch.data) for batch in self._batches[position:])
         del self._batches[position:], self._firsts[position:]
-        self._note_end()
+        self._update_last()
         self.persisted = min(self.persisted, index - 1)
         self.epoch += 1
 
@@ -142,13 +142,13 @@ class RaftLog:
         self.base, self.base_term, self.base_time = last.last, last.term, last.time
         self.bytes -= sum(len(batch.data) for batch in self._batches[:count])
         del self._batches[:count], self._firsts[:count]
-        self._note_end()
+        self._update_last()
 
     def reset(self, base: int, base_term: int, base_time: int) -> None:
         """Discard all batches, because a snapshot at `base` replaces them."""
         self.base, self.base_term, self.base_time = base, base_term, base_time
         self._batches, self._firsts, self.bytes = [], [], 0
-        self._note_end()
+        self._update_last()
         self.persisted = base
         self.epoch += 1
 

@@ -38,7 +38,7 @@ VOTERS_MIN = 3
 #: Maximum encoded size after ADD. A later change may grow the membership temporarily, and it must fit in a message.
 _MEMBERSHIP_BYTES_MAX = 12 << 10
 #: Maximum number of changes that may be waiting for responses from the voters of the resulting membership.
-_ASKED_MAX = 16
+_REQUESTED_CHANGES_MAX = 16
 
 
 @dataclass(slots=True, frozen=True)
@@ -64,7 +64,7 @@ def begin(core: RaftState, change: MemberChange) -> Verdict:
         # Until an entry of this term commits, other members may have a different membership in their logs (pitfall 22).
         return Verdict(0, "a leader change is in progress", again=True)
     if index > core.commit or membership.outgoing:
-        return Verdict(0, f"another change is in progress: {under_way(membership)}", again=True)
+        return Verdict(0, f"another change is in progress: {describe_pending(membership)}", again=True)
     if change.expected != index:
         return Verdict(0, f"the membership was changed at log index {index}, after this request was made", again=True)
     reason = objection(membership, change)
@@ -74,14 +74,14 @@ def begin(core: RaftState, change: MemberChange) -> Verdict:
     if changed.quorums != membership.quorums and not change.force:
         # A voter that responded a moment ago may be dead by now, and losing the quorum would block the group
         # permanently. So enough voters must first respond to a message sent after the change was requested.
-        asked_at, patience = leading.asked_for.get(change, float("-inf")), core.settings.election_timeout[1]
-        if core.now - asked_at > patience:
-            leading.asked_for = dict(list(leading.asked_for.items())[-_ASKED_MAX:])
-            asked_at = leading.asked_for[change] = leading.heartbeat_due = core.now
-        if not _can_decide(core, changed, asked_at):
-            patient = core.now - asked_at <= patience / 2
-            return Verdict(0, _too_few(core, changed, change, asked_at), again=patient)
-    leading.asked_for = {}
+        requested_at, timeout = leading.requested_changes.get(change, float("-inf")), core.settings.election_timeout[1]
+        if core.now - requested_at > timeout:
+            leading.requested_changes = dict(list(leading.requested_changes.items())[-_REQUESTED_CHANGES_MAX:])
+            requested_at = leading.requested_changes[change] = leading.heartbeat_due = core.now
+        if not _can_decide(core, changed, requested_at):
+            may_wait = core.now - requested_at <= timeout / 2
+            return Verdict(0, _too_few(core, changed, change, requested_at), again=may_wait)
+    leading.requested_changes = {}
     if change.kind == REPLACE and change.name == core.name:
         # The followers would send their responses to the member that replaces this leader.
         problem = leadership_transfer.begin(core, None)
@@ -208,7 +208,7 @@ def settled(membership: Membership) -> Membership:
     return replace(membership, members=staying, outgoing=())
 
 
-def under_way(membership: Membership) -> str:
+def describe_pending(membership: Membership) -> str:
     """Return a user-facing description of the pending membership change."""
     if not membership.outgoing:
         return "its log entry has not been committed yet"
@@ -241,7 +241,7 @@ def advance(core: RaftState, leading: LeaderState) -> None:
                 return
 
 
-def note_address(core: RaftState, now: float, name: str, incarnation: int, address: str) -> None:
+def record_address(core: RaftState, now: float, name: str, incarnation: int, address: str) -> None:
     """Append a membership entry with the new address of a member that has moved with its data directory.
 
     Does nothing unless this member is the leader and no other membership change is in progress.
@@ -262,21 +262,21 @@ def drop_departed(core: RaftState, leading: LeaderState) -> None:
     index = core.history.latest_index
     for name, progress in list(leading.progress.items()):
         if name not in core.membership.members:
-            told = progress.match >= index and progress.sent_commit >= index
-            if told or core.now >= progress.leave_by:
+            notified = progress.match >= index and progress.sent_commit >= index
+            if notified or core.now >= progress.leave_by:
                 del leading.progress[name]
                 leading.removed_members.pop(name, None)
 
 
-def note_catch_up(core: RaftState, progress: Progress) -> None:
+def update_catch_up(core: RaftState, progress: Progress) -> None:
     """Update whether a follower has caught up. A catch-up round ends when the follower has every entry that existed
     when the round started. If that took less than an election timeout, the remaining entries will take no longer, so
     the follower will not delay commits."""
     if progress.match >= progress.round_target:
         progress.caught_up = (
-            progress.state == REPLICATE and core.now - progress.round_began <= core.settings.election_timeout[0]
+            progress.state == REPLICATE and core.now - progress.round_started_at <= core.settings.election_timeout[0]
         )
-        progress.round_began, progress.round_target = core.now, core.log.last_index
+        progress.round_started_at, progress.round_target = core.now, core.log.last_index
 
 
 def _caught_up(core: RaftState) -> list[str]:
@@ -286,9 +286,9 @@ def _caught_up(core: RaftState) -> list[str]:
         progress = core.progress_of(name)
         if not record.promote or progress is None:
             continue
-        note_catch_up(core, progress)
-        speaks = record.protocol >= core.membership.protocol or not record.protocol
-        if progress.caught_up and record.incarnation and speaks:
+        update_catch_up(core, progress)
+        is_compatible = record.protocol >= core.membership.protocol or not record.protocol
+        if progress.caught_up and record.incarnation and is_compatible:
             found.append(name)
     return found
 

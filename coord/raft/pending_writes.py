@@ -20,12 +20,12 @@ class PendingWrites:
     #: Batches appended since the last `Persist`.
     appended: list[Batch] = field(default_factory=list)
     #: Messages that may be sent only once all changes so far are durable.
-    riding: list[Send] = field(default_factory=list)
+    deferred_sends: list[Send] = field(default_factory=list)
 
     #: The term and vote that were last given to the driver to write.
     saved: HardState
     #: Sequence number of the last `Persist`.
     seq: int = 0
-    #: Unconfirmed writes, oldest first, as (command, time issued minus `RaftState.overslept`, log epoch, last log
+    #: Unconfirmed writes, oldest first, as (command, time issued minus `RaftState.paused_seconds`, log epoch, last log
     #: index).
     in_flight: deque[tuple[Persist, float, int, int]] = field(default_factory=deque)

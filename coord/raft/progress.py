@@ -33,7 +33,7 @@ class Progress:
         "paused",
         "probe_round",
         "probe_sent",
-        "round_began",
+        "round_started_at",
         "round_trip",
         "round_target",
         "sent_commit",
@@ -82,7 +82,7 @@ class Progress:
         #: The `match` that ends the current catch-up round, when that round started, and whether the previous round was
         #: short enough.
         self.round_target = next_index - 1
-        self.round_began = now
+        self.round_started_at = now
         self.caught_up = False
         #: For a removed member, the time until which the leader keeps notifying it of its removal.
         self.leave_by = float("inf")
@@ -119,12 +119,12 @@ class Progress:
         """Record that the follower has all entries up to `index`. Return whether `match` advanced."""
         while self.inflight and self.inflight[0][0] <= index:
             self.inflight_bytes -= self.inflight.popleft()[1]
-        news = index > self.match
-        if news:
+        is_new = index > self.match
+        if is_new:
             self.match = index
         if self.next <= self.match:
             self.next = self.match + 1
-        return news
+        return is_new
 
     def lost_since(self, round_number: int, verified: int) -> bool:
         """Return whether the leader must resend entries to this follower.

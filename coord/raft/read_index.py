@@ -74,7 +74,7 @@ class PendingReads:
     def confirming(self) -> bool:
         return bool(self._confirming)
 
-    def ride(self, round_number: int, index: int) -> None:
+    def assign_round(self, round_number: int, index: int) -> None:
         """Assign the newly collected reads to round `round_number`, with `index` as their read index."""
         self._confirming.append((round_number, index, self._gathering))
         self._gathering = []
@@ -109,40 +109,40 @@ class ForwardedReads:
     def __init__(self, number: int) -> None:
         self.number = number
         self._gathering: list[int] = []
-        self._asked: deque[tuple[int, list[int]]] = deque()
-        self.asked_at = 0.0
+        self._requested: deque[tuple[int, list[int]]] = deque()
+        self.requested_at = 0.0
 
     @property
     def waits(self) -> bool:
         """Whether any read is still waiting for a response."""
-        return bool(self._asked or self._gathering)
+        return bool(self._requested or self._gathering)
 
     def add(self, read_id: int) -> None:
         self._gathering.append(read_id)
 
-    def ask(self, now: float, retry_after: float) -> int | None:
+    def next_request(self, now: float, retry_after: float) -> int | None:
         """Return the number of the request to send now, or None if there is no new read and no response is overdue."""
         if self._gathering:
             self.number += 1
-            self._asked.append((self.number, self._gathering))
+            self._requested.append((self.number, self._gathering))
             self._gathering = []
-        elif not self._asked or now < self.asked_at + retry_after:
+        elif not self._requested or now < self.requested_at + retry_after:
             return None
-        self.asked_at = now
+        self.requested_at = now
         return self.number
 
     def retry_at(self, retry_after: float) -> float:
-        return self.asked_at + retry_after if self._asked else float("inf")
+        return self.requested_at + retry_after if self._requested else float("inf")
 
     def answered(self, number: int) -> list[int]:
         """Remove and return the reads covered by the response to request `number`."""
         taken: list[int] = []
-        while self._asked and self._asked[0][0] <= number <= self.number:
-            taken += self._asked.popleft()[1]
+        while self._requested and self._requested[0][0] <= number <= self.number:
+            taken += self._requested.popleft()[1]
         return taken
 
     def drop(self) -> list[int]:
-        readers = [read_id for _, asked in self._asked for read_id in asked] + self._gathering
-        self._asked.clear()
+        readers = [read_id for _, requested in self._requested for read_id in requested] + self._gathering
+        self._requested.clear()
         self._gathering = []
         return readers

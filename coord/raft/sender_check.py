@@ -44,12 +44,12 @@ def known(core: RaftState, sender: str, incarnation: int, message: Message) -> b
         if not replaced:
             core.provisional_senders[sender] = incarnation
         return True
-    if (may_be and not expected) or _follows_for_another(core, sender, message):
+    if (may_be and not expected) or _is_replaced_follower(core, sender, message):
         # The sender counts towards no quorum until it has proved its identity. If its data directory is an old one, the
         # log will show it that it was replaced.
         return True
     if not isinstance(message, Unknown):
-        core.send(sender, Unknown(core.term, why_not(core, sender, incarnation)))
+        core.send(sender, Unknown(core.term, rejection_reason(core, sender, incarnation)))
     return False
 
 
@@ -59,7 +59,7 @@ def _removed_as(core: RaftState, name: str) -> int:
     return core.leading.removed_members.get(name, ANY) if core.leading is not None else ANY
 
 
-def _follows_for_another(core: RaftState, sender: str, message: Message) -> bool:
+def _is_replaced_follower(core: RaftState, sender: str, message: Message) -> bool:
     """Return whether this leader has received a response from a replaced member that is still running at its
     replacement's address.
 
@@ -122,7 +122,7 @@ def is_awaited(core: RaftState, leading: LeaderState, sender: str, incarnation: 
     return answers == _ANSWERS
 
 
-def why_not(core: RaftState, sender: str, incarnation: int) -> str:
+def rejection_reason(core: RaftState, sender: str, incarnation: int) -> str:
     """Return a user-facing explanation of why the sender is not accepted as a member."""
     record = core.membership.members.get(sender)
     if record is None:
@@ -170,13 +170,13 @@ def incarnation_of(core: RaftState, name: str) -> int:
 
     This is the incarnation in the membership, unless this member has accepted another sender with that name.
     """
-    if core.provisional_senders and (heard := stand_in(core, name)) is not None:
-        return heard
+    if core.provisional_senders and (provisional := provisional_incarnation(core, name)) is not None:
+        return provisional
     record = core.membership.members.get(name)
     return record.incarnation if record is not None else _removed_as(core, name)
 
 
-def stand_in(core: RaftState, name: str) -> int | None:
+def provisional_incarnation(core: RaftState, name: str) -> int | None:
     """Return the incarnation that is provisionally accepted as member `name`, or None.
 
     A sender that the membership does not list is accepted provisionally if its log may be ahead of this member's log. A

@@ -27,9 +27,9 @@ from coord.raft.state import RaftState
 from coord.raft.transfers import Pull
 
 #: Chunks sent per loop iteration. Each needs a disk read. Further requests wait for the next iteration.
-_PIECES_PER_TURN = 4
+_CHUNKS_PER_ITERATION = 4
 #: Minimum time in seconds between two iterations that send chunks.
-_NEXT_TURN = 0.001
+_ITERATION_SECONDS_MIN = 0.001
 #: While a member is pulling, the leader postpones snapshots until the log since the last one is this many times its
 #: size. Only two snapshots are kept, so the second new one would replace the one being pulled, and the member might
 #: restart its transfer forever.
@@ -69,15 +69,15 @@ def on_offer(core: RaftState, sender: str, message: SnapshotOffer) -> None:
         # A new leader offers a different snapshot. Try to resume the current one. If the leader lacks it, it offers its
         # own again.
         pull.term, pull.without = message.term, set()
-        pull.source, pull.asked_at, pull.asked = sender, core.now, True
+        pull.source, pull.requested_at, pull.awaiting_chunk = sender, core.now, True
         pull.retry_at = core.now + 2 * core.settings.heartbeat
         core.send(sender, SnapshotPull(core.term, pull.meta.index, pull.held))
     elif pull is None or pull.meta != meta:
         core.pull = Pull(meta, 0, core.now, term=message.term)
-        _look_up(core, core.pull)
+        _query_stored_size(core, core.pull)
     elif pull.term != message.term:
         pull.term, pull.without = message.term, set()
-        _ask(core)
+        _request_chunk(core)
 
 
 def on_pull(core: RaftState, sender: str, message: SnapshotPull) -> None:
@@ -98,7 +98,7 @@ def on_pull(core: RaftState, sender: str, message: SnapshotPull) -> None:
         # The requested snapshot has been replaced by newer ones.
         offer(core, leading, sender, progress)
     elif meta is None:
-        _not_here(core, sender, message.index, message.offset)
+        _send_empty_chunk(core, sender, message.index, message.offset)
     elif 0 <= message.offset < meta.size:
         _serve(core, sender, message)
     elif message.offset == meta.size:
@@ -119,17 +119,17 @@ def on_chunk(core: RaftState, sender: str, message: SnapshotChunk) -> None:
     if not message.data:
         if sender == pull.source:
             pull.without.add(sender)
-            pull.asked = False
+            pull.awaiting_chunk = False
             if sender != core.leader:
                 pull.retry_at = core.now
-                _ask(core)
+                _request_chunk(core)
         return
     if message.offset != pull.held or len(message.data) > pull.meta.size - pull.held:
         return
-    if pull.alone and pull.givers and sender not in pull.givers:
+    if pull.alone and pull.suppliers and sender not in pull.suppliers:
         return
-    pull.storing, pull.asked = True, False
-    pull.givers.add(sender)
+    pull.storing, pull.awaiting_chunk = True, False
+    pull.suppliers.add(sender)
     core.command(StoreSnapshot(pull.meta, message.offset, message.data))
 
 
@@ -138,14 +138,14 @@ def progressed(core: RaftState, index: int, held: int) -> None:
     if pull is None or pull.meta.index != index:
         return
     taken = held - pull.held
-    if not pull.givers and held:
-        pull.givers.add("")
+    if not pull.suppliers and held:
+        pull.suppliers.add("")
     pull.held, pull.storing = held, False
     pull.retry_at = core.now
     if core.settings.snapshot_bytes_per_second:
-        pull.retry_at = max(core.now, pull.asked_at + taken / core.settings.snapshot_bytes_per_second)
+        pull.retry_at = max(core.now, pull.requested_at + taken / core.settings.snapshot_bytes_per_second)
     if held < pull.meta.size:
-        _ask(core)
+        _request_chunk(core)
 
 
 def unreadable(core: RaftState, name: str, index: int) -> None:
@@ -154,7 +154,7 @@ def unreadable(core: RaftState, name: str, index: int) -> None:
     if progress is not None and progress.snapshot_index == index:
         progress.snapshot_index = 0
     else:
-        _not_here(core, name, index, 0)
+        _send_empty_chunk(core, name, index, 0)
     if core.older_snapshot is not None and core.older_snapshot.index == index:
         core.older_snapshot = None
     elif core.snapshot is not None and core.snapshot.index == index:
@@ -175,14 +175,14 @@ def failed(core: RaftState, index: int, *, doubted: bool) -> None:
     if not doubted:
         return
     bad = set(pull.bad)
-    if len(pull.givers) == 1 and "" not in pull.givers:
-        bad |= pull.givers
-        for giver in pull.givers:
-            core.send(giver, SnapshotPull(core.term, index, pull.meta.size))
+    if len(pull.suppliers) == 1 and "" not in pull.suppliers:
+        bad |= pull.suppliers
+        for supplier in pull.suppliers:
+            core.send(supplier, SnapshotPull(core.term, index, pull.meta.size))
     again = Pull(pull.meta, 0, core.now, term=pull.term, without=pull.without - bad, bad=bad, alone=True)
     if _choose(core, again):
         core.pull = again
-        _look_up(core, again)
+        _query_stored_size(core, again)
 
 
 def install(core: RaftState, meta: SnapshotMeta) -> None:
@@ -205,20 +205,22 @@ def tick(core: RaftState) -> None:
     """Retry an overdue chunk request, repeat the offer to members that stopped pulling, and send queued chunks."""
     pull = core.pull
     if pull is not None and core.leader is not None and core.now >= pull.retry_at:
-        if pull.asked and not pull.storing and pull.source != core.leader:
+        if pull.awaiting_chunk and not pull.storing and pull.source != core.leader:
             pull.without.add(pull.source)
-        _ask(core)
+        _request_chunk(core)
     _serve_waiting(core)
     if (leading := core.leading) is not None:
-        patience = 2 * core.settings.heartbeat
+        timeout = 2 * core.settings.heartbeat
         for name, progress in leading.progress.items():
-            if progress.state == SNAPSHOT and core.now - progress.offered_at > patience:
+            if progress.state == SNAPSHOT and core.now - progress.offered_at > timeout:
                 offer(core, leading, name, progress)
 
 
 def due(core: RaftState) -> float:
     """Return when `tick` must next be called for a snapshot transfer."""
-    deadline = core.handouts.turn + _NEXT_TURN if core.handouts.waiting else float("inf")
+    deadline = (
+        core.chunk_throttle.iteration_at + _ITERATION_SECONDS_MIN if core.chunk_throttle.waiting else float("inf")
+    )
     if core.pull is not None and core.leader is not None and not core.pull.storing:
         deadline = min(deadline, core.pull.retry_at)
     return deadline
@@ -245,30 +247,30 @@ def _kept(core: RaftState, index: int) -> SnapshotMeta | None:
 
 def _serve(core: RaftState, name: str, message: SnapshotPull) -> None:
     """Send a chunk now, or queue it for a later loop iteration. At most one chunk is queued per member."""
-    handouts = core.handouts
-    if core.now > handouts.turn:
-        handouts.turn, handouts.pieces = core.now, 0
-    if handouts.pieces >= _PIECES_PER_TURN:
-        handouts.waiting[name] = message
+    chunk_throttle = core.chunk_throttle
+    if core.now > chunk_throttle.iteration_at:
+        chunk_throttle.iteration_at, chunk_throttle.chunks = core.now, 0
+    if chunk_throttle.chunks >= _CHUNKS_PER_ITERATION:
+        chunk_throttle.waiting[name] = message
         return
-    handouts.pieces += 1
+    chunk_throttle.chunks += 1
     core.command(SendSnapshot(name, message.index, message.offset))
 
 
 def _serve_waiting(core: RaftState) -> None:
-    handouts = core.handouts
-    if handouts.waiting and core.now > handouts.turn:
-        waiting, handouts.waiting = handouts.waiting, {}
+    chunk_throttle = core.chunk_throttle
+    if chunk_throttle.waiting and core.now > chunk_throttle.iteration_at:
+        waiting, chunk_throttle.waiting = chunk_throttle.waiting, {}
         for name, message in waiting.items():
             _serve(core, name, message)
 
 
-def _not_here(core: RaftState, name: str, index: int, offset: int) -> None:
+def _send_empty_chunk(core: RaftState, name: str, index: int, offset: int) -> None:
     """Send an empty chunk to member `name`, so that it immediately tries another source."""
     core.send(name, SnapshotChunk(core.term, index, offset, b""))
 
 
-def _look_up(core: RaftState, pull: Pull) -> None:
+def _query_stored_size(core: RaftState, pull: Pull) -> None:
     """Ask the driver how many bytes of this snapshot it has from an earlier download, by storing an empty chunk."""
     pull.storing = True
     core.command(StoreSnapshot(pull.meta, 0, b""))
@@ -287,7 +289,7 @@ def _choose(core: RaftState, pull: Pull) -> str:
     return leader if leader not in pull.bad else ""
 
 
-def _ask(core: RaftState) -> None:
+def _request_chunk(core: RaftState) -> None:
     pull = core.pull
     assert pull is not None
     if pull.storing or core.leader is None or core.now < pull.retry_at:
@@ -297,9 +299,9 @@ def _ask(core: RaftState) -> None:
         # No source is left. The leader knows that its own copy is corrupt, and will offer a new snapshot.
         core.pull = None
         return
-    if pull.alone and pull.givers and source not in pull.givers:
+    if pull.alone and pull.suppliers and source not in pull.suppliers:
         # The only source so far has stopped responding. Its bytes may not match another member's, so start again.
-        pull.givers, pull.held = set(), 0
+        pull.suppliers, pull.held = set(), 0
     pull.retry_at = core.now + 2 * core.settings.heartbeat
-    pull.source, pull.asked_at, pull.asked = source, core.now, True
+    pull.source, pull.requested_at, pull.awaiting_chunk = source, core.now, True
     core.send(source, SnapshotPull(core.term, pull.meta.index, pull.held))

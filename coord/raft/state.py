@@ -37,7 +37,7 @@ from coord.raft.quorum import held_by_all
 from coord.raft.read_index import ForwardedReads
 from coord.raft.roles import ALLOWED, CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 from coord.raft.settings import RaftSettings
-from coord.raft.transfers import Handouts, Pull
+from coord.raft.transfers import ChunkThrottle, Pull
 
 if TYPE_CHECKING:
     import random
@@ -83,7 +83,9 @@ class RaftState:
         self.reason = "started"
         #: None unless this member leads. Other threads must read the attribute once and use that value.
         self.leading: LeaderState | None = None
-        self.election = ElectionState(due=now, expect=start.expect, patient_until=now + settings.election_timeout[0])
+        self.election = ElectionState(
+            due=now, expect=start.expect, wait_for_all_until=now + settings.election_timeout[0]
+        )
         #: When the last message from the leader arrived. With lease reads, startup counts as contact, because a lease
         #: granted before the restart was recorded only in memory.
         self.leader_contact = now if settings.lease_reads else -math.inf
@@ -101,24 +103,24 @@ class RaftState:
         #: When this member last became the leader. Cluster time runs from `clock_base` at that moment.
         self.led_since = 0.0
         #: Total seconds by which this member's heartbeats were late. They do not count towards a disk stall.
-        self.overslept = 0.0
+        self.paused_seconds = 0.0
         #: The snapshot that this member is pulling.
         self.pull: Pull | None = None
         #: Rate limit and queue for the snapshot chunks that this member serves.
-        self.handouts = Handouts()
+        self.chunk_throttle = ChunkThrottle()
 
         #: Commands for the driver.
         self._out: list[Command] = []
         #: Whether `_out` has all commands that follow from the inputs so far.
-        self.looked = False
+        self.output_ready = False
         #: The role, term and leader in the last `RoleChange`.
-        self._told: tuple[str, int, str | None] = (FOLLOWER, self.term, None)
+        self._reported_role: tuple[str, int, str | None] = (FOLLOWER, self.term, None)
         #: Why this member has stopped, or "".
         self.halted = ""
         #: Whether this member has promised to leave its group, so that the survivors can recover it.
         self.withdrawn = False
 
-        note_membership(self, start.membership_index, self.history.at(start.membership_index)[1])
+        on_membership_committed(self, start.membership_index, self.history.at(start.membership_index)[1])
         #: Whether this member started as the only voter.
         self.lone = self.voters == (name,)
         if not self.lone or may_have_promised(self):
@@ -159,9 +161,9 @@ class RaftState:
         #: Incarnations of senders that are accepted although the membership does not name them.
         self.provisional_senders: dict[str, int] = {}
         #: Incarnation of the current message's sender.
-        self.speaker = 0
+        self.sender_incarnation = 0
         #: The newest protocol version that each member supports.
-        self.speaks: dict[str, int] = {}
+        self.max_versions: dict[str, int] = {}
         #: Members whose process is gone, until their next message.
         self.gone: set[str] = set()
         #: When each member last refused this data directory, while there was no leader.
@@ -256,7 +258,7 @@ class RaftState:
 
     def disk_stalled(self) -> bool:
         """Return whether the oldest pending write has taken longer than the disk stall timeout (pitfall 45)."""
-        awake, in_flight = self.now - self.overslept, self.writes.in_flight
+        awake, in_flight = self.now - self.paused_seconds, self.writes.in_flight
         return bool(in_flight) and awake - in_flight[0][1] > self.settings.disk_stall_timeout
 
     def awaits_disk(self) -> bool:
@@ -297,7 +299,7 @@ class RaftState:
 
     def begin(self, now: float) -> None:
         """Record the time of a new input, and make sure that the next call to `take` processes the input's effects."""
-        self.now, self.looked = now, False
+        self.now, self.output_ready = now, False
 
     # ----------------------------------------------------------------------------------------------------------------
     # Output for the driver.
@@ -307,15 +309,15 @@ class RaftState:
         that a restart would lose."""
         if self.in_doubt():
             self.send_when_durable(to, message)
-        elif not self.halted and self._may_say(message):
+        elif not self.halted and self._may_send(message):
             self._out.append(Send(to, message))
 
     def send_when_durable(self, to: str, message: Message) -> None:
         """Send a message once all writes requested so far are on disk."""
-        if self._may_say(message):
-            self.writes.riding.append(Send(to, message))
+        if self._may_send(message):
+            self.writes.deferred_sends.append(Send(to, message))
 
-    def _may_say(self, message: Message) -> bool:
+    def _may_send(self, message: Message) -> bool:
         """Return whether this member may send the message. A damaged member may have lost a newer term, so its
         responses must not let an older leader commit, confirm reads or remain the leader."""
         return not self.damage or not isinstance(message, AppendResponse | HeartbeatResponse)
@@ -327,7 +329,7 @@ class RaftState:
         """Stop this member because continuing would be unsafe. It sends no further messages or acknowledgements."""
         if not self.halted:
             self.halted = reason
-            self.writes.riding = []
+            self.writes.deferred_sends = []
             self._out.append(Halt(reason))
 
     @property
@@ -345,21 +347,21 @@ class RaftState:
         writes = self.writes
         changed = HardState(self.term, self.vote) if self._unsaved else None
         if not writes.appended and changed is None and writes.reset is None and writes.truncate is None:
-            if not writes.riding:
+            if not writes.deferred_sends:
                 return
             if writes.in_flight:
-                writes.in_flight[-1][0].responses += writes.riding
+                writes.in_flight[-1][0].responses += writes.deferred_sends
             else:
-                self._out += writes.riding
-            writes.riding = []
+                self._out += writes.deferred_sends
+            writes.deferred_sends = []
             return
         writes.seq += 1
         persist = Persist(
-            writes.seq, changed, writes.reset, writes.truncate, writes.appended, self.commit, writes.riding
+            writes.seq, changed, writes.reset, writes.truncate, writes.appended, self.commit, writes.deferred_sends
         )
-        writes.in_flight.append((persist, self.now - self.overslept, self.log.epoch, self.log.last_index))
+        writes.in_flight.append((persist, self.now - self.paused_seconds, self.log.epoch, self.log.last_index))
         writes.saved = changed or writes.saved
-        writes.reset, writes.truncate, writes.appended, writes.riding = None, None, [], []
+        writes.reset, writes.truncate, writes.appended, writes.deferred_sends = None, None, [], []
         self._out.append(persist)
 
     def _hand_over(self) -> None:
@@ -371,14 +373,14 @@ class RaftState:
             for index, membership in self.history.between(self.membership_committed, self.commit):
                 self.membership_committed = index
                 self._out.append(MembershipChange(membership, index, True))
-                note_membership(self, index, membership)
+                on_membership_committed(self, index, membership)
         if self.removed and self.role != LEADER:
             self.halt(self.removed)
 
     def _report_role(self) -> None:
         state = (self.role, self.term, self.leader)
-        if state != self._told:
-            self._told = state
+        if state != self._reported_role:
+            self._reported_role = state
             self._out.append(RoleChange(*state, self.reason))
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -434,24 +436,24 @@ class RaftState:
         if batch.kind == MEMBERSHIP:
             before = self.membership
             self.history.append(batch.first, membership_in(batch))
-            came_into_force(self, before)
+            on_membership_changed(self, before)
             self.command(MembershipChange(self.membership, batch.first, False))
 
     def truncate_from(self, index: int) -> None:
         """Remove the entries from `index` onward, which conflict with the leader's log (5.3). Committed entries never
         conflict."""
         assert index > self.commit, f"cannot truncate at index {index}: the commit index is {self.commit}"
-        unasked = self.writes.appended[0].first if self.writes.appended else self.log.last_index + 1
+        first_unwritten = self.writes.appended[0].first if self.writes.appended else self.log.last_index + 1
         self.log.truncate_from(index)
         while self.writes.appended and self.writes.appended[-1].first >= index:
             self.writes.appended.pop()
-        if index < unasked:
+        if index < first_unwritten:
             # Truncate the disk only if it was asked to write these entries. Others were appended in this loop
             # iteration.
             self.writes.truncate = index
         before = self.membership
         if self.history.truncate_from(index):
-            came_into_force(self, before)
+            on_membership_changed(self, before)
             self.command(MembershipChange(self.membership, self.history.latest_index, False))
 
     def reset_log(self, meta: SnapshotMeta) -> None:
@@ -460,15 +462,15 @@ class RaftState:
         self.verified = 0
         before = self.membership
         self.history.reset(meta.membership_index, meta.membership)
-        came_into_force(self, before)
+        on_membership_changed(self, before)
         self.membership_committed = meta.membership_index
-        note_membership(self, meta.membership_index, meta.membership)
+        on_membership_committed(self, meta.membership_index, meta.membership)
         self.writes.reset, self.writes.truncate, self.writes.appended = meta, None, []
         self.command(MembershipChange(meta.membership, meta.membership_index, True))
 
     def change_role(self, role: str, leader: str | None, reason: str) -> None:
         assert role in ALLOWED[self.role], f"{self.role} to {role}"
-        if (role, leader) != (self.role, self.leader) or self._told[1] != self.term:
+        if (role, leader) != (self.role, self.leader) or self._reported_role[1] != self.term:
             self.reason = reason
         self.role, self.leader = role, leader
 
@@ -481,7 +483,7 @@ class RaftState:
             self.command(ReadFailed(failed))
 
 
-def came_into_force(core: RaftState, before: Membership) -> None:
+def on_membership_changed(core: RaftState, before: Membership) -> None:
     """Update the state after the membership has changed through an append, a truncation or a snapshot. `before` is the
     previous membership."""
     core.membership = core.history.latest
@@ -517,7 +519,7 @@ def _is_replaced(old: MemberRecord, record: MemberRecord) -> bool:
     return (old.address, old.has_vote) != (record.address, record.has_vote)
 
 
-def note_membership(core: RaftState, index: int, membership: Membership) -> None:
+def on_membership_committed(core: RaftState, index: int, membership: Membership) -> None:
     """Check whether a committed membership removes this member.
 
     A member that the membership excludes must stop, but only if it belonged to the group before. A new member also

@@ -12,7 +12,7 @@ class Transfer:
     target: str
     #: When the leader aborts the transfer. It accepts no entries in the meantime, so the transfer must be short.
     deadline: float
-    told: bool = False
+    notified: bool = False
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -30,23 +30,23 @@ class Pull:
     term: int = 0
     #: The member that was last sent a request, when that was, and whether the response is outstanding.
     source: str = ""
-    asked_at: float = float("-inf")
-    asked: bool = False
+    requested_at: float = float("-inf")
+    awaiting_chunk: bool = False
     #: Members that do not have this snapshot, or do not answer.
     without: set[str] = field(default_factory=set)
     #: Members whose bytes did not match the offer.
     bad: set[str] = field(default_factory=set)
     #: The members that supplied the stored bytes. "" stands for bytes left by an earlier process.
-    givers: set[str] = field(default_factory=set)
+    suppliers: set[str] = field(default_factory=set)
     #: Whether all bytes must come from one member, because an earlier attempt did not match the offer.
     alone: bool = False
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Handouts:
+class ChunkThrottle:
     """The number of snapshot chunks sent in this loop iteration, and the requests that are queued for the next
     iteration."""
 
-    turn: float = float("-inf")
-    pieces: int = 0
+    iteration_at: float = float("-inf")
+    chunks: int = 0
     waiting: dict[str, SnapshotPull] = field(default_factory=dict)

@@ -271,7 +271,7 @@ class MemberConnection:
         The client switches only if the frame is a Welcome and the member selector accepts the new group.
         """
         selector, unbound = self.selector, self.identity._replace(fingerprint=0, group_number=0)
-        number = read_header(frame, unbound.speaks).sender.group_number
+        number = read_header(frame, unbound.max_version).sender.group_number
         if address == selector.attached_address or not number or not selector.may_change_group(address, number):
             return False
         try:

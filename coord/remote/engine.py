@@ -158,7 +158,8 @@ class Remote(EngineBase):
             self.enqueue(proposals)
         if now >= self._due:
             self.own.give_up_if_lapsed()
-            self.own.notify_watchers()  # before a waiting response can renew the lease: watchers must learn that it was over
+            # Notify before a waiting response can renew the lease, so that watchers learn that it had expired.
+            self.own.notify_watchers()
         for event in events:
             if event.kind == UP:
                 self.connection.on_up(event.peer)
@@ -309,7 +310,7 @@ class Remote(EngineBase):
         self.own.answered(message.session, message.number, message.alive)
         # The time may decrease, because a newly started leader continues from the last entry of its log.
         self.cluster_time = message.time
-        if message.session == self.machine.session and (message.news > self.machine.news or not message.alive):
+        if message.session == self.machine.session and (message.last_update > self.machine.news or not message.alive):
             self._attach()
 
     def _on_answer(self, message: QueryResponse) -> None:

@@ -37,7 +37,7 @@ _READS = frozenset(("get", "count", "range", "revision"))
 
 def home_for(remote: Remote, call: Proposal | Query) -> str | None:
     """Return the address of the attached member if `call` can be sent inline now, else None."""
-    if remote.failure is not None or remote.own.leaving or not active("side calls", remote.connection.protocol):
+    if remote.failure is not None or remote.own.leaving or not active("inline calls", remote.connection.protocol):
         return None
     if isinstance(call, Query):
         fits = call.arguments[0] in _READS
@@ -63,7 +63,7 @@ def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:
     if isinstance(call, Query):
         call.number = next(remote.queries.numbers)
         ask = call.message(now)
-        asked = ask.number, ask.question, ask.arguments, ask.linearizable, ask.min_index, ask.patience
+        asked = ask.number, ask.name, ask.arguments, ask.linearizable, ask.min_index, ask.timeout_ms
         return encode(remote.identity, "", InlineQueryRequest(*asked, remote.numbering.session))
     call.may_be_sent()
     remote.side_writes[call] = now

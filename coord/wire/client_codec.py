@@ -409,7 +409,7 @@ def decode_from_member(frame: bytes, receiver: Identity) -> ClientEnvelope:
 
 
 def _decode(frame: bytes, receiver: Identity, *, from_member: bool) -> ClientEnvelope:
-    header = read_header(frame, receiver.speaks)
+    header = read_header(frame, receiver.max_version)
     view = memoryview(frame)
     if zlib.crc32(view[CRC_END:], PREAMBLE_CRCS[header.version]) != CRC.unpack_from(frame, CRC_START)[0]:
         raise BadFrame("checksum", "the checksum does not match the frame's contents")
@@ -445,9 +445,9 @@ def _check_header(header: Header, receiver: Identity, from_member: bool) -> _Cli
             f"the frame is addressed to {recipient!r}, incarnation {recipient_incarnation:016x}, "
             f"but was received by {receiver}",
         )
-    if sender.speaks < version or term:
+    if sender.max_version < version or term:
         raise BadFrame(
-            "field", f"invalid term {term} or version {version} (the sender's newest version is {sender.speaks})"
+            "field", f"invalid term {term} or version {version} (the sender's newest version is {sender.max_version})"
         )
     return kind
 

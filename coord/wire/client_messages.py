@@ -8,7 +8,7 @@ Any message can be lost, duplicated or reordered, and both sides must tolerate t
   accepted in order, without gaps, and are resent until accepted. The member pushes Replies once it has applied a
   command. The client requests a missing reply, or any other missed update, with Attach, which is idempotent.
 - Lock updates: the member pushes LockUpdate. The client detects a lost update from `after` in the next update, or from
-  `Renewed.news`, and then fetches the current state with Attach.
+  `Renewed.last_update`, and then fetches the current state with Attach.
 - Queries: the client resends an unanswered QueryRequest with the same number.
 - Inline calls: InlineSubmit and InlineQueryRequest use a second connection, which needs no Hello, and are answered on
   it. After Busy or a timeout, the client resends the request as Submit or QueryRequest.
@@ -47,7 +47,7 @@ INLINE_ENTRY_BYTES_MAX = 16 << 10
 REASON_BYTES_MAX, REFERRALS_MAX = 4096, 32
 #: The most watches and observations of one client.
 WATCHES_MAX = 1024
-#: The maximum query timeout (`QueryRequest.patience`), in milliseconds.
+#: The maximum query timeout (`QueryRequest.timeout_ms`), in milliseconds.
 QUERY_TIMEOUT_MS_MAX = 600_000
 #: A QueryRequest for "revision" with a number above this is a ping. Its `min_index` is the revision in the last answer
 #: to one.
@@ -218,13 +218,13 @@ class QueryRequest:
     """
 
     number: int
-    question: str
+    name: str
     #: Strings, numbers, bools and bytes.
     arguments: tuple[Any, ...] = ()
     linearizable: bool = False
     min_index: int = 0
     #: The timeout in milliseconds, after which the status is LATE.
-    patience: int = 10_000
+    timeout_ms: int = 10_000
 
 
 @dataclass(slots=True)
@@ -448,7 +448,7 @@ class Renewed:
     time: int
     #: The log index of the last LockUpdate or AttachResponse sent to this client, or 0. A client that missed that
     #: message should send Attach again.
-    news: int
+    last_update: int
 
 
 @dataclass(slots=True)

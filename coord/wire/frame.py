@@ -2,13 +2,13 @@
 
 Layout, little endian::
 
-    magic 3 | version 1 | crc32 4 | length 4 | kind 1 | sender's name length 1 | recipient's name length 1 | speaks 1
-    slot 4 | fingerprint 8 | group number 8 | sender's incarnation 8 | recipient's incarnation 8 | term 8
-    sender's name | recipient's name | the message's fields
+    magic 3 | version 1 | crc32 4 | length 4 | kind 1 | sender's name length 1 | recipient's name length 1
+    max_version 1 | slot 4 | fingerprint 8 | group number 8 | sender's incarnation 8 | recipient's incarnation 8
+    term 8 | sender's name | recipient's name | the message's fields
 
 `version` is the frame's protocol version, which never exceeds the cluster protocol version (`coord.wire.version`).
-`speaks` is the newest version that the sender supports. The magic, `version` and `speaks` keep these positions in all
-future versions. `length` covers the whole frame.
+`max_version` is the newest version that the sender supports. The magic, `version` and `max_version` keep these
+positions in all future versions. `length` covers the whole frame.
 
 Frames name their recipient because ZeroMQ reconnects to any process that listens at an address (pitfall 48). A
 heartbeat's commit index is only valid for one follower's log (pitfall 17), so no other follower may act on it.
@@ -66,15 +66,15 @@ REASONS = (
 class BadFrame(ValueError):
     """Raised when a frame is invalid or is not intended for this member.
 
-    `reason` is one of REASONS and is used for counting. `stranger` is set if the sender belongs to another group, has
-    mistaken this member for one of its own, and may be notified of that.
+    `reason` is one of REASONS and is used for counting. `unknown_peer` is set if the sender belongs to another group,
+    has mistaken this member for one of its own, and may be notified of that.
     """
 
-    def __init__(self, reason: str, detail: str, stranger: Identity | None = None) -> None:
+    def __init__(self, reason: str, detail: str, unknown_peer: Identity | None = None) -> None:
         assert reason in REASONS, reason
         super().__init__(f"{reason}: {detail}")
         self.reason = reason
-        self.stranger = stranger
+        self.unknown_peer = unknown_peer
 
 
 class Identity(NamedTuple):
@@ -90,7 +90,7 @@ class Identity(NamedTuple):
     #: Distinguishes several groups in one process; 0 if the process has only one.
     slot: int = 0
     #: The newest protocol version that the member supports.
-    speaks: int = NEWEST
+    max_version: int = NEWEST
 
     @property
     def cluster_id(self) -> str:
@@ -169,7 +169,7 @@ def common_header(kind: int, sender: Identity, recipient: str, recipient_incarna
         kind,
         len(sender.name),
         len(recipient),
-        sender.speaks,
+        sender.max_version,
         sender.slot,
         sender.fingerprint,
         sender.group_number,
@@ -180,23 +180,23 @@ def common_header(kind: int, sender: Identity, recipient: str, recipient_incarna
     return fixed + f"{sender.name}{recipient}".encode("ascii")
 
 
-def read_header(frame: bytes, speaks: int) -> Header:
-    """Parse the header. Raises BadFrame for a wrong length or a version above `speaks`. Does not check the CRC."""
+def read_header(frame: bytes, max_version: int) -> Header:
+    """Parse the header. Raises BadFrame for a wrong length or a version above `max_version`. Does not check the CRC."""
     size = len(frame)
     if not HEADER_BYTES <= size <= FRAME_BYTES_MAX:
         raise BadFrame("length", f"invalid frame size: {size} bytes")
     preamble, length, sender_length, recipient_length = _START.unpack_from(frame)
-    header = _read_common(preamble, frame[KIND_AT : HEADER_BYTES + sender_length + recipient_length], speaks)
+    header = _read_common(preamble, frame[KIND_AT : HEADER_BYTES + sender_length + recipient_length], max_version)
     if length != size:
         raise BadFrame("length", f"the frame has {size} bytes, but its header specifies {length}")
     return header
 
 
 @lru_cache(HEADERS_KEPT)
-def _read_common(preamble: bytes, common: bytes, speaks: int) -> Header:
+def _read_common(preamble: bytes, common: bytes, max_version: int) -> Header:
     version = preamble[len(MAGIC)]
-    if not OLDEST <= version <= speaks or preamble != PREAMBLES[version]:
-        _refuse_preamble(preamble, speaks)
+    if not OLDEST <= version <= max_version or preamble != PREAMBLES[version]:
+        _refuse_preamble(preamble, max_version)
     (
         kind,
         sender_length,
@@ -218,5 +218,7 @@ def _read_common(preamble: bytes, common: bytes, speaks: int) -> Header:
 def _refuse_preamble(frame: bytes, newest: int) -> None:
     if frame[: len(MAGIC)] != MAGIC:
         raise BadFrame("magic", f"the frame starts with {frame[: len(MAGIC)]!r} instead of the magic number")
-    speaks = f"{OLDEST} to {newest}" if newest > OLDEST else f"{OLDEST}"
-    raise BadFrame("version", f"the frame uses protocol version {frame[len(MAGIC)]}, but this member supports {speaks}")
+    supported = f"{OLDEST} to {newest}" if newest > OLDEST else f"{OLDEST}"
+    raise BadFrame(
+        "version", f"the frame uses protocol version {frame[len(MAGIC)]}, but this member supports {supported}"
+    )

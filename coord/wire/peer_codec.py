@@ -359,7 +359,7 @@ def encode(
 def _template(
     kind: _PeerKind, sender: Identity, recipient: str, recipient_incarnation: int, term: int, version: int
 ) -> FrameTemplate:
-    if not kind.since <= version <= sender.speaks:
+    if not kind.since <= version <= sender.max_version:
         raise ValueError(
             f"Cannot send {kind.build.__name__} from {sender!r} using protocol version {version}. "
             f"This message was added in version {kind.since}."
@@ -373,7 +373,7 @@ def decode(frame: bytes, receiver: Identity) -> PeerEnvelope:
     Raises BadFrame, and never another error, if the frame is damaged, invalid or not addressed to `receiver`. The time
     taken is linear in the frame's size.
     """
-    header = read_header(frame, receiver.speaks)
+    header = read_header(frame, receiver.max_version)
     version, number, sender, _, _, term, body = header
     kind = _KINDS.get(number)
     _check_crc(frame, kind, version, body)
@@ -389,7 +389,7 @@ class CachedDecoder:
     __slots__ = ("_end", "_kind", "_term", "_template", "sender")
 
     def __init__(self, accepted: bytes, receiver: Identity) -> None:
-        header = read_header(accepted, receiver.speaks)
+        header = read_header(accepted, receiver.max_version)
         self.sender, self._term = header.sender, header.term
         self._kind, self._template = _KINDS[header.kind], FrameTemplate(header.version, header_key(accepted))
         #: The end of the fixed fields.
@@ -413,9 +413,9 @@ class CachedDecoder:
 def _check_header(header: Header, receiver: Identity) -> None:
     version, number, sender, recipient, recipient_incarnation, term, _ = header
     _check_parties(_KINDS[number], sender, recipient, recipient_incarnation, receiver)
-    if sender.speaks < version or term >= NUMBER_LIMIT:
+    if sender.max_version < version or term >= NUMBER_LIMIT:
         raise BadFrame(
-            "field", f"invalid term {term} or version {version} (the sender's newest version is {sender.speaks})"
+            "field", f"invalid term {term} or version {version} (the sender's newest version is {sender.max_version})"
         )
 
 
@@ -443,13 +443,15 @@ def _check_parties(
     if not same_cluster(sender, receiver):
         if kind.build in (Unknown, SeekResponse, RecoveryReport, BootstrapMessage):
             # Accept a response to our own frame: only its recipient knows our incarnation. Never answer a response.
-            admitted, stranger = recipient_incarnation == receiver.incarnation != ANY, None
+            admitted, unknown_peer = recipient_incarnation == receiver.incarnation != ANY, None
         else:
             # A member that is not in a bootstrapped group yet may be notified that another group has admitted it.
             admitted = kind.build is Introduction and not receiver.group_number and sender.group_number != 0
-            stranger = sender
+            unknown_peer = sender
         if not admitted:
-            raise BadFrame("cluster", f"the sender ({sender}) is not in the receiver's group ({receiver})", stranger)
+            raise BadFrame(
+                "cluster", f"the sender ({sender}) is not in the receiver's group ({receiver})", unknown_peer
+            )
     if recipient != receiver.name or recipient_incarnation not in (ANY, receiver.incarnation):
         raise BadFrame(
             "recipient",

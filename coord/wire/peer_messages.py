@@ -81,12 +81,13 @@ class SeedStatus(IntEnum):
     EMPTY = 1
     #: The seed belongs to the group. The text is the leader's address, if another member is known to be the leader.
     MEMBER = 2
-    #: The seed is the leader and does not admit the requester. The text gives the reason, as for REMOVED and APART.
+    #: The seed is the leader and does not admit the requester. The text gives the reason, as for REMOVED and
+    #: UNAVAILABLE.
     REFUSES = 3
     #: The seed knows that the requester was removed.
     REMOVED = 4
     #: The seed neither belongs to the group nor is willing to bootstrap it.
-    APART = 5
+    UNAVAILABLE = 5
     #: The seed leads an elastic group that is full. The text lists member addresses, separated by spaces.
     SPARE = 6
 
@@ -96,7 +97,7 @@ class SeekResponse:
     term: int
     seed: int
     #: A `SeedStatus`; any other number is ignored.
-    standing: int
+    status: int
     text: str
 
 
@@ -106,7 +107,7 @@ class BootstrapMessage:
     `coord.raft.bootstrap`."""
 
     term: int
-    pledge: BootstrapRecord
+    record: BootstrapRecord
 
 
 @dataclass(slots=True)

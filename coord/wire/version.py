@@ -23,7 +23,7 @@ features: dict[str, int] = {
     "seeds": 2,
     "long names": 2,
     "renewals with age": 2,
-    "side calls": 2,
+    "inline calls": 2,
     "decision ttl": 3,
     "outcomes": 3,
     "renewals with index": 3,
@@ -43,12 +43,12 @@ def active(feature: str, cluster_version: int) -> bool:
     return cluster_version >= features[feature]
 
 
-def objection(cluster_version: int, speaks: int, oldest: int = OLDEST) -> str:
-    """Return the reason why a release that supports versions `oldest` to `speaks` cannot join the group, or "" if it
-    can."""
-    if speaks < cluster_version:
+def objection(cluster_version: int, max_version: int, oldest: int = OLDEST) -> str:
+    """Return the reason why a release that supports versions `oldest` to `max_version` cannot join the group, or "" if
+    it can."""
+    if max_version < cluster_version:
         return (
-            f"the group uses protocol version {cluster_version}, but this member supports only up to {speaks}. "
+            f"the group uses protocol version {cluster_version}, but this member supports only up to {max_version}. "
             "The protocol version cannot be lowered. Install a release that supports version "
             f"{cluster_version}, like the other members, and restart this member"
         )
@@ -61,9 +61,9 @@ def objection(cluster_version: int, speaks: int, oldest: int = OLDEST) -> str:
     return ""
 
 
-def check(cluster_version: int, speaks: int | None = None) -> None:
-    """Raise IdentityError if the cluster protocol version is not supported. `speaks` overrides the newest version that
-    this release supports."""
-    problem = objection(cluster_version, NEWEST if speaks is None else speaks)
+def check(cluster_version: int, max_version: int | None = None) -> None:
+    """Raise IdentityError if the cluster protocol version is not supported. `max_version` overrides the newest version
+    that this release supports."""
+    problem = objection(cluster_version, NEWEST if max_version is None else max_version)
     if problem:
         raise IdentityError(problem)

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 import coord
-from coord.raft.election import HURRIED_ROUNDS
+from coord.raft.election import FAST_ELECTION_ROUNDS
 from coord.runtime.member import MemberBackend
 from coord.system.clock import clock
 from coord.transports.zeromq import ZeroMQTransport
@@ -84,8 +84,8 @@ def campaign_now(node: coord.Node) -> None:
 
     def stand() -> None:
         core = loop.engine.core
-        if core.leader is None and core.election.haste == 0:
-            core.election.haste, core.election.due = HURRIED_ROUNDS, loop.clock()
+        if core.leader is None and core.election.fast_rounds == 0:
+            core.election.fast_rounds, core.election.due = FAST_ELECTION_ROUNDS, loop.clock()
             core.tick(core.election.due)
 
     loop.post(stand)

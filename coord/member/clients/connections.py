@@ -52,7 +52,7 @@ class AttachedClient:
         self.name = sender.name
         self.incarnation = sender.incarnation
         #: The newest protocol version that the client supports.
-        self.version = sender.speaks
+        self.version = sender.max_version
         #: Its connection's public key, or b"". Kept here because the transport's cache of keys is bounded.
         self.key = b""
         #: The client's permissions, or None if it is unrestricted.

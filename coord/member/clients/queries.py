@@ -141,7 +141,7 @@ class QueryService:
         if client.queries >= replica.options.max_client_questions:
             self._service.refuse(client, QUERY, message.number, QUERIES)
             return
-        pending = _Pending(client, message, replica.now + message.patience / 1000)
+        pending = _Pending(client, message, replica.now + message.timeout_ms / 1000)
         if not message.linearizable and message.min_index <= replica.machine.applied_index:
             self._try(pending)
             if pending.finished:
@@ -207,24 +207,24 @@ class QueryService:
 
     def _try(self, pending: _Pending) -> None:
         query, permissions = pending.query, pending.client.permissions
-        denied = permissions.denies_query(query.question, query.arguments) if permissions is not None else ""
+        denied = permissions.denies_query(query.name, query.arguments) if permissions is not None else ""
         if denied:
             self._answer(pending, DENIED, denied)
             return
-        is_plain_read = query.question in _READS and query.number <= PINGS and not query.linearizable
+        is_plain_read = query.name in _READS and query.number <= PINGS and not query.linearizable
         if is_plain_read and self._replica.status.is_loading(self._replica.now):
             self._held[pending] = None
             return
-        answer = _ANSWERS.get(query.question)
+        answer = _ANSWERS.get(query.name)
         if answer is None:
             self._answer(pending, UNSUPPORTED, None)
             return
         try:
-            if len(query.arguments) != _ARGUMENTS[query.question]:
+            if len(query.arguments) != _ARGUMENTS[query.name]:
                 raise _Malformed
             found = answer(self, pending, *query.arguments)
         except _Malformed:
-            self._answer(pending, REFUSED, f"invalid arguments for the query {query.question!r}")
+            self._answer(pending, REFUSED, f"invalid arguments for the query {query.name!r}")
             return
         if found is not None:
             self._answer(pending, *found)

@@ -50,7 +50,7 @@ class Renewals:
             replica.leader_tasks.renew_all(list(numbers), partial(self._acknowledge, follower, numbers))
 
     def on_responses(self, sender: str, message: KeepaliveResponses) -> None:
-        self._replica.core.note_cluster_time(sender, message.term, message.time)
+        self._replica.core.record_cluster_time(sender, message.term, message.time)
         self._notify_clients(message.time, message.renewals)
 
     def _acknowledge(self, follower: str | None, numbers: dict[int, int], alive: dict[int, bool]) -> None:

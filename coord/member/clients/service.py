@@ -232,7 +232,7 @@ class Service:
 
     def _decline(self, client: AttachedClient, message: Declined) -> None:
         identity, version = self._replica.identity, features["elastic groups"]
-        if min(client.version, identity.speaks) < version:
+        if min(client.version, identity.max_version) < version:
             self.send(client, welcome(self._replica, self._group_hash, FULL))  # which makes it try another member
         else:
             frame = encode(identity, client.name, message, recipient_incarnation=client.incarnation, version=version)

@@ -143,12 +143,12 @@ class ElasticDiscovery(Discovery):
         if self._polls_leader_only():
             return SeedStatus.MEMBER, self._leader
         if self._bootstrap.group_exists:
-            return SeedStatus.APART, "has seen a group and will not bootstrap a new group until it is restarted"
+            return SeedStatus.UNAVAILABLE, "has seen a group and will not bootstrap a new group until it is restarted"
         return super()._without_group()
 
     def _on_response(self, sender: Identity, message: SeekResponse) -> None:
         replica, address = self._replica, self._targets.get(message.seed)
-        if message.standing == SeedStatus.SPARE and address is not None:
+        if message.status == SeedStatus.SPARE and address is not None:
             self._become_spare(sender, address, message.text)
         elif address == self._leader and self._polls_leader_only():
             # The group has room or another leader.

@@ -47,21 +47,21 @@ class DnsBootstrap(Bootstrap):
         self._missing: tuple[Membership | None, float] = None, math.inf
 
     def unlisted_members(self) -> list[str]:
-        founders = self.record.founders
-        if founders is None or not self.is_possible:
+        initial_members = self.record.initial_members
+        if initial_members is None or not self.is_possible:
             return []
-        return [record.address for record in founders.members.values()]
+        return [record.address for record in initial_members.members.values()]
 
     def why(self) -> str:
         obstacle = self._obstacle()
         if not self._seeds.expect:
             reason = self._seed_list.problem(self._replica.now) or self._not_empty() or "DNS does not list any members"
             return f"this member is waiting for an existing group because join=True is set: {reason}"
-        founders, _ = self._missing
-        if not obstacle and founders is not None:
+        initial_members, _ = self._missing
+        if not obstacle and initial_members is not None:
             obstacle = (
-                f"most of the proposed initial members ({', '.join(founders.members)}) are gone. New members will be "
-                f"proposed after {_ABANDON * self._replica.options.election_timeout[1]:g} s"
+                f"most of the proposed initial members ({', '.join(initial_members.members)}) are gone. "
+                f"New members will be proposed after {_ABANDON * self._replica.options.election_timeout[1]:g} s"
             )
         return (
             "this member is waiting to join or bootstrap a group: "
@@ -110,11 +110,11 @@ class DnsBootstrap(Bootstrap):
         if self._obstacle():
             self._missing = None, math.inf
             return 0
-        founders = self.record.founders
-        if founders is None or _has_majority(founders, seeds):
+        initial_members = self.record.initial_members
+        if initial_members is None or _has_majority(initial_members, seeds):
             self._missing = None, math.inf
-        elif self._missing[0] != founders:
-            self._missing = founders, self._replica.now
+        elif self._missing[0] != initial_members:
+            self._missing = initial_members, self._replica.now
         return len(seeds)
 
     def _propose(
@@ -124,15 +124,15 @@ class DnsBootstrap(Bootstrap):
         replica, (missing, since) = self._replica, self._missing
         is_overdue = replica.now >= since + _ABANDON * replica.options.election_timeout[1]
         # A ballot has only one value, so the membership can be replaced only when the ballot first gets one.
-        if is_overdue and proposed.founders == missing and proposed.accepted != own.accepted:
-            return proposed._replace(founders=self._membership_of(seeds))
+        if is_overdue and proposed.initial_members == missing and proposed.accepted != own.accepted:
+            return proposed._replace(initial_members=self._membership_of(seeds))
         return proposed
 
     def _can_start(self, record: BootstrapRecord, seeds: Mapping[str, EmptySeed]) -> bool:
         # Without a majority, this process would join a group that never elects a leader and block all later bootstraps.
-        return record.founders is not None and _has_majority(record.founders, seeds)
+        return record.initial_members is not None and _has_majority(record.initial_members, seeds)
 
 
-def _has_majority(founders: Membership, seeds: Mapping[str, EmptySeed]) -> bool:
-    present = sum(founders.has(name, seed.identity.incarnation) for name, seed in seeds.items())
-    return present >= majority(len(founders.members))
+def _has_majority(initial_members: Membership, seeds: Mapping[str, EmptySeed]) -> bool:
+    present = sum(initial_members.has(name, seed.identity.incarnation) for name, seed in seeds.items())
+    return present >= majority(len(initial_members.members))

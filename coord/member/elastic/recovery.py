@@ -256,7 +256,7 @@ class Recovery:
         if machine.applied_index == core.log.last_index:
             return machine
         replayed = Replayed(Machine(history_revisions=0), membership=core.history.at(machine.applied_index)[1])
-        replayed.machine.restore(machine.cut().chunks())
+        replayed.machine.restore(machine.capture().chunks())
         for batch in core.log.between(machine.applied_index + 1, core.log.last_index):
             replayed.apply(batch)
         return replayed.machine
@@ -295,7 +295,7 @@ class Recovery:
             f"{successor.address}. This member's data is obsolete, so it must rejoin as a new member."
         )
         _log.warning("%s: %s", replica.identity.name, reason)
-        replica.core.note_removal(replica.now, reason)
+        replica.core.record_removal(replica.now, reason)
 
 
 def _rank(response: Response) -> tuple[int, int, int]:

@@ -256,7 +256,7 @@ class World:
         failure = self.replica.failure
         assert failure is None or isinstance(failure, IdentityError), failure
         machine, again = self.replica.machine, Machine()
-        again.restore(machine.cut().chunks())
+        again.restore(machine.capture().chunks())
         assert again.state_hash == machine.state_hash
 
 

@@ -34,7 +34,7 @@ _HASHES = re.compile(r"contents hash to (0x[0-9a-f]+), but the header specifies 
 
 def seeds() -> list[bytes]:
     """The state after each of the commands there are, and a file."""
-    states = [b"\0" + b"".join(machine.cut().chunks()) for machine, _ in samples.replay()]
+    states = [b"\0" + b"".join(machine.capture().chunks()) for machine, _ in samples.replay()]
     return [*states, bytes([FILE]) + _WHOLE]
 
 
@@ -96,7 +96,7 @@ def _work(machine: Machine) -> None:
     for later in (1 << 32, 1 << 40, 1 << 62):
         index += 1
         machine.apply(index, samples.TERM, time + later, commands.tick())
-    whole = b"".join(machine.cut().chunks())
+    whole = b"".join(machine.capture().chunks())
     again = Machine()
     again.restore([whole])
     assert again.state_hash == machine.state_hash

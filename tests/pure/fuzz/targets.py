@@ -13,7 +13,7 @@ from support.checkout import ROOT
 #: Beginnings of module names, without "coord.".
 TARGETS = {
     "frames": ("wire", "raft.batch", "raft.membership", "machine.commands", "machine.replies"),
-    "log": ("storage", "raft.batch", "raft.membership", "raft.start", "raft.log"),
+    "log": ("storage", "raft.batch", "raft.membership", "raft.initial_state", "raft.log"),
     "snapshot": ("storage.snapshots", "machine"),
     "core": ("raft",),
     "clients": ("member", "machine", "security", "wire"),

@@ -291,7 +291,7 @@ def _write_snapshot(storage: DiskStorage) -> SnapshotMeta:
     machine = machine_at(_CUT_AT)
     sink = storage.snapshot_writer(_CUT_AT, TERM)
     offset = 0
-    for chunk in machine.cut().chunks():
+    for chunk in machine.capture().chunks():
         sink.write_at(offset, chunk)
         offset += len(chunk)
     size, sha256 = sink.finish()

@@ -76,7 +76,7 @@ def from_text(golden: str) -> tuple[str, bytes]:
 @pytest.mark.parametrize("version", VERSIONS)
 def test_frames(version: int, rewrite: bool) -> None:
     """Between members, one of each kind."""
-    sender = A._replace(speaks=version)
+    sender = A._replace(max_version=version)
     known = {name: message for name, message in SAMPLES.items() if since(message) <= version}
     now = "".join(f"{name}: {sent(message, sender).hex()}\n" for name, message in known.items())
     golden = agrees(f"wire_v{version}.txt", now, rewrite)
@@ -87,7 +87,7 @@ def test_frames(version: int, rewrite: bool) -> None:
 @pytest.mark.parametrize("version", VERSIONS)
 def test_frames_of_clients(version: int, rewrite: bool) -> None:
     """Both ways, one of each kind."""
-    client, home = CLIENT_IDENTITY._replace(speaks=version), HOME._replace(speaks=version)
+    client, home = CLIENT_IDENTITY._replace(max_version=version), HOME._replace(max_version=version)
     encode = partial(client_codec.encode, version=version)
     said = {
         **{name: (encode(client, home.name, m), m) for name, m in FROM_CLIENT.items()},
@@ -124,7 +124,7 @@ def test_commands_and_what_they_do(version: int, rewrite: bool) -> None:
 @pytest.mark.parametrize(("version", "name"), [(2, "state_v3.txt"), (3, "state_v4.txt")])
 def test_the_state_of_a_protocol_version(version: int, name: str, rewrite: bool) -> None:
     *_, (machine, _) = samples.replay(version)
-    _, data = from_text(agrees(name, to_text("state", b"".join(machine.cut().chunks())), rewrite))
+    _, data = from_text(agrees(name, to_text("state", b"".join(machine.capture().chunks())), rewrite))
     restored = Machine()
     restored.restore([data])
     assert restored.state_hash == machine.state_hash
@@ -188,7 +188,7 @@ def test_a_member_starts_on_it(golden_files: dict[str, tuple[str, bytes]]) -> No
 
 def test_the_snapshot_has_rows_of_every_kind() -> None:
     """Else the golden file would be silent about some."""
-    counts = samples.machine_at(samples.write_directory().meta.index).cut()._header[-8:]
+    counts = samples.machine_at(samples.write_directory().meta.index).capture()._header[-8:]
     assert all(counts), counts
 
 
@@ -200,7 +200,7 @@ def test_a_saved_snapshot(tmp_path: Path, rewrite: bool) -> None:
         *(samples.MEMBERSHIP_SAMPLE, 4, 0, b"", machine.state_hash),
     )
     path = tmp_path / "saved"
-    said = saved_snapshot.write_file(str(path), said, machine.cut().chunks())
+    said = saved_snapshot.write_file(str(path), said, machine.capture().chunks())
     name, data = from_text(agrees("backup_v1.txt", to_text("saved", path.read_bytes()), rewrite))
     path.with_name("golden").write_bytes(data)
     with saved_snapshot.open_file(str(path.with_name("golden"))) as (read, state):

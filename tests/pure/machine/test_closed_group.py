@@ -50,7 +50,7 @@ def test_it_is_refused_and_so_is_its_duplicate_after_an_undo(payload, way):
     else:
         apply(machine, CLOSE)
         if way == "snapshot":
-            cut, machine = machine.cut(), machine_after()
+            cut, machine = machine.capture(), machine_after()
             machine.restore(cut.chunks())
         apply(machine, payload)
     apply(machine, UNDO)
@@ -63,7 +63,7 @@ def test_it_is_refused_and_so_is_its_duplicate_after_an_undo(payload, way):
 def test_a_waiter_is_not_granted():
     machine = machine_after(commands.acquire(7, 2, 0, "job", ttl=5), CLOSE, FREE)
     assert not machine.locks.names() and not machine.sessions[7].requests
-    assert read_state(machine.cut().chunks()).digest() == machine.state_hash
+    assert read_state(machine.capture().chunks()).digest() == machine.state_hash
 
 
 def test_the_hand_over_waits_for_holds_and_their_delays():
@@ -107,4 +107,4 @@ def test_version_and_rights():
 def test_no_command_leaves_a_state_that_cannot_be_read_back(payloads):
     for command in spoiled(command_checks.decode(payloads[-1])):
         machine = machine_after(*payloads[:-1], msgpack.packb(command))
-        assert read_state(machine.cut().chunks()).move == machine.move
+        assert read_state(machine.capture().chunks()).move == machine.move

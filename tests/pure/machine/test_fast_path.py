@@ -71,13 +71,13 @@ def run_both(entries: Entries, every: int = 1) -> int:
             assert short.state_hash == general.state_hash, f"another hash after {entry}"
             before = [[(key, one.get(key)) for key in one] for one in frozen]
             assert before[0] == before[1], f"a snapshot under way saw {entry}"
-    assert list(short.cut().chunks()) == list(general.cut().chunks()), "other snapshots"
+    assert list(short.capture().chunks()) == list(general.capture().chunks()), "other snapshots"
     replayed = Machine()
     for start in range(0, len(entries), 40):
         replayed.replay((term, time, [payload]) for _, term, time, payload in entries[start : start + 40])
     assert seen(replayed) == {**seen(general), "history": (general.store.revision, [])}, "another state after a replay"
     assert replayed.state_hash == general.state_hash, "another hash after a replay"
-    assert list(replayed.cut().chunks()) == list(general.cut().chunks()), "another snapshot after a replay"
+    assert list(replayed.capture().chunks()) == list(general.capture().chunks()), "another snapshot after a replay"
     return short.taken
 
 

@@ -119,7 +119,7 @@ def test_a_snapshot_keeps_the_gate_closed():
     locks.apply(commands.close_gate(EPOCH, 500, MINUTE), 1000)
     request, _ = locks.ask(A)
     original, locks.machine = locks.machine, Machine()
-    locks.machine.restore(original.cut().chunks())
+    locks.machine.restore(original.capture().chunks())
     assert locks.machine.locks.gate == Gate(TTL, 1500, MINUTE)
     locks.tick(1499)
     assert locks.held_by() == []
@@ -140,7 +140,7 @@ def test_a_damaged_gate_is_rejected(gate):
     machine = Machine()
     machine.locks.gate = gate
     with pytest.raises(DamagedState, match="invalid gate"):
-        read_state(machine.cut().chunks())
+        read_state(machine.capture().chunks())
 
 
 @pytest.mark.parametrize("command", [commands.close_gate(1, 1, 1), commands.limit_ttl(1)])

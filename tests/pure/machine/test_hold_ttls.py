@@ -34,7 +34,7 @@ def test_version_and_rights(payload):
 def test_no_command_leaves_a_state_that_cannot_be_read_back(payload):
     for command in spoiled(command_checks.decode(payload)):
         machine = machine_after(msgpack.packb(command))
-        assert read_state(machine.cut().chunks()).digest() == machine.state_hash
+        assert read_state(machine.capture().chunks()).digest() == machine.state_hash
 
 
 def test_only_its_session_renews_a_hold_and_only_by_its_name():
@@ -45,7 +45,7 @@ def test_only_its_session_renews_a_hold_and_only_by_its_name():
 
 def test_a_ttl_runs_from_the_grant_and_a_delay_follows_also_after_a_snapshot():
     machine, restored = machine_after(RENEW, WAIT, commands.acquire(7, 4, 0, "job")), machine_after()
-    restored.restore(machine.cut().chunks())
+    restored.restore(machine.capture().chunks())
     for one in (machine, restored):
         for due, before, after in [(10, [1], [3]), (15, [3], []), (18, [], [4])]:
             assert (one.next_due(), holders_at(one, due - 1), holders_at(one, due)) == (due, before, after)
@@ -54,7 +54,7 @@ def test_a_ttl_runs_from_the_grant_and_a_delay_follows_also_after_a_snapshot():
 
 
 def test_damage_to_any_field_is_found():
-    head, frame = machine_after(RENEW, WAIT).cut().chunks()
+    head, frame = machine_after(RENEW, WAIT).capture().chunks()
     rows = msgpack.unpackb(frame[4:], use_list=False)
     for ending in [*spoiled(rows[-2:]), rows[-1:], (rows[-2], ("ttl", 7, 3, 6, 3, 0))]:
         body = msgpack.packb(rows[:-2] + ending)

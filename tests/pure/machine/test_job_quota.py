@@ -96,7 +96,7 @@ def test_the_usage_matches_the_keys_after_writes_a_replay_and_a_snapshot():
         payloads.append(maker(7, sequence, sequence - 1, *arguments))
     applied, replayed, restored = machine_after(*payloads, version=3), machine_after(version=3), Machine()
     replayed.replay([(1, 0, payloads)])
-    restored.restore(applied.cut().chunks())
+    restored.restore(applied.capture().chunks())
 
     def usage(prefix):
         rows = applied.store.range(prefix)[1]

@@ -35,7 +35,7 @@ def test_not_before_version_2(payload):
 def test_no_command_leaves_a_state_that_cannot_be_read_back(payload):
     for command in spoiled(command_checks.decode(payload)):
         machine = machine_after(PUT, msgpack.packb(command))
-        assert read_state(machine.cut().chunks()).digest() == machine.state_hash
+        assert read_state(machine.capture().chunks()).digest() == machine.state_hash
 
 
 @each
@@ -57,12 +57,12 @@ def test_an_intent_that_compares_large_values_fits_a_snapshot():
     value = bytes(16_000)
     intent = commands.commit(7, 3, 0, [commands.compare_value("k", value)] * 128, [], ID, [], "m@1")
     machine = machine_after(commands.put(7, 2, 0, "k", value), intent)
-    assert ID in read_state(machine.cut().chunks()).transactions.records
+    assert ID in read_state(machine.capture().chunks()).transactions.records
 
 
 def test_a_renewal_is_no_change_even_if_a_snapshot_brings_it():
     behind, ahead = machine_after(PUT), machine_after(PUT)
-    cut = ahead.cut()
+    cut = ahead.capture()
     apply(ahead, RENEW)
     assert read_state(cut.chunks()).digest() == behind.state_hash
     assert ahead.take_changes() == behind.take_changes()

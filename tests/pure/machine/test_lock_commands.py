@@ -561,7 +561,7 @@ def test_cancels_cannot_make_a_session_remember_more_than_its_window(locks: Lock
     assert all(low < sequence <= low + WINDOW for sequence in replies_of_a), sorted(replies_of_a)
     assert replies_of_a[low + WINDOW] == (replies.CANCELLED,)
     restored = Machine()
-    restored.restore(locks.machine.cut().chunks())
+    restored.restore(locks.machine.capture().chunks())
     assert restored.state_hash == locks.machine.state_hash
 
 
@@ -666,7 +666,7 @@ def test_a_refused_condition_is_remembered_and_kept_in_snapshots(locks: Locks) -
     payload = commands.transaction(*locks.sender(A), [commands.compare_hold("l", A, 99, 1)], [])
     assert locks.reply(payload) == (replies.HOLD_GONE, "l")
     restored = Machine()
-    restored.restore(locks.machine.cut().chunks())
+    restored.restore(locks.machine.capture().chunks())
     assert restored.apply(locks.index + 1, TERM, 0, payload) == (A, 1, (replies.HOLD_GONE, "l"))
 
 
@@ -897,7 +897,7 @@ def test_nobody_reclaims_what_several_had_lost_together(locks: Locks) -> None:
     locks.open(70, "owner 8")
     assert locks.ask(70, reclaim=True)[1] == (replies.WAITING,)
     twin = Machine()
-    twin.restore(locks.machine.cut().chunks())
+    twin.restore(locks.machine.capture().chunks())
     assert twin.state_hash == locks.machine.state_hash
 
 

@@ -172,7 +172,7 @@ def check_state(machine: Machine, successors: bool) -> None:
         elif queue and all(delay[0] > machine.time for delay in delays.values()):
             assert not grantable(queue[0], permits, delays, holders, machine.time), f"{queue[0]} was not woken"
         if not successors:
-            assert queue == sorted(queue, key=lambda waiting: (-waiting.priority, waiting.asked))
+            assert queue == sorted(queue, key=lambda waiting: (-waiting.priority, waiting.requested))
     assert requests == {session.id: session.requests for session in machine.sessions.values()}
     for item in (item for _, _, holders, queue in table.values() for item in (*holders, *queue)):
         found = machine.locks.hold(item.session, item.request), machine.locks.waiting(item.session, item.request)
@@ -284,12 +284,12 @@ def run(seed: int, steps: int = STEPS) -> Iterator[tuple[Machine, bytes, Any]]:
             assert table_of(twin) == table_of(machine)
             assert twin.state_hash == machine.state_hash
         if index % 25 == 0:
-            data = b"".join(machine.cut().chunks())
+            data = b"".join(machine.capture().chunks())
             twin = Machine()
             twin.restore([data])
             twin.take_lock_events()
             assert twin.state_hash == machine.state_hash
-            assert b"".join(twin.cut().chunks()) == data
+            assert b"".join(twin.capture().chunks()) == data
             check_state(twin, successors)
         yield machine, payload, outcome
 
@@ -534,7 +534,7 @@ def test_a_request_is_never_missed_while_a_snapshot_takes_the_place_of_the_table
         locks.hold(A)
         locks.wait(B)
     ahead.release(A, 1)
-    chunks = list(ahead.machine.cut().chunks())
+    chunks = list(ahead.machine.capture().chunks())
 
     def look() -> None:
         waiting, hold = behind.machine.locks.waiting(B, 1), behind.machine.locks.hold(B, 1)

@@ -95,7 +95,7 @@ def test_a_commit_costs_about_one_bit():
     driver = Driver()
     for number in range(1, 20_000, 2):
         driver.machine.transactions.outcomes.add(id_of(1, number), 1, bool)
-    assert len(b"".join(driver.machine.cut().chunks())) < 3000
+    assert len(b"".join(driver.machine.capture().chunks())) < 3000
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -116,7 +116,7 @@ def test_no_commit_is_presumed_aborted_whatever_is_evicted(seed, monkeypatch):
             del numbers[session]
         restored = Machine()
         restored.protocol = 3
-        restored.restore(driver.machine.cut().chunks())
+        restored.restore(driver.machine.capture().chunks())
         driver.machine = restored
         assert sum(block.size for block in restored.transactions.outcomes.blocks.values()) <= 600
         for one in rng.choices(list(committed), k=5):
@@ -184,7 +184,7 @@ def test_a_branch_is_a_witness_for_the_abort_of_an_intent(protocol, state):
     driver.close(session)
     assert driver.send(driver.resolver, commands.resolve, id, "db@1", True)[3] == "intent"
     assert driver.send(driver.resolver, commands.resolve, id, "db@1", False)[3] == state
-    assert read_state(driver.machine.cut().chunks()).transactions.records[id].pending == ("db@1",)
+    assert read_state(driver.machine.capture().chunks()).transactions.records[id].pending == ("db@1",)
 
 
 def test_reported_branches_are_bounded(monkeypatch):
@@ -200,10 +200,10 @@ def test_protocol_2_remembers_nothing_and_keeps_its_snapshot_format():
     driver.commit(session := driver.open(), 1)
     assert driver.state(session, 1) == "no longer known"
     assert driver.report(session, 1, None)[0] == replies.BAD_COMMAND
-    assert next(driver.machine.cut().chunks()) == MAGIC + b"\x03"
+    assert next(driver.machine.capture().chunks()) == MAGIC + b"\x03"
     driver.machine.protocol = 3
     driver.commit(session, 2)
-    assert next(driver.machine.cut().chunks()) == MAGIC + b"\x04"
+    assert next(driver.machine.capture().chunks()) == MAGIC + b"\x04"
 
 
 @pytest.mark.parametrize(
@@ -213,14 +213,14 @@ def test_no_command_leaves_a_state_that_cannot_be_read_back(payload):
     for command in spoiled(command_checks.decode(payload)):
         driver = Driver()
         driver.apply(msgpack.packb(command))
-        assert read_state(driver.machine.cut().chunks()).digest() == driver.machine.state_hash
+        assert read_state(driver.machine.capture().chunks()).digest() == driver.machine.state_hash
 
 
 def test_damage_to_any_field_is_found():
     driver, _ = after_an_eviction()
     driver.close(driver.open())
     driver.apply(commands.set_id_prefix(7))
-    head, frame = driver.machine.cut().chunks()
+    head, frame = driver.machine.capture().chunks()
     rows = msgpack.unpackb(frame[4:], use_list=False)
     assert [row[0] for row in rows[-5:]] == ["id prefix", "evicted", "commits", "floor", "floor"]
     for ending in spoiled(rows[-5:]):

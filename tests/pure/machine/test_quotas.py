@@ -57,7 +57,7 @@ def test_the_request_to_end_a_session_is_deleted_with_the_session(version, left)
         version=version,
     )
     assert machine.store.keys() == left
-    assert read_state(machine.cut().chunks()).digest() == machine.state_hash
+    assert read_state(machine.capture().chunks()).digest() == machine.state_hash
 
 
 @pytest.mark.parametrize(

@@ -112,7 +112,7 @@ class Invariants:
 
 def recomputed(machine: Machine) -> int:
     """The state hash, from nothing but a snapshot's bytes."""
-    return read_state(machine.cut().chunks()).digest()
+    return read_state(machine.capture().chunks()).digest()
 
 
 def check_inside(machine: Machine) -> None:
@@ -187,9 +187,9 @@ def cut_anywhere(seed: int) -> None:
     whole = Machine(WIDE)
     cuts = []
     for entry in entries:
-        cuts.append(whole.cut())
+        cuts.append(whole.capture())
         whole.apply(entry.index, entry.term, entry.time, entry.payload)
-    final = b"".join(whole.cut().chunks())
+    final = b"".join(whole.capture().chunks())
     for number, cut in enumerate(cuts):
         # Encoded only now: what was applied since must not show.
         restored = Machine(SMALL)
@@ -199,7 +199,7 @@ def cut_anywhere(seed: int) -> None:
             for entry in entries[number:]:
                 restored.apply(entry.index, entry.term, entry.time, entry.payload)
             assert restored.state_hash == whole.state_hash
-            assert b"".join(restored.cut().chunks()) == final
+            assert b"".join(restored.capture().chunks()) == final
             assert restored.next_due() == whole.next_due()
             check_inside(restored)
 
@@ -214,7 +214,7 @@ def digest_of_runs() -> str:
             digest.update(repr(machine.take_changes()).encode())
             if entry.index % 50 == 0:
                 digest.update(repr((machine.state_hash, machine.take_session_events())).encode())
-                digest.update(b"".join(machine.cut().chunks()))
+                digest.update(b"".join(machine.capture().chunks()))
     return digest.hexdigest()
 
 
@@ -224,7 +224,7 @@ def test_trap_52_a_difference_anywhere_shows_in_the_state_hash() -> None:
     for entry in Historian(random.Random(3)).entries(200):
         machine.apply(entry.index, entry.term, entry.time, entry.payload)
     original = machine.state_hash
-    state = read_state(machine.cut().chunks())
+    state = read_state(machine.capture().chunks())
     session = next(iter(state.sessions.live.values()))
     hashes = {original}
     for name in ("ttl", "opened", "low_water", "instance"):

@@ -88,7 +88,7 @@ def test_trap_44_the_applied_index_moves_with_the_state_and_no_entry_is_taken_tw
     group.machine.skip(10, 50)
     assert (group.machine.applied_index, group.machine.time) == (10, 50)
     restored = Machine()
-    restored.restore(group.machine.cut().chunks())
+    restored.restore(group.machine.capture().chunks())
     assert (restored.applied_index, restored.store.revision) == (10, 3)
 
 
@@ -151,7 +151,7 @@ def test_trap_51_an_ended_session_cannot_be_opened_or_used_again(group: Group) -
         assert group.reply(late) == (replies.SESSION_ENDED,)
     assert group.keys() == []
     restored = Machine()
-    restored.restore(group.machine.cut().chunks())
+    restored.restore(group.machine.capture().chunks())
     outcome = restored.apply(restored.applied_index + 1, TERM, 0, opening)
     assert outcome is not None
     assert outcome[2] == (replies.SESSION_ENDED,)
@@ -166,7 +166,7 @@ def test_the_memory_of_ended_sessions_is_bounded(group: Group) -> None:
     assert group.reply(commands.open_session(102, "y", 1, 10)) == (replies.SESSION_ENDED,)
     assert group.reply(commands.open_session(101, "y", 1, 10))[0] == replies.OK
     restored = Machine()
-    restored.restore(group.machine.cut().chunks())
+    restored.restore(group.machine.capture().chunks())
     assert restored.state_hash == group.machine.state_hash
 
 
@@ -344,7 +344,7 @@ def test_a_conflict_holds_only_so_many_bytes_of_values(group: Group) -> None:
     assert refused(4, 2) == half
     assert group.machine.sessions[A].reply_value_bytes == len(half)
     restored = Machine()
-    restored.restore(group.machine.cut().chunks())
+    restored.restore(group.machine.capture().chunks())
     assert restored.sessions[A].reply_value_bytes == len(half)
 
 

@@ -80,7 +80,7 @@ def machine_with_locks() -> Machine:
 def test_an_empty_machine_has_a_snapshot_too() -> None:
     machine = Machine()
     restored = Machine(WIDE)
-    restored.restore(machine.cut().chunks())
+    restored.restore(machine.capture().chunks())
     assert restored.state_hash == machine.state_hash
     assert restored.limits == Limits()
     assert restored.epoch == 0
@@ -97,7 +97,7 @@ def table_of(machine: Machine) -> dict[str, Any]:
 def test_locks_come_back_with_holders_waiters_delays_and_epoch() -> None:
     machine = machine_with_locks()
     restored = Machine()
-    restored.restore(machine.cut().chunks())
+    restored.restore(machine.capture().chunks())
     assert restored.epoch == 3
     assert restored.state_hash == machine.state_hash
     assert table_of(restored) == table_of(machine)
@@ -107,13 +107,13 @@ def test_locks_come_back_with_holders_waiters_delays_and_epoch() -> None:
     assert restored.locks.waiting(7, 2) == machine.locks.waiting(7, 2) is not None
     for session in (7, 8):
         assert restored.sessions[session].requests == machine.sessions[session].requests
-    assert data_of(restored.cut()) == data_of(machine.cut())
+    assert data_of(restored.capture()) == data_of(machine.capture())
 
 
 def test_what_comes_after_a_snapshot_of_locks_is_the_same_with_and_without_it() -> None:
     machine = machine_with_locks()
     restored = Machine()
-    restored.restore(machine.cut().chunks())
+    restored.restore(machine.capture().chunks())
     token = machine.locks.holders("l")[0].token
     for time, payload in (
         (100, commands.release(7, 3, 0, "l", 1, token)),
@@ -132,7 +132,7 @@ def test_what_comes_after_a_snapshot_of_locks_is_the_same_with_and_without_it() 
         assert machine.apply(index, 1, time, payload) == restored.apply(index, 1, time, payload)
         assert restored.state_hash == machine.state_hash != before
         assert table_of(restored) == table_of(machine)
-        assert data_of(restored.cut()) == data_of(machine.cut())
+        assert data_of(restored.capture()) == data_of(machine.capture())
         assert restored.next_due() == machine.next_due()
     assert machine.locks.names() == []
     assert machine.locks.digest() == Machine().locks.digest() == 0
@@ -141,7 +141,7 @@ def test_what_comes_after_a_snapshot_of_locks_is_the_same_with_and_without_it() 
 def test_the_difference_in_locks_is_told_as_events() -> None:
     machine = machine_with_locks()
     behind = Machine()
-    behind.restore(machine.cut().chunks())
+    behind.restore(machine.capture().chunks())
     granted = [(event.kind, event.name, event.session, event.request) for event in behind.take_lock_events()]
     assert granted == [("granted", "l", 7, 1), ("granted", "l", 8, 1), ("granted", "s", 8, 3)]
     token = machine.locks.holders("l")[0].token
@@ -154,7 +154,7 @@ def test_the_difference_in_locks_is_told_as_events() -> None:
     ):
         machine.apply(machine.applied_index + 1, 1, 100, payload)
     locks = behind.locks
-    behind.restore(machine.cut().chunks())
+    behind.restore(machine.capture().chunks())
     assert behind.locks is locks, "who reads the locks would read old ones for ever"
     told = [(event.kind, event.name, event.session, event.request) for event in behind.take_lock_events()]
     assert told == [("gone", "l", 8, 2), ("gone", "s", 8, 3), ("granted", "n", 8, 7), ("changed", "l", 8, 1)]
@@ -164,11 +164,11 @@ def test_the_difference_in_locks_is_told_as_events() -> None:
 @pytest.mark.parametrize("size", [1, 7, 1000, 1 << 20])
 def test_the_bytes_may_come_cut_anywhere(size: int) -> None:
     machine = machine_with_a_past()
-    data = data_of(machine.cut())
+    data = data_of(machine.capture())
     restored = Machine()
     restored.restore(pieces(data, size))
     assert restored.state_hash == machine.state_hash
-    assert data_of(restored.cut()) == data
+    assert data_of(restored.capture()) == data
 
 
 def test_a_large_state_comes_in_many_chunks_none_much_too_long() -> None:
@@ -179,7 +179,7 @@ def test_a_large_state_comes_in_many_chunks_none_much_too_long() -> None:
         machine.apply(machine.applied_index + 1, 1, 1, payload)
     payload = commands.put(7, 400, 399, "large", bytes(1 << 20))
     machine.apply(machine.applied_index + 1, 1, 1, payload)
-    cut = machine.cut()
+    cut = machine.capture()
     chunks = list(cut.chunks())
     assert len(chunks) > 6
     assert all(len(chunk) < CHUNK_BYTES + (1 << 20) + 1000 for chunk in chunks)
@@ -191,7 +191,7 @@ def test_a_large_state_comes_in_many_chunks_none_much_too_long() -> None:
 
 @pytest.mark.parametrize("make", [machine_with_a_past, machine_with_locks])
 def test_every_truncation_is_noticed(make: Callable[[], Machine]) -> None:
-    data = data_of(make().cut())
+    data = data_of(make().capture())
     for length in range(len(data)):
         with pytest.raises(DamagedState):
             read_state([data[:length]])
@@ -199,7 +199,7 @@ def test_every_truncation_is_noticed(make: Callable[[], Machine]) -> None:
 
 @pytest.mark.parametrize("make", [machine_with_a_past, machine_with_locks])
 def test_every_changed_byte_is_noticed_and_leaves_the_old_state(make: Callable[[], Machine]) -> None:
-    data = data_of(make().cut())
+    data = data_of(make().capture())
     machine = Machine()
     open_session(machine)
     machine.apply(2, 1, 1, commands.put(7, 1, 0, "k", b"v"))
@@ -230,7 +230,7 @@ def framed(*rows: Any, magic: bytes = MAGIC, version: int = PLAIN_FORMAT) -> byt
 
 def rows_of(machine: Machine) -> list[Any]:
     """The rows of a small snapshot: header, one session, one reply, one record."""
-    data = data_of(machine.cut())
+    data = data_of(machine.capture())
     rows: list[Any] = msgpack.unpackb(data[len(MAGIC) + 5 :])
     return rows
 
@@ -460,8 +460,8 @@ def test_a_hash_that_does_not_fit_is_refused(small: list[Any]) -> None:
 
 def test_a_cut_does_not_change_with_the_machine() -> None:
     machine = machine_with_a_past()
-    cut = machine.cut()
-    data = data_of(machine.cut())
+    cut = machine.capture()
+    data = data_of(machine.capture())
     for key in list(machine.store.view()[1]):
         session = max(machine.sessions)
         low = machine.sessions[session].low_water
@@ -481,7 +481,7 @@ def test_encoding_and_reading_a_large_state_let_others_go_on() -> None:
         payload = commands.put(7, number + 1, number, f"{number:05d}", b"")
         machine.apply(machine.applied_index + 1, 1, 1, payload)
     breaths: list[int] = []
-    chunks = list(machine.cut().chunks(lambda: breaths.append(1)))
+    chunks = list(machine.capture().chunks(lambda: breaths.append(1)))
     assert len(breaths) >= 10
     breaths.clear()
     state = read_state(chunks, lambda: breaths.append(1))
@@ -500,12 +500,12 @@ def test_members_that_cut_at_one_index_make_equal_bytes_whatever_each_went_throu
         for number in range(1, len(members)):
             if rng.random() < 0.02 * number:
                 restored = Machine()
-                restored.restore(pieces(data_of(rng.choice(members).cut()), rng.randrange(1, 5000)))
+                restored.restore(pieces(data_of(rng.choice(members).capture()), rng.randrange(1, 5000)))
                 members[number] = restored
             elif rng.random() < 0.02 * number:
-                members[number].restore(rng.choice(members).cut().chunks())
+                members[number].restore(rng.choice(members).capture().chunks())
         if entry.index % 50 == 0:
-            assert len({data_of(member.cut()) for member in members}) == 1, f"at {entry.index}"
+            assert len({data_of(member.capture()) for member in members}) == 1, f"at {entry.index}"
 
 
 def test_watches_are_told_the_difference_and_nobody_goes_back() -> None:
@@ -536,7 +536,7 @@ def test_watches_are_told_the_difference_and_nobody_goes_back() -> None:
     last_seen = behind.store.revision
     assert len(behind.take_changes()) == 4
     assert behind.take_session_events() == [(7, OPENED)]
-    behind.restore(newer.cut().chunks())
+    behind.restore(newer.capture().chunks())
     changes = behind.take_changes()
     assert [(c.kind, c.key, c.revision, c.resync) for c in changes] == [
         ("put", "changed", 7, True),
@@ -552,13 +552,13 @@ def test_watches_are_told_the_difference_and_nobody_goes_back() -> None:
     assert behind.changes_since(12) == []
     # Changes not yet taken come before the difference.
     late = fed(False)
-    late.restore(newer.cut().chunks())
+    late.restore(newer.capture().chunks())
     assert [c.resync for c in late.take_changes()] == [False] * 4 + [True] * 4
 
 
 def test_an_older_state_is_refused() -> None:
     machine = machine_with_a_past()
-    cut = machine.cut()
+    cut = machine.capture()
     machine.skip(machine.applied_index + 1, 0)
     before = machine.state_hash
     with pytest.raises(ValueError, match="is older than the state"):
@@ -575,7 +575,7 @@ def test_a_member_that_had_gone_astray_is_put_right_and_its_watches_do_not_go_ba
     right.skip(3, 1)
     assert astray.state_hash != right.state_hash
     astray.take_changes()
-    astray.restore(right.cut().chunks())
+    astray.restore(right.capture().chunks())
     changes = astray.take_changes()
     assert [(c.kind, c.key, c.revision) for c in changes] == [("put", "k", 3), ("delete", "only here", 3)]
     assert astray.state_hash == right.state_hash
@@ -585,7 +585,7 @@ def test_readers_keep_their_store_through_a_restore() -> None:
     machine = Machine()
     store = machine.store
     other = machine_with_a_past()
-    machine.restore(other.cut().chunks())
+    machine.restore(other.capture().chunks())
     assert machine.store is store
     assert store.view() == other.store.view()
     assert store.range() == other.store.range()

@@ -54,14 +54,14 @@ def spoiled(row):
 def test_not_before_version_2(payload):
     machine = machine_after(version=1)
     assert apply(machine, payload)[0] == replies.BAD_COMMAND
-    assert next(machine.cut().chunks()) == MAGIC + b"\x02"
+    assert next(machine.capture().chunks()) == MAGIC + b"\x02"
 
 
 @pytest.mark.parametrize("number", range(len(COMMANDS)))
 def test_no_command_leaves_a_state_that_cannot_be_read_back(number):
     for command in spoiled(command_checks.decode(COMMANDS[number])):
         machine = machine_after(*COMMANDS[:number], msgpack.packb(command))
-        assert read_state(machine.cut().chunks()).digest() == machine.state_hash
+        assert read_state(machine.capture().chunks()).digest() == machine.state_hash
 
 
 def test_too_many_unfinished_transactions(monkeypatch):
@@ -74,7 +74,7 @@ def test_too_many_unfinished_transactions(monkeypatch):
 
 def test_a_snapshot_keeps_held_keys_and_locks():
     machine, restored = machine_after(*COMMANDS[:2], commands.cancel(7, 5, 0, "job", 1)), machine_after()
-    restored.restore(machine.cut().chunks())
+    restored.restore(machine.capture().chunks())
     for each in (machine, restored):
         each.replay([(1, 0, [commands.put(7, 6, 0, "k", b"w")])])
         assert each.remembered_reply(7, 6) == (replies.DENIED, "k", ID)
@@ -86,7 +86,7 @@ def test_a_snapshot_keeps_held_keys_and_locks():
 
 
 def test_damage_to_any_field_is_found():
-    head, frame = machine_after(*COMMANDS[:2]).cut().chunks()
+    head, frame = machine_after(*COMMANDS[:2]).capture().chunks()
     rows = msgpack.unpackb(frame[4:], use_list=False)
     for ending in spoiled(rows[-3:]):
         if (body := msgpack.packb(rows[:-3] + ending)) != frame[4:]:

@@ -33,13 +33,13 @@ def account(entries: Entries, cut_after: int) -> dict[str, Any]:
     hashes = hashlib.sha256()
     for number, entry in enumerate(entries):
         if number == cut_after:
-            other.restore(machine.cut().chunks())
+            other.restore(machine.capture().chunks())
         replies.append(repr(machine.apply(*entry)))
         if number >= cut_after:
             other.apply(*entry)
         hashes.update(b"%d;" % machine.state_hash)
         changes.update(repr((machine.take_changes(), machine.take_session_events(), machine.next_due())).encode())
-    whole = b"".join(machine.cut().chunks())
+    whole = b"".join(machine.capture().chunks())
     return {
         "state hash": machine.state_hash,
         "every state hash": hashes.hexdigest(),
@@ -47,7 +47,7 @@ def account(entries: Entries, cut_after: int) -> dict[str, Any]:
         "changes": changes.hexdigest(),
         "snapshot": hashlib.sha256(whole).hexdigest(),
         "state hash after a snapshot": other.state_hash,
-        "snapshot after a snapshot": hashlib.sha256(b"".join(other.cut().chunks())).hexdigest(),
+        "snapshot after a snapshot": hashlib.sha256(b"".join(other.capture().chunks())).hexdigest(),
     }
 
 

@@ -33,7 +33,7 @@ def test_one_membership_is_chosen_however_old_the_pledges_that_seeds_see():
             own = bootstrap.propose(own, who, [seen], 2, Membership({}, step))
             shown[who].append(own)
             if bootstrap.is_chosen(own, [seen], 2):
-                chosen.add(own.founders)
+                chosen.add(own.initial_members)
         assert len(chosen) <= 1, seed
         decided += len(chosen)
     assert decided > 200

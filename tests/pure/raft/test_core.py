@@ -114,12 +114,12 @@ def test_a_followers_reads_are_answered_by_the_leader() -> None:
 
 def test_a_fresh_group_need_not_wait_an_election_timeout_for_its_first_leader() -> None:
     fresh = Member("a", "abc")
-    fresh.core.found(fresh.now)
+    fresh.core.schedule_first_election(fresh.now)
     assert fresh.core.deadline() < fresh.core.settings.election_timeout[0]
     assert all(request.pre for request in messages(fresh.time_out(), VoteRequest))
     # Who has been in a group may have promised its leader something.
     used = started(1)
-    used.core.found(used.now)
+    used.core.schedule_first_election(used.now)
     assert used.core.deadline() >= used.core.settings.election_timeout[0]
 
 

@@ -269,7 +269,7 @@ def test_a_founder_that_leaves_unheard_stays_who_it_is() -> None:
     member.receive("c", VoteRequest(1, 0, 0, pre=True), incarnation=77)
     assert member.core.seen == {"c": 77}
     member.core.history.append(1, changed_by(before, MemberChange(REMOVE, "c", 0)))
-    state.came_into_force(member.core, before)
+    state.on_membership_changed(member.core, before)
     assert member.core.seen == {"c": 77}
 
 
@@ -554,7 +554,7 @@ def test_trap_47_a_fresh_disk_under_an_old_name_does_not_campaign_by_an_old_memb
 
 def test_trap_50_a_group_is_founded_by_all_or_patiently_by_most() -> None:
     member = Member("a", "abc")
-    member.core.found(0.0)
+    member.core.schedule_first_election(0.0)
     member.time_out()
     member.receive("b", VoteResponse(1, True, pre=True))
     assert member.core.role == PRE_CANDIDATE, "founded by two of three at once"
@@ -569,13 +569,13 @@ def test_trap_50_a_group_is_founded_by_all_or_patiently_by_most() -> None:
 
 def test_a_refusal_of_an_older_term_begins_no_election_of_a_founder() -> None:
     member = Member("a", "abc")
-    member.core.found(0.0)
+    member.core.schedule_first_election(0.0)
     member.receive("c", VoteResponse(2, False, pre=True))
     member.time_out()
-    member.core.election.patient_until = member.core.now + 1.0
+    member.core.election.wait_for_all_until = member.core.now + 1.0
     member.receive("b", VoteResponse(3, True, pre=True))
     assert member.core.role == PRE_CANDIDATE
-    member.core.election.patient_until = member.core.now
+    member.core.election.wait_for_all_until = member.core.now
     member.receive("c", VoteResponse(1, False, pre=True))
     assert (member.core.role, member.core.term) == (PRE_CANDIDATE, 2)
 

@@ -144,7 +144,7 @@ def test_changes_that_were_given_up_are_not_remembered_without_bound() -> None:
     for number in range(2000):
         change = MemberChange(REMOVE, "b", leader.core.history.latest_index, f"ipc://{number}")
         assert leader.core.change_members(leader.now, change).again
-    assert len(leader.core.leading.asked_for) < 1000
+    assert len(leader.core.leading.requested_changes) < 1000
 
 
 def test_two_that_want_a_change_do_not_keep_each_other_from_it() -> None:
@@ -419,9 +419,9 @@ def test_a_leader_whose_replacement_did_not_commit_is_answered() -> None:
 def test_what_another_disk_of_the_name_speaks_is_not_the_members() -> None:
     world = World("abc")
     leader, name = world.leader().replica, world.follower().name
-    stranger = leader.identity._replace(name=name, incarnation=12345, speaks=9)
+    stranger = leader.identity._replace(name=name, incarnation=12345, max_version=9)
     leader.inbox._step(stranger, Heartbeat(leader.core.term, 0, 0))
-    assert leader.core.speaks[name] == NEWEST
+    assert leader.core.max_versions[name] == NEWEST
 
 
 def test_a_disk_without_room_for_the_groups_number_stops_nobody() -> None:

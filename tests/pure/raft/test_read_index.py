@@ -33,10 +33,10 @@ def test_however_many_rounds_are_begun_an_old_one_still_proves_something() -> No
 def test_reads_ride_on_the_next_round_and_see_what_was_committed_then() -> None:
     reads = PendingReads()
     reads.add(1, parked=False)
-    reads.ride(5, 10)
+    reads.assign_round(5, 10)
     reads.add(2, parked=False)
     reads.add(("b", 1), parked=False)
-    reads.ride(6, 12)
+    reads.assign_round(6, 12)
     assert reads.confirmed(4, ALL_COMMITTED) == []
     assert reads.confirmed(5, ALL_COMMITTED) == [(10, [1])]
     assert reads.confirmed(9, ALL_COMMITTED) == [(12, [2, ("b", 1)])]
@@ -49,7 +49,7 @@ def test_parked_reads_wait_until_their_index_can_be_known() -> None:
     assert not reads.gathering
     reads.unpark()
     assert reads.gathering
-    reads.ride(1, 3)
+    reads.assign_round(1, 3)
     assert reads.confirmed(1, ALL_COMMITTED) == [(3, [1])]
 
 
@@ -57,7 +57,7 @@ def test_stepping_down_hands_back_every_unanswered_read_once() -> None:
     reads = PendingReads()
     reads.add(1, parked=True)
     reads.add(2, parked=False)
-    reads.ride(1, 3)
+    reads.assign_round(1, 3)
     reads.add(3, parked=False)
     assert sorted(reader for reader in reads.drop() if isinstance(reader, int)) == [1, 2, 3]
     assert reads.drop() == []
@@ -66,16 +66,16 @@ def test_stepping_down_hands_back_every_unanswered_read_once() -> None:
 
 def test_a_followers_reads_share_a_question_and_ask_again_when_it_is_overdue() -> None:
     forwarded = ForwardedReads(0)
-    assert forwarded.ask(0.0, 0.3) is None
+    assert forwarded.next_request(0.0, 0.3) is None
     assert forwarded.retry_at(0.3) == float("inf")
     forwarded.add(1)
     forwarded.add(2)
-    assert forwarded.ask(0.0, 0.3) == 1
-    assert forwarded.ask(0.1, 0.3) is None
+    assert forwarded.next_request(0.0, 0.3) == 1
+    assert forwarded.next_request(0.1, 0.3) is None
     assert forwarded.retry_at(0.3) == 0.3
-    assert forwarded.ask(0.3, 0.3) == 1
+    assert forwarded.next_request(0.3, 0.3) == 1
     forwarded.add(3)
-    assert forwarded.ask(0.4, 0.3) == 2
+    assert forwarded.next_request(0.4, 0.3) == 2
     assert forwarded.answered(0) == []
     assert forwarded.answered(1) == [1, 2]
     assert forwarded.answered(1) == []
@@ -98,7 +98,7 @@ def test_every_read_is_answered_once_and_never_by_a_round_from_before_it(steps: 
             reads.add(number, parked=step == "park")
         elif step == "ride":
             newest += 1
-            reads.ride(newest, newest)
+            reads.assign_round(newest, newest)
         elif step == "unpark":
             reads.unpark()
         else:

@@ -336,7 +336,7 @@ def test_few_pieces_are_read_in_one_turn_and_nobody_is_forgotten() -> None:
     leader.wait(0.001)
     asked = [command.to for command in leader.all(SendSnapshot)]
     assert set(asked) == set(names[1:])
-    assert leader.core.handouts.waiting == {}
+    assert leader.core.chunk_throttle.waiting == {}
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -545,7 +545,7 @@ def test_a_conflict_is_told_with_the_entry_that_was_too_large_for_the_reply() ->
     lab.put()
     lab.hear(Replies(session, 8, [(1, (replies.CONFLICT, "k", (None, 7, 7, 1, 0, 0)))]))
     assert not lab.told, "told without what was found"
-    (ask,) = [ask for ask in lab.heard(QueryRequest) if ask.question == "get"]
+    (ask,) = [ask for ask in lab.heard(QueryRequest) if ask.name == "get"]
     assert (ask.arguments, ask.min_index) == (("k",), 8)
     lab.hear(QueryResponse(ask.number, 9, OK, ("k", b"big", 7, 7, 1, 0, 0)))
     assert lab.told == [(replies.CONFLICT, "k", (b"big", 7, 7, 1, 0, 0))]
@@ -733,7 +733,7 @@ def test_what_is_read_next_is_at_least_as_new_as_anything_seen() -> None:
     asked = Query("get", ("k",), lab.told.append, min_index=lab.remote.seen.value)
     lab.remote.queries.add(asked)
     lab.turn()
-    (ask,) = [ask for ask in lab.heard(QueryRequest) if ask.question == "get"]
+    (ask,) = [ask for ask in lab.heard(QueryRequest) if ask.name == "get"]
     assert ask.min_index == 50
     lab.hear(QueryResponse(ask.number, 61, OK, None))
     assert lab.remote.seen.value == 61 and [type(told) for told in lab.told] == [QueryResponse]
@@ -750,9 +750,7 @@ def test_an_unanswered_question_goes_to_the_next_home() -> None:
     attach = lab.heard(Attach)[-1]
     lab.said.clear()
     lab.hear(AttachResponse(attach.session, 9, OPEN, [], []), address=B)
-    assert [
-        address for address, message in lab.said if type(message) is QueryRequest and message.question == "get"
-    ] == [B]
+    assert [address for address, message in lab.said if type(message) is QueryRequest and message.name == "get"] == [B]
 
 
 def test_it_knows_how_old_the_homes_copy_is() -> None:

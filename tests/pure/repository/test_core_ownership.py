@@ -99,7 +99,7 @@ def test_nothing_outside_raft_changes_the_core(mutators):
     "code",
     [
         "self.now = self.core.now = now",
-        "replica.core.speaks[name] = 2",
+        "replica.core.max_versions[name] = 2",
         "self.yields, core.election.due = True, 0",
         "self._core.commit += 1",
         "del core.leading.progress[name]",

@@ -90,7 +90,7 @@ def test_two_that_were_compared_with_the_same_state() -> None:
     ):
         source.apply(index, 1, 0, change)
         if index in (3, 5):
-            state = read_state(source.cut().chunks())
+            state = read_state(source.capture().chunks())
             difference = Difference(present, state.store)
             difference.compare(lambda: None)
             meta = replace(meta_of(index, 1), state_hash=source.state_hash)

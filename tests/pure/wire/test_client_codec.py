@@ -95,7 +95,7 @@ FROM_CLIENT: st.SearchStrategy[ClientMessage] = st.one_of(
     st.builds(Renew, session, count),
     st.builds(
         QueryRequest, count, some_key, st.lists(argument, max_size=6).map(tuple), flag, count, st.integers(0, 600_000)
-    ).filter(lambda ask: len(ask.question.encode()) <= 32),
+    ).filter(lambda ask: len(ask.name.encode()) <= 32),
     st.builds(InlineSubmit, session, blob),
     st.builds(InlineQueryRequest, count, st.just("get"), st.tuples(key), flag, count, st.integers(0, 600_000), session),
     st.builds(WatchRequest, count, key, place),
@@ -228,7 +228,7 @@ def test_every_message_has_a_kind_of_its_own() -> None:
         (CLIENT._replace(incarnation=0), HOME, "sender"),
         (CLIENT._replace(name="a b"), HOME, "sender"),
         (CLIENT, HOME._replace(name="b"), "recipient"),
-        (CLIENT._replace(speaks=0), HOME, "field"),
+        (CLIENT._replace(max_version=0), HOME, "field"),
     ],
 )
 def test_whose_frame_it_is(sender: Identity, receiver: Identity, reason: str) -> None:

@@ -145,7 +145,7 @@ SAMPLES: dict[str, AnyMessage] = {
 
 
 def sent(message: AnyMessage, sender: Identity = A, recipient: Identity = B) -> bytes:
-    return encode(sender, recipient.name, message, version=sender.speaks)
+    return encode(sender, recipient.name, message, version=sender.max_version)
 
 
 def since(message: AnyMessage) -> int:
@@ -295,27 +295,27 @@ def test_a_message_comes_back_as_it_was_sent(
 
 #: Of a release to come, which speaks one version more.
 NEXT = NEWEST + 1
-NEXT_A, NEXT_B = A._replace(speaks=NEXT), B._replace(speaks=NEXT)
+NEXT_A, NEXT_B = A._replace(max_version=NEXT), B._replace(max_version=NEXT)
 
 
 @given(MESSAGES, st.integers(NEWEST, 255), st.data())
 def test_a_frame_says_what_its_sender_speaks_in_the_version_in_force(
-    message: AnyMessage, speaks: int, data: st.DataObject
+    message: AnyMessage, max_version: int, data: st.DataObject
 ) -> None:
-    version = data.draw(st.integers(since(message), speaks))
-    frame = encode(A._replace(speaks=speaks), B.name, message, version=version)
-    assert (frame[3], frame[15]) == (version, speaks)
+    version = data.draw(st.integers(since(message), max_version))
+    frame = encode(A._replace(max_version=max_version), B.name, message, version=version)
+    assert (frame[3], frame[15]) == (version, max_version)
     for newest in (version, 255):
-        assert decode(frame, B._replace(speaks=newest)) == (A._replace(speaks=speaks), message)
+        assert decode(frame, B._replace(max_version=newest)) == (A._replace(max_version=max_version), message)
 
 
 @pytest.mark.parametrize("message", SAMPLES.values(), ids=SAMPLES)
 def test_newer_software_talks_to_older_in_the_older_version(message: AnyMessage) -> None:
     """Both ways: the older reads what the newer says, learns that it speaks more, and is understood."""
     heard = decode(encode(NEXT_A, B.name, message, version=NEWEST), B)
-    assert (heard.message, heard.sender.speaks) == (message, NEXT)
+    assert (heard.message, heard.sender.max_version) == (message, NEXT)
     heard = decode(encode(A, B.name, message, version=NEWEST), NEXT_B)
-    assert (heard.message, heard.sender.speaks) == (message, NEWEST)
+    assert (heard.message, heard.sender.max_version) == (message, NEWEST)
 
 
 def test_a_version_that_is_not_spoken_is_refused_by_that_name() -> None:
@@ -326,22 +326,22 @@ def test_a_version_that_is_not_spoken_is_refused_by_that_name() -> None:
     ):
         decode(frame, B)
     with pytest.raises(BadFrame, match=rf"version {NEXT + 1}, but this member supports {OLDEST} to {NEXT}$"):
-        decode(encode(A._replace(speaks=NEXT + 1), B.name, SAMPLES["heartbeat"], version=NEXT + 1), NEXT_B)
+        decode(encode(A._replace(max_version=NEXT + 1), B.name, SAMPLES["heartbeat"], version=NEXT + 1), NEXT_B)
     zero = bytearray(sent(SAMPLES["heartbeat"]))
     zero[3] = 0
     assert refused(summed_again(zero)) == "version"
 
 
-@pytest.mark.parametrize(("version", "speaks"), [(NEXT, NEWEST), (0, NEWEST), (1, 0)])
-def test_nothing_is_said_in_a_version_the_sender_does_not_speak(version: int, speaks: int) -> None:
+@pytest.mark.parametrize(("version", "max_version"), [(NEXT, NEWEST), (0, NEWEST), (1, 0)])
+def test_nothing_is_said_in_a_version_the_sender_does_not_speak(version: int, max_version: int) -> None:
     with pytest.raises(ValueError, match="using protocol version"):
-        encode(A._replace(speaks=speaks), "b", SAMPLES["heartbeat"], version=version)
+        encode(A._replace(max_version=max_version), "b", SAMPLES["heartbeat"], version=version)
 
 
 def test_a_sender_that_speaks_less_than_it_just_did_is_refused() -> None:
     frame = bytearray(encode(NEXT_A, B.name, SAMPLES["heartbeat"], version=NEXT))
-    for speaks in range(NEXT):
-        frame[15] = speaks
+    for max_version in range(NEXT):
+        frame[15] = max_version
         assert refused(summed_again(frame), NEXT_B) == "field"
     frame[15] = NEXT
     assert decode(summed_again(frame), NEXT_B).message == SAMPLES["heartbeat"]
@@ -459,7 +459,7 @@ def test_another_group_may_only_answer_who_spoke_to_it() -> None:
     ):
         with pytest.raises(BadFrame, match="cluster") as caught:
             decode(frame, B)
-        assert caught.value.stranger == told
+        assert caught.value.unknown_peer == told
 
 
 def test_a_frame_for_another_member_is_dropped() -> None:

@@ -26,11 +26,11 @@ def test_an_unknown_feature_is_a_bug() -> None:
 
 
 @pytest.mark.parametrize(
-    ("in_force", "oldest", "speaks", "fits"),
+    ("in_force", "oldest", "max_version", "fits"),
     [(1, 1, 1, True), (1, 1, 2, True), (2, 1, 2, True), (2, 2, 3, True), (2, 1, 1, False), (1, 2, 3, False)],
 )
-def test_who_can_be_a_member(in_force: int, oldest: int, speaks: int, fits: bool) -> None:
-    assert (protocol.objection(in_force, speaks, oldest) == "") is fits
+def test_who_can_be_a_member(in_force: int, oldest: int, max_version: int, fits: bool) -> None:
+    assert (protocol.objection(in_force, max_version, oldest) == "") is fits
 
 
 def test_whoever_is_too_old_is_told_both_versions_and_what_to_do() -> None:

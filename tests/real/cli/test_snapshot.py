@@ -106,7 +106,7 @@ def test_every_later_token_is_higher(delay: int) -> None:
 
 def test_a_new_group_is_the_same_wherever_it_is_made() -> None:
     def make(group: str = "g", peers: dict[str, str] = PEERS, attempt: int = 1, digest: str = "d") -> Any:
-        state = read_state(Old().machine.cut().chunks())
+        state = read_state(Old().machine.capture().chunks())
         return plan_restore(digest, state, 8, 1, group, peers, attempt)
 
     one, other = make(), make(peers=dict(reversed(PEERS.items())))
@@ -138,7 +138,7 @@ def test_the_next_epoch_is_above_the_last_whatever_the_clock_says(monkeypatch: p
 
 def saved_file(path: Path) -> BackupMetadata:
     old = Old()
-    cut = old.machine.cut()
+    cut = old.machine.capture()
     blank = BackupMetadata("g", "0" * 32, "a", cut.index, 1, cut.time, membership_of(PEERS), 2, 0, b"", cut.state_hash)
     return write_file(str(path), blank, cut.chunks())
 

@@ -83,7 +83,7 @@ def test_a_revision_that_is_no_longer_known(three: Group, make_client: Maker) ->
     client = make_client().open(home)
     client.do(home, commands.put, "k", b"\x01")
     machine = three.nodes[home]._caller.running_loop().engine.machine
-    three.nodes[home]._caller.running_loop().call(lambda: machine.history.begin_anew(machine.store.revision), MAX_WAIT)
+    three.nodes[home]._caller.running_loop().call(lambda: machine.history.reset(machine.store.revision), MAX_WAIT)
     assert client.ask(home, "range", "", "", 0, True).status == OK
     client.do(home, commands.put, "k", b"\x02")
     assert client.ask(home, "range", "", "", 1, True).status == COMPACTED
@@ -170,7 +170,7 @@ def test_a_question_waits_for_the_index_it_names(three: Group, client: RawClient
     client.do(home, commands.put, "k", b"\x02")
     answer = client.until(lambda: client.all(QueryResponse), "the answer")[0]
     assert (answer.number, answer.index, answer.value[1]) == (500, index + 1, b"\x02")
-    assert client.ask(home, "get", "k", min_index=index + 100, patience=100).status == LATE
+    assert client.ask(home, "get", "k", min_index=index + 100, timeout_ms=100).status == LATE
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
@@ -179,7 +179,7 @@ def test_without_a_leader_a_linearizable_question_is_late_and_a_plain_one_answer
 ) -> None:
     client.do(home, commands.put, "k", b"\x01")
     three.stop(*(name for name in three.nodes if name != home))
-    assert client.ask(home, "get", "k", linearizable=True, patience=300).status == LATE
+    assert client.ask(home, "get", "k", linearizable=True, timeout_ms=300).status == LATE
     assert client.ask(home, "get", "k").value[1] == b"\x01"
     until(lambda: client.ask(home, "status").value[9] is False, "it knows that there is no quorum")
 

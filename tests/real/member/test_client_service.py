@@ -163,15 +163,15 @@ def test_the_order_holds_across_a_change_of_leader(three: Group, make_client: Ma
     assert entry is not None and entry.version == 300, "not each was done once"
 
 
-@pytest.mark.parametrize(("speaks", "kind"), [(1, Renewed), (NEWEST, RenewedWithAge)])
+@pytest.mark.parametrize(("max_version", "kind"), [(1, Renewed), (NEWEST, RenewedWithAge)])
 def test_a_renewal_tells_the_age_to_clients_that_know_of_it(
-    three: Group, make_client: Maker, speaks: int, kind: type[Renewed]
+    three: Group, make_client: Maker, max_version: int, kind: type[Renewed]
 ) -> None:
     _, home, _ = homes(three)
     core = three.nodes[home]._caller.running_loop().engine.core
     until(lambda: core.membership.protocol == NEWEST, "the newest version is in force")
     client = make_client()
-    client.identity = client.identity._replace(speaks=speaks)
+    client.identity = client.identity._replace(max_version=max_version)
     client.open(home, ttl=60.0)
 
     def renewed() -> list[Renewed]:
@@ -249,7 +249,7 @@ def test_news_of_locks(three: Group, make_client: Maker) -> None:
     order = [type(message) for _, message in one.heard if type(message) in (LockUpdate, Replies)]
     assert order[-2:] == [LockUpdate, Replies], "the reply came before the news"
     other.say(home, Renew(other.session, 1))
-    assert other.next(Renewed).news == news.index
+    assert other.next(Renewed).last_update == news.index
     attached = other.attach(home)
     assert attached.locks == [(1, HELD, new_token, 0, False)]
 
@@ -327,7 +327,7 @@ def test_a_side_call_that_the_home_does_not_take_is_sent_back_at_once(three: Gro
     side.identity = owner.identity
     side.say("a", InlineSubmit(owner.session, b"no entry"))
     side.next(Busy)
-    side.say("a", InlineQueryRequest(1, "get", ("k",), min_index=1 << 40, patience=600_000, session=owner.session))
+    side.say("a", InlineQueryRequest(1, "get", ("k",), min_index=1 << 40, timeout_ms=600_000, session=owner.session))
     service = three.nodes["a"]._caller.running_loop().engine.service
     until(lambda: service.sessions[owner.session].inline_call, "it waits")
     owner.say("a", Bye())

@@ -170,7 +170,7 @@ def test_what_history_no_longer_covers_is_told_as_what_there_is(three: Group, cl
     node.config.delete("k1")
     node.config.put("k3", 3)
     machine = node._caller.running_loop().engine.machine
-    node._caller.running_loop().call(lambda: machine.history.begin_anew(machine.store.revision), MAX_WAIT)
+    node._caller.running_loop().call(lambda: machine.history.reset(machine.store.revision), MAX_WAIT)
     follower.begin(home)
     follower.until_it_knows(three, home)
     assert (set(follower.keys), follower.resets, follower.changes) == ({"k2", "k3"}, 2, [])
@@ -258,7 +258,7 @@ def test_a_client_that_does_not_read_on_is_told_no_more_than_its_room_and_then_w
     follower.place = (1, "", False)
     resets = follower.resets
     machine = node._caller.running_loop().engine.machine
-    node._caller.running_loop().call(lambda: machine.history.begin_anew(machine.store.revision), MAX_WAIT)
+    node._caller.running_loop().call(lambda: machine.history.reset(machine.store.revision), MAX_WAIT)
     client.say(home, WatchAck(1, follower.place))
     follower.until_it_knows(three, home)
     # On a slow machine perhaps more than once: it is told again what it does not say that it has seen.

@@ -132,7 +132,7 @@ def test_the_command_line_says_so_too(newer_directory: Path, command: str, capsy
 
 
 def test_a_newer_state_is_refused_by_its_version() -> None:
-    chunks = list(samples.machine_at(5).cut().chunks())
+    chunks = list(samples.machine_at(5).capture().chunks())
     assert chunks[0] == state.MAGIC + bytes([state.PLAIN_FORMAT])
     newer = [state.MAGIC + bytes([state.FORMAT_VERSION + 1]), *chunks[1:]]
     machine = Machine()

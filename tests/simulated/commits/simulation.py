@@ -223,7 +223,7 @@ class World:
     def check_snapshots(self):
         for node in self.group.running[:1]:
             machine = caller_of(node).loop.engine.machine
-            state = read_state(machine.cut().chunks())
+            state = read_state(machine.capture().chunks())
             demand(state.transactions.records == machine.transactions.records, "a snapshot has other records")
             demand(state.locks.pins("job") == machine.locks.pins("job"), "a snapshot has other pins")
 

@@ -216,7 +216,13 @@ def test_removed_members_are_forgotten():
         world.wait_until_settled()
         stop(world, followers(world)[:1])
     core = leader.replica.core
-    tables = core.speaks, core.seen, core.provisional_senders, core.leading.awaited, leader.replica.status.last_contact
+    tables = (
+        core.max_versions,
+        core.seen,
+        core.provisional_senders,
+        core.leading.awaited,
+        leader.replica.status.last_contact,
+    )
     assert max(map(len, tables)) <= 4
 
 

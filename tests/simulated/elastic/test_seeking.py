@@ -60,9 +60,9 @@ def assert_waits(world, pod, reason, seconds=30):
 @pytest.mark.parametrize(("replicas", "voters", "first"), [(1, 3, 1), (2, 3, 2), (6, 3, 3), (6, 7, 5)])
 def test_the_first_membership_has_protocol_3_and_no_more_than_the_voters(replicas, voters, first):
     world, pods = settled(replicas, voters=voters, expect=1)
-    founders = pledge(pods[0]).founders
-    assert (founders.protocol, len(founders.voters)) == (3, first)
-    assert groups(world) == {founders.group_number}
+    initial_members = pledge(pods[0]).initial_members
+    assert (initial_members.protocol, len(initial_members.voters)) == (3, first)
+    assert groups(world) == {initial_members.group_number}
 
 
 def test_a_silent_address_prevents_the_bootstrap_until_it_is_unlisted():
@@ -169,17 +169,17 @@ def accepted_but_not_started(replicas, seed):
     """Return a world, and the initial members in a membership that one of its processes has just accepted."""
     world = World(seed)
     pods = world.deploy(replicas)
-    assert world.run_until(lambda: sum(pledge(pod).founders is not None for pod in pods) == replicas - 1, 60)
+    assert world.run_until(lambda: sum(pledge(pod).initial_members is not None for pod in pods) == replicas - 1, 60)
     assert not groups(world)
-    founders = next(filter(None, (pledge(pod).founders for pod in pods)))
-    return world, [pod for pod in pods if pod.member in founders.members], founders.group_number
+    initial_members = next(filter(None, (pledge(pod).initial_members for pod in pods)))
+    return world, [pod for pod in pods if pod.member in initial_members.members], initial_members.group_number
 
 
 @pytest.mark.parametrize("seed", WORLDS)
 @pytest.mark.parametrize("lost", [1, 2, 3])
 def test_initial_members_may_be_deleted_during_the_bootstrap(lost, seed):
-    world, founders, number = accepted_but_not_started(6, seed)
-    for pod in founders[:lost]:
+    world, initial_members, number = accepted_but_not_started(6, seed)
+    for pod in initial_members[:lost]:
         world.kill_pod(pod)
     world.deploy(lost)
     if lost > 1:
@@ -191,11 +191,11 @@ def test_initial_members_may_be_deleted_during_the_bootstrap(lost, seed):
 
 
 def test_initial_members_that_dns_omits_are_not_abandoned_while_they_run():
-    world, founders, _ = accepted_but_not_started(6, 1)
-    others = [pod for pod in world.running() if pod not in founders]
-    assert world.run_until(lambda: all(pledge(pod).founders for pod in world.running()), 60)
-    world.partition(founders)
-    show(others, others), show(founders, founders)
+    world, initial_members, _ = accepted_but_not_started(6, 1)
+    others = [pod for pod in world.running() if pod not in initial_members]
+    assert world.run_until(lambda: all(pledge(pod).initial_members for pod in world.running()), 60)
+    world.partition(initial_members)
+    show(others, others), show(initial_members, initial_members)
     world.run(30)
     assert not any(pod.replica.discovery.found_group for pod in others)
     world.heal()

@@ -156,20 +156,21 @@ KNOWN_FIELDS: dict[type, set[str]] = {
     Core: {
         *("name", "incarnation", "settings", "rng", "now", "damage", "term", "vote", "role", "leader", "snapshot"),
         *("older_snapshot", "log", "commit", "handed", "applied", "history", "membership_committed", "seen", "gone"),
-        *("leading", "election", "writes", "refusing", "forwarded", "clock_base", "led_since", "belonged", "handouts"),
-        *("provisional_senders", "removed", "speaks", "speaker", "overslept", "verified", "answered_round", "pull"),
-        *("leader_contact", "leader_persisted", "lone", "_out", "looked", "_told", "reason", "halted", "membership"),
-        "withdrawn",
+        *("leading", "election", "writes", "refusing", "forwarded", "clock_base", "led_since", "belonged"),
+        *("chunk_throttle", "provisional_senders", "removed", "max_versions", "sender_incarnation", "paused_seconds"),
+        *("verified", "answered_round", "pull", "leader_contact", "leader_persisted", "lone", "_out", "output_ready"),
+        *("_reported_role", "reason", "halted", "membership", "withdrawn"),
     },
     LeaderState: {
         *("term_start", "heartbeat_due", "progress", "notices", "rounds", "reads", "proposed", "lease_not_before"),
-        *("lease_after_index", "transfer_state", "transfer_failure", "stall_handled", "woke_at", "asked_for"),
+        *("lease_after_index", "transfer_state", "transfer_failure", "stall_handled", "woke_at", "requested_changes"),
         *("removed_members", "awaited", "unacknowledged", "announced", "append_due"),
     },
     ElectionState: {
-        *("due", "granted", "refused", "attempts", "vetoes", "needed", "haste", "fate", "expect", "patient_until"),
+        *("due", "granted", "refused", "attempts", "vetoes", "needed", "fast_rounds", "peer_status", "expect"),
+        "wait_for_all_until",
     },
-    PendingWrites: {"reset", "truncate", "appended", "riding", "saved", "seq", "in_flight"},
+    PendingWrites: {"reset", "truncate", "appended", "deferred_sends", "saved", "seq", "in_flight"},
     Progress: {
         *FrozenProgress._fields,
         *(
@@ -181,7 +182,7 @@ KNOWN_FIELDS: dict[type, set[str]] = {
             "snapshot_index",
             "offered_at",
             "round_target",
-            "round_began",
+            "round_started_at",
             "round_trip",
             "caught_up",
             "leave_by",
@@ -193,7 +194,7 @@ KNOWN_PARTS = {
     | {"last_index", "last_term", "last_time"},
     "rounds": {"newest", "_numbers", "_times"},
     "reads": {"_parked", "_gathering", "_confirming"},
-    "forwarded": {"number", "_gathering", "_asked", "asked_at"},
+    "forwarded": {"number", "_gathering", "_requested", "requested_at"},
     "history": {"_entries", "latest", "latest_index"},
 }
 
@@ -265,7 +266,7 @@ def freeze(core: Core, disk: FrozenDisk) -> Local:
     _check_constants(core)
     electing = core.role in (PRE_CANDIDATE, CANDIDATE)
     forwarded = core.forwarded
-    asked = tuple((number, tuple(readers)) for number, readers in forwarded._asked)
+    asked = tuple((number, tuple(readers)) for number, readers in forwarded._requested)
     frozen = FrozenCore(
         core.term,
         core.vote,
@@ -295,25 +296,31 @@ def _check_constants(core: Core) -> None:
         core.seen,
         core.gone,
         core.refusing,
-        core.election.haste,
+        core.election.fast_rounds,
         core.election.vetoes,
         core.pull,
     )
     places = (core.provisional_senders, core.removed)
-    changing = (*places, core.handouts.waiting, core.election.expect, core.election.needed)
+    changing = (*places, core.chunk_throttle.waiting, core.election.expect, core.election.needed)
     assert not any(unused + changing), f"not in the scope of this search: {unused}, {changing}"
     assert core.snapshot is None and core.older_snapshot is None and log.base == 0, "a snapshot"
     assert core.history.latest is MEMBERSHIP and core.membership_committed == 0, "a membership"
     assert not core.damage and not core.lone and not core.withdrawn, "damage"
     assert core.handed == core.applied == core.commit, "not between two turns"
-    pending = (core._out, core.writes.reset, core.writes.truncate, core.writes.appended, core.writes.riding)
+    pending = (core._out, core.writes.reset, core.writes.truncate, core.writes.appended, core.writes.deferred_sends)
     assert not any(pending), f"not between two turns: {pending}"
     if core.leading is not None:
         _check_leader_constants(core.leading)
 
 
 def _check_leader_constants(leading: LeaderState) -> None:
-    unused = (leading.proposed, leading.transfer_state, leading.removed_members, leading.awaited, leading.asked_for)
+    unused = (
+        leading.proposed,
+        leading.transfer_state,
+        leading.removed_members,
+        leading.awaited,
+        leading.requested_changes,
+    )
     assert not any(unused), f"not in the scope of this search: {unused}"
     assert leading.lease_after_index == 0, "a lease"
     for progress in leading.progress.values():
@@ -365,12 +372,12 @@ def thaw(local: Local, settings: RaftSettings) -> Core:
     core.verified, core.answered_round = frozen.verified, frozen.answered_round
     core.leader_persisted = frozen.leader_persisted
     core.forwarded._gathering = list(gathering)
-    core.forwarded._asked = deque((number, list(readers)) for number, readers in asked)
-    core._told = (frozen.role, frozen.term, frozen.leader)
+    core.forwarded._requested = deque((number, list(readers)) for number, readers in asked)
+    core._reported_role = (frozen.role, frozen.term, frozen.leader)
     for seq, persist in enumerate(frozen.in_flight, start=1):
         core.writes.in_flight.append((_thaw_persist(seq, persist), NOW, int(persist.current), persist.last_index))
     core.writes.seq = len(frozen.in_flight)
-    core.looked = True  # nothing is left to take between two turns
+    core.output_ready = True  # nothing is left to take between two turns
     if frozen.reign is not None:
         _thaw_reign(core, frozen.reign)
     forget_times(core)
@@ -418,9 +425,9 @@ def _thaw_reign(core: Core, reign: FrozenReign) -> None:
 
 def forget_times(core: Core) -> None:
     """All that this core noted the time of, it now takes to have happened at `NOW`, and it is `NOW`."""
-    core.now = core.leader_contact = core.led_since = core.forwarded.asked_at = NOW
+    core.now = core.leader_contact = core.led_since = core.forwarded.requested_at = NOW
     # A majority may found the group at once.
-    core.election.patient_until = NOW
+    core.election.wait_for_all_until = NOW
     core.clock_base = 0
     core.election.due = NOW + core.settings.election_timeout[0]
     if core.leading is not None:

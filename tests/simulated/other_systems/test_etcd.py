@@ -280,7 +280,7 @@ def test_the_delay_of_a_lost_lock_survives_snapshots_and_leaders(bench: Bench) -
     held = bench.acquire(1, delay=10 * SECOND)
     assert bench.token(1, held)
     bench.expire(1)
-    chunks = list(bench.machine.cut().chunks())
+    chunks = list(bench.machine.capture().chunks())
     other = Bench()
     other.machine.restore(chunks)
     other.term, other.time, other._sequences = 9, 5 * SECOND, {2: 50}

@@ -11,13 +11,13 @@ from coord.wire.version import NEWEST
 from remote.simulation import OPTIONS, World
 
 
-def start(clients=1, speaks=NEWEST):
+def start(clients=1, max_version=NEWEST):
     """Return a world whose clients are attached to member "a", and a list of its (client, message type) from now on."""
     world = World(1, clients, rough=False)
     world.network.conditions.jitter = 0.0
     for client in world.clients.values():
         client.wants = False
-        client.remote.connection.identity = client.remote.identity._replace(speaks=speaks)
+        client.remote.connection.identity = client.remote.identity._replace(max_version=max_version)
         client.schedule_iteration()
     for client in world.clients.values():
         wait(world, lambda client=client: client.remote.session_open)
@@ -56,9 +56,9 @@ def release(world, client, request):
     wait(world, lambda: replies)
 
 
-@pytest.mark.parametrize(("speaks", "answer"), [(NEWEST, [CommandResults]), (2, [LockUpdate, Replies, Taken])])
-def test_a_lock_call_is_answered_by_one_frame_if_the_client_supports_it(speaks, answer):
-    world, sent = start(speaks=speaks)
+@pytest.mark.parametrize(("max_version", "answer"), [(NEWEST, [CommandResults]), (2, [LockUpdate, Replies, Taken])])
+def test_a_lock_call_is_answered_by_one_frame_if_the_client_supports_it(max_version, answer):
+    world, sent = start(max_version=max_version)
     (client,) = world.clients.values()
     release(world, client, request_lock(client))
     world.run_until(lambda: False, world.timeline.now + 1)

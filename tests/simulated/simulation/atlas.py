@@ -56,7 +56,7 @@ class Atlas:
         world = self._world
         if world.truth.configs.newest is not None or not world.knobs.expect:
             return True
-        able = [name for name in world.founders if not self._harm.get(name) and name not in world.stay_dead]
+        able = [name for name in world.initial_members if not self._harm.get(name) and name not in world.stay_dead]
         return len(able) - self.reserve - (without in able) >= world.knobs.expect
 
     def could_decide(self, memberships: Iterable[Membership], without: str = "") -> bool:
@@ -118,7 +118,7 @@ class Atlas:
         if world.calm:
             # What was written where the group has committed something else since can never come to be.
             committed = max(committed, world.truth.committed)
-        begun = [newest[1]] if newest else [membership_of(dict.fromkeys(world.founders, ""))]
+        begun = [newest[1]] if newest else [membership_of(dict.fromkeys(world.initial_members, ""))]
         for place in world.names:
             begun += [membership for index, membership in world.truth.configs.on_disk(place) if index > committed]
         for process in world.alive():

@@ -246,7 +246,7 @@ class Faults:
     def _wipe(self, rng: random.Random) -> None:
         """Everything is lost, and somebody starts it again under the same name; the others know better."""
         world, victim = self._world, self._victim(rng)
-        early = world.knobs.expect == len(world.founders)
+        early = world.knobs.expect == len(world.initial_members)
         if victim in world.stay_dead or not world.atlas.may_harm(victim) or not (early or world.all_know(victim)):
             return
         world.kill(victim)

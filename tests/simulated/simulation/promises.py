@@ -140,10 +140,10 @@ class Promises:
             process,
         )
         log, expect = process.replica.core.log, self._world.knobs.expect
-        if not log.last_index and process.name in self._world.founders:
+        if not log.last_index and process.name in self._world.initial_members:
             count = len(self._would_vote.get((message.term, process.member), set()) | {own})
             truth.require(
-                count >= min(expect, len(self._world.founders)),
+                count >= min(expect, len(self._world.initial_members)),
                 f"founds a group that only {count} wanted (trap 50)",
                 process,
             )

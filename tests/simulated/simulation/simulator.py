@@ -144,7 +144,7 @@ class World(Simulation):
         self.homes = {name: name for name in self.names}
         #: See `refused`.
         self.outsiders: set[SimProcess] = set()
-        self.founders = self.names
+        self.initial_members = self.names
         #: The incarnation of the disk at each place, once a process has read it; each one's place and member; and disks
         #: that are no more.
         self.incarnations: dict[str, int] = {}

@@ -47,7 +47,7 @@ class Steward:
         self.left: set[str] = set()
         self._asked_in_peace = 0
         self._asks_at = 0.0
-        self._spares = list("abcdefgh"[len(world.founders) :][: world.knobs.spares])
+        self._spares = list("abcdefgh"[len(world.initial_members) :][: world.knobs.spares])
         if world.knobs.change_every < NEVER:
             self._later(0)
 
@@ -136,7 +136,9 @@ class Steward:
         members = membership.members
         if kind == ADD:
             few = len(members) < self._world.knobs.members_max
-            return [name for name in [*self._world.founders, *self._spares] if name not in members] if few else []
+            return (
+                [name for name in [*self._world.initial_members, *self._spares] if name not in members] if few else []
+            )
         if kind == PROMOTE:
             return [name for name, record in members.items() if not record.voter and not record.promote]
         if kind == REMOVE:
@@ -441,7 +443,7 @@ class Steward:
         if newest is None:
             if world.atlas.swapped:
                 # Whom they have seen, and who is no more, only a new start makes them forget.
-                for name in world.founders:
+                for name in world.initial_members:
                     world.kill(name, power=False)
             return
         for name, record in newest[1].members.items():

@@ -46,7 +46,7 @@ def replay(batches: Iterable[Batch], name: str) -> Truth:
             machine.skip(batch.last, batch.time)
             continue
         for index, payload in enumerate(batch.payloads(), batch.first):
-            queue = {(waiting.session, waiting.request): waiting.asked for waiting in machine.locks.queue(name)}
+            queue = {(waiting.session, waiting.request): waiting.requested for waiting in machine.locks.queue(name)}
             machine.apply(index, batch.term, batch.time, payload)
             entries += 1
             for event in machine.take_lock_events():

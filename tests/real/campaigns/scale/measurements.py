@@ -174,7 +174,7 @@ def state(place: Path, scale: Scale) -> Lines:
     each = (memory() - before - 32 * scale.keys) / scale.keys
     assert len(machine.store) == scale.keys
     begun = time.perf_counter()
-    cut = machine.cut()
+    cut = machine.capture()
     cutting = time.perf_counter() - begun
     begun = time.perf_counter()
     chunks = list(cut.chunks())
@@ -187,7 +187,9 @@ def state(place: Path, scale: Scale) -> Lines:
     assert state.digest() == cut.state_hash
     restored = Machine()
     restored.install(state)
-    assert b"".join(restored.cut().chunks()) == b"".join(chunks), "restored, and cut again, it is not the same bytes"
+    assert b"".join(restored.capture().chunks()) == b"".join(chunks), (
+        "restored, and cut again, it is not the same bytes"
+    )
     assert restored.sessions[SESSION].replies.keys() == {scale.keys}
     return [
         ("memory of a key of 20 and a value of 128 bytes", f"{each:.0f} bytes"),

@@ -97,7 +97,7 @@ class Past:
 
     def __init__(self, machine: Machine, keys: int, *, entries: int = 0, together: int = 1) -> None:
         self._machine = machine
-        self._chunks = list(machine.cut().chunks())
+        self._chunks = list(machine.capture().chunks())
         sequence = machine.sessions[SESSION].low_water + len(machine.sessions[SESSION].replies) + 1
         self._batches = puts(machine.applied_index + 1, entries, sequence, keys, together)
         self.last_index = machine.applied_index + entries

@@ -47,7 +47,7 @@ class PeerMonitor:
         self._silence = max(SILENT_HEARTBEATS * options.heartbeat, SILENCE * options.election_timeout[0])
         self._check_timeout = max(CHECK_TIMEOUT_MIN, CHECK_TIMEOUT * options.election_timeout[0])
         #: `Transport.check_paused`. The member's driver sets it.
-        self.doubt: Callable[[str, float], None] = _skip_check
+        self.check_paused: Callable[[str, float], None] = _skip_check
         #: When the current silence started, when the last check was made, and when the next check is due.
         self._silent_since = self._checked_at = self._check_at = -math.inf
         #: The peers to which the transport has a connection. Followers exchange no messages, so this is all that they
@@ -96,7 +96,7 @@ class PeerMonitor:
             # Check again when the silence has doubled. This limits the checks on a busy leader, and still detects one
             # that is paused later.
             self._check_at = now + (now - self._silent_since)
-            self.doubt(core.leader, self._check_timeout)
+            self.check_paused(core.leader, self._check_timeout)
         return self._check_at
 
 

@@ -350,7 +350,7 @@ class MemberBackend:
             storage.close()
             raise
         replica.service.reply = loop.transport.reply
-        replica.peer_monitor.doubt = loop.transport.check_paused
+        replica.peer_monitor.check_paused = loop.transport.check_paused
         if directory is not None:
             replica.own.wait_until(read_leases(directory.path).undelayed)
             conflict = read_conflict(directory.files, directory.path)

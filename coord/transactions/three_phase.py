@@ -215,9 +215,9 @@ class ThreePhaseTransaction:
     def _work_by_member_number(self) -> dict[int, bytes] | None:
         """Return the encoded work, keyed by member number, or None if a participant has no number yet. Runs on the loop
         thread."""
-        if not self._registers.may_start or not (post := self._registers.start().post).ready:
+        if not self._registers.may_start or not (context := self._registers.start().context).ready:
             return None
-        numbers = {seat.name: seat.number for seat in post.roster.seats}
+        numbers = {seat.name: seat.number for seat in context.roster.seats}
         if not numbers.keys() >= self._work.keys():
             return None
         return {numbers[name]: encode_value(work) if work else b"" for name, work in self._work.items()}

@@ -6,7 +6,7 @@ Each decision is made from the current state, so a step that is rejected or lost
 from __future__ import annotations
 
 from coord.member.elastic.departures import Departures
-from coord.member.elastic.roles import TRANSFER, MemberView, RoleStep, lacks_voters, next_step
+from coord.member.elastic.roles import TRANSFER, MemberAssessment, RoleStep, lacks_voters, next_step
 from coord.member.joining import JoinContext
 from coord.member.roster_changes import RosterChanges
 from coord.member.seed_list import SeedList
@@ -60,7 +60,7 @@ class RoleDriver:
         if step is not None:
             self._start(step)
 
-    def _members(self) -> list[MemberView]:
+    def _members(self) -> list[MemberAssessment]:
         core, dns = self._replica.core, self._seeds.dns
         records, count = core.membership.members, len(core.voters)
         contacts = {}
@@ -83,13 +83,13 @@ class RoleDriver:
             dns(True)
         return members
 
-    def _member(self, name: str, record: MemberRecord) -> MemberView:
+    def _member(self, name: str, record: MemberRecord) -> MemberAssessment:
         core = self._replica.core
         # A learner that replaces a lost data directory holds its predecessor's vote as a placeholder, which never
         # responds. Removing that learner removes a voter.
         has_placeholder = name in map(placeholder_name, core.membership.placeholders)
         joined = self._joined.get((name, record.incarnation), 0)
-        member = MemberView(
+        member = MemberAssessment(
             name,
             voter=record.voter or has_placeholder,
             joined=joined,

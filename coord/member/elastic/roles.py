@@ -34,7 +34,7 @@ class Leaving(IntEnum):
     FINAL = 3
 
 
-class MemberView(NamedTuple):
+class MemberAssessment(NamedTuple):
     """The leader's view of one member."""
 
     name: str
@@ -79,7 +79,7 @@ class RoleStep(NamedTuple):
     reason: str
 
 
-def next_step(members: Sequence[MemberView], leader: str, target: int, spares: bool = False) -> RoleStep | None:
+def next_step(members: Sequence[MemberAssessment], leader: str, target: int, spares: bool = False) -> RoleStep | None:
     """Return the next change that is needed to reach `target` voters, or None if there is nothing to do now.
 
     Call this only while no other change is in progress. `spares` is True if any hosts are waiting to be admitted.
@@ -103,12 +103,12 @@ def next_step(members: Sequence[MemberView], leader: str, target: int, spares: b
     )
 
 
-def lacks_voters(members: Sequence[MemberView], target: int) -> bool:
+def lacks_voters(members: Sequence[MemberAssessment], target: int) -> bool:
     """Return whether fewer than `target` voters would remain without those that are stopping or unresponsive."""
     return sum(member.voter and member.stays for member in members) < target
 
 
-def _remove_replaced(voters: list[MemberView], leader: str, target: int) -> RoleStep | None:
+def _remove_replaced(voters: list[MemberAssessment], leader: str, target: int) -> RoleStep | None:
     """Return a step that removes an unresponsive or stopping voter whose replacement has already been promoted."""
     for voter in voters:
         if voter.is_silent and len(voters) > min(target, voter.voters_then) and _has_quorum_without(voters, voter):
@@ -119,7 +119,7 @@ def _remove_replaced(voters: list[MemberView], leader: str, target: int) -> Role
     return None
 
 
-def _promote(voters: list[MemberView], learners: list[MemberView], target: int) -> RoleStep | None:
+def _promote(voters: list[MemberAssessment], learners: list[MemberAssessment], target: int) -> RoleStep | None:
     if not lacks_voters(voters, target):
         return None
     fit = [learner for learner in learners if learner.is_fit]
@@ -132,7 +132,7 @@ def _promote(voters: list[MemberView], learners: list[MemberView], target: int) 
     return None
 
 
-def _transfer(voters: list[MemberView], leader: str) -> RoleStep | None:
+def _transfer(voters: list[MemberAssessment], leader: str) -> RoleStep | None:
     """If the leader is stopping, transfer leadership to the newest voter, which a rolling update replaces last."""
     if any(voter.name == leader and voter.leaving for voter in voters):
         for voter in voters:
@@ -141,7 +141,9 @@ def _transfer(voters: list[MemberView], leader: str) -> RoleStep | None:
     return None
 
 
-def _remove_silent_learner(voters: list[MemberView], learners: list[MemberView], target: int) -> RoleStep | None:
+def _remove_silent_learner(
+    voters: list[MemberAssessment], learners: list[MemberAssessment], target: int
+) -> RoleStep | None:
     is_full = len(voters) + len(learners) >= target + EXTRA_MEMBERS
     blocks_successor = is_full and lacks_voters(voters, target)
     for learner in learners:
@@ -150,7 +152,7 @@ def _remove_silent_learner(voters: list[MemberView], learners: list[MemberView],
     return None
 
 
-def _shrink(voters: list[MemberView], leader: str, expected: bool) -> RoleStep | None:
+def _shrink(voters: list[MemberAssessment], leader: str, expected: bool) -> RoleStep | None:
     """Return a step that removes a stopping voter without replacing it. `expected` is True if a replacement may be
     ready soon."""
     leaving = [voter for voter in voters if voter.leaving >= (Leaving.URGENT if expected else Leaving.PATIENT)]
@@ -171,7 +173,7 @@ def _shrink(voters: list[MemberView], leader: str, expected: bool) -> RoleStep |
     return None
 
 
-def _demote_surplus(voters: list[MemberView], leader: str, target: int) -> RoleStep | None:
+def _demote_surplus(voters: list[MemberAssessment], leader: str, target: int) -> RoleStep | None:
     if sum(voter.stays for voter in voters) <= target:
         return None
     for voter in sorted(voters, key=lambda voter: (voter.responsive, voter.listed, voter.joined)):
@@ -180,6 +182,6 @@ def _demote_surplus(voters: list[MemberView], leader: str, target: int) -> RoleS
     return None
 
 
-def _has_quorum_without(voters: list[MemberView], removed: MemberView) -> bool:
+def _has_quorum_without(voters: list[MemberAssessment], removed: MemberAssessment) -> bool:
     remaining = [voter for voter in voters if voter is not removed]
     return sum(voter.responsive for voter in remaining) >= majority(len(remaining))

@@ -8,7 +8,7 @@ from itertools import combinations_with_replacement
 
 import pytest
 
-from coord.member.elastic.roles import EXTRA_MEMBERS, TRANSFER, Leaving, MemberView, next_step
+from coord.member.elastic.roles import EXTRA_MEMBERS, TRANSFER, Leaving, MemberAssessment, next_step
 from coord.raft.membership import DEMOTE, PROMOTE, REMOVE
 from coord.raft.quorum import majority
 
@@ -33,7 +33,7 @@ def parse(group):
     members = []
     for joined, word in enumerate(words):
         fields = {name: value for mark in word[1:] for name, value in MARKS[mark].items()}
-        members.append(MemberView(word[0].lower(), word[0].isupper(), joined, voters_then=count, **fields))
+        members.append(MemberAssessment(word[0].lower(), word[0].isupper(), joined, voters_then=count, **fields))
     return members
 
 
@@ -49,7 +49,7 @@ def settle(group, target=3, spares=0):
     members, leader, steps = parse(group), "a", []
     for _ in range(30):
         if spares and len(members) < target + EXTRA_MEMBERS:
-            members.append(MemberView("stuv"[-spares], False, 100 - spares))
+            members.append(MemberAssessment("stuv"[-spares], False, 100 - spares))
             spares -= 1
         step = next_step(members, leader, target, spares > 0)
         if step is not None:

@@ -22,7 +22,7 @@ class Follower:
         self.news = PeerMonitor(self)
         #: When it asked, and for how long it waits for an answer.
         self.asked: list[tuple[float, float]] = []
-        self.news.doubt = lambda peer, patience: self.asked.append((round(self.now, 6), round(patience, 6)))
+        self.news.check_paused = lambda peer, patience: self.asked.append((round(self.now, 6), round(patience, 6)))
 
     def wait(self, until: float) -> None:
         while (due := self.news.check_leader()) <= until:

@@ -183,10 +183,10 @@ def test_it_waits_until_the_promised_leases_are_over(left: Path) -> None:
     witness.sees_die(left)
     assert not witness.proposed
     witness.replica.now = ends_at - 0.1
-    witness.owners.look()
+    witness.owners.housekeep()
     assert not witness.proposed
     witness.replica.now = ends_at + 0.1
-    witness.owners.look()
+    witness.owners.housekeep()
     assert len(witness.proposed) == 1
 
 

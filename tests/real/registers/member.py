@@ -65,7 +65,7 @@ class Served(member.Served):
         ways."""
         from transactions.databases import write
 
-        say = commit_protocol.CommitProtocol._say
+        say = commit_protocol.CommitProtocol._send
 
         def saying(own, record, to, step, *rest, **more):
             self._cut = names if step == cut_at else self._cut
@@ -73,7 +73,7 @@ class Served(member.Served):
                 self._node._caller.loop.engine.registers.paxos.receive = lambda *frame: None
             say(own, record, to, step, *rest, **more)
 
-        commit_protocol.CommitProtocol._say = saying
+        commit_protocol.CommitProtocol._send = saying
         try:
             tx = self._node.transaction(protocol="3pc", participants=["b", "c"], timeout=timeout)
             with closing(self._connect()) as connection, tx:
@@ -81,7 +81,7 @@ class Served(member.Served):
                 for name in "bc":
                     tx.call(name, "two", f"{key}-{name}")
         finally:
-            commit_protocol.CommitProtocol._say = say
+            commit_protocol.CommitProtocol._send = say
 
     def blocked(self):
         return len(self._node.transactions.blocked())

@@ -13,12 +13,14 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import coord
+from cli.fork_server import ForkedProcess, ForkServer
+from coord.cli.commands import build_parser
 from coord.cli.main import main
 from support.pages import without_load_warnings
 from support.waiting import MAX_WAIT, until
@@ -39,16 +41,21 @@ def environment(**more: str) -> dict[str, str]:
 
 #: These take over the process they run in.
 NEED_A_PROCESS = ("node", "demo")
+#: Set by conftest.py while a test of this directory runs.
+fork_server: ForkServer | None = None
+#: Building the parser takes longer than most commands.
+_cached_parser = cache(build_parser)
 
 
 def run(*arguments: str, stdin: str = "", **more: str) -> subprocess.CompletedProcess[str]:
     """One command, to its end: in this process, as starting one for each takes most of the time there is."""
     if arguments[:1] and arguments[0] in NEED_A_PROCESS and "--help" not in arguments:
-        return run_process(*arguments, stdin=stdin, **more)
+        return run_forked(*arguments, **more)
     out, err = (io.TextIOWrapper(io.BytesIO(), encoding="utf-8", newline="") for _ in range(2))
     with (
         mock.patch.dict(os.environ, environment(**more), clear=True),
         mock.patch("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin.encode()), encoding="utf-8")),
+        mock.patch("coord.cli.commands.build_parser", _cached_parser),
         contextlib.redirect_stdout(out),
         contextlib.redirect_stderr(err),
     ):
@@ -65,7 +72,7 @@ def run(*arguments: str, stdin: str = "", **more: str) -> subprocess.CompletedPr
 
 
 def run_process(*arguments: str, stdin: str = "", **more: str) -> subprocess.CompletedProcess[str]:
-    """One command, to its end, in a process of its own."""
+    """Run a command in a new interpreter."""
     return subprocess.run(
         [sys.executable, "-m", "coord.cli", *arguments],
         input=stdin,
@@ -76,6 +83,16 @@ def run_process(*arguments: str, stdin: str = "", **more: str) -> subprocess.Com
         timeout=MAX_WAIT,
         check=False,
     )
+
+
+def run_forked(*arguments: str, **more: str) -> subprocess.CompletedProcess[str]:
+    """Run a command as a `Process`, which is usually much cheaper than `run_process`."""
+    process = Process(*arguments, **more)
+    try:
+        code = process.wait()
+    finally:
+        process.end(signal.SIGKILL)
+    return subprocess.CompletedProcess(arguments, code, "".join(f"{line}\n" for line in process.lines), process.errors)
 
 
 def output(*arguments: str, stdin: str = "", **more: str) -> str:
@@ -113,18 +130,25 @@ def in_parallel(*calls: Callable[[], object]) -> None:
 
 
 class Process:
-    """A command that goes on until it is ended; its lines as they come."""
+    """A command in a subprocess, whose output is collected line by line.
+
+    It is forked from `fork_server`, unless it needs variables that may affect the startup of the interpreter.
+    """
 
     def __init__(self, *arguments: str, cwd: str = "/", **more: str) -> None:
-        self.process = subprocess.Popen(
-            [sys.executable, "-m", "coord.cli", *arguments],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            env=environment(**more),
-            cwd=cwd,
-        )
+        self.process: ForkedProcess | subprocess.Popen[str]
+        if fork_server is not None and all(name.startswith("COORD_") for name in more):
+            self.process = ForkedProcess(fork_server, arguments, environment(**more), cwd)
+        else:
+            self.process = subprocess.Popen(
+                [sys.executable, "-m", "coord.cli", *arguments],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+                text=True,
+                env=environment(**more),
+                cwd=cwd,
+            )
         self.lines: list[str] = []
         self._errors: list[str] = []
         self._changed = threading.Condition()
@@ -151,7 +175,9 @@ class Process:
         return self.wait()
 
     def wait(self) -> int:
-        code = self.process.wait(MAX_WAIT)
+        until(lambda: self.process.poll() is not None, "the command exits")
+        code = self.process.poll()
+        assert code is not None
         for thread in self._threads:
             thread.join()
         assert self.process.stdout is not None

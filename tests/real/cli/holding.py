@@ -18,7 +18,7 @@ from coord.control.listener import target_of
 from coord.control.protocol import DONE, HELD, ITEM, LEASE, ConnectionClosed, FrameReader, receive_frame, send_frame
 from coord.system.clock import clock
 from coord.transports.address import Address
-from support.waiting import MAX_WAIT
+from support.waiting import MAX_WAIT, until
 
 #: Notes what happens to it, and again and again that it lives. Told to end it exits with a code, or (-1) it does not.
 _COMMAND = """
@@ -64,7 +64,7 @@ class Journal:
 
     def command(self, code: int) -> list[str]:
         """A command that runs until told to end; then it exits with `code`, or goes on if that is -1."""
-        return [sys.executable, "-c", _COMMAND, str(self.path), str(code)]
+        return [sys.executable, "-S", "-c", _COMMAND, str(self.path), str(code)]
 
     def records(self) -> list[Record]:
         with suppress(FileNotFoundError), self.path.open("rb") as file:
@@ -78,14 +78,12 @@ class Journal:
 
     def wait_for(self, what: str, count: int = 1) -> Record:
         """The last of so many notes of that kind."""
-        deadline = clock() + MAX_WAIT
-        pause = threading.Event()
-        while True:
-            found = [record for record in self.records() if record.what == what]
-            if len(found) >= count:
-                return found[count - 1]
-            assert clock() < deadline, f"no {what!r} in {self.records()[-3:]}"
-            pause.wait(0.01)
+
+        def find() -> list[Record]:
+            return [record for record in self.records() if record.what == what][count - 1 : count]
+
+        record: Record = until(find, f"{count} {what!r} records in {self.path}")[0]
+        return record
 
     def last(self, pid: int | None = None) -> Record:
         return [record for record in self.records() if pid in (None, record.pid)][-1]
@@ -93,11 +91,7 @@ class Journal:
 
 def wait_until_gone(pid: int) -> None:
     """Until there is no such process, or it waits for nothing but to be waited for."""
-    deadline = clock() + MAX_WAIT
-    pause = threading.Event()
-    while not is_gone(pid):
-        assert clock() < deadline, f"process {pid} lives on"
-        pause.wait(0.01)
+    until(lambda: is_gone(pid), f"process {pid} exits")
 
 
 def is_gone(pid: int) -> bool:

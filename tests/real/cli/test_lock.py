@@ -14,7 +14,7 @@ import msgpack
 import pytest
 
 import coord
-from cli.harness import Process, StartNode, error_line, in_parallel, output, parsed, run, run_process
+from cli.harness import Process, StartNode, error_line, in_parallel, output, parsed, run, run_forked
 from cli.holding import HOLD, HoldClient, Journal, LeaseProxy, is_gone, wait_until_gone
 from coord.control import held_locks
 from coord.control.client import ControlClient, control_address
@@ -76,7 +76,7 @@ def journal(workdir: Path) -> Journal:
 
 def test_it_runs_a_command_and_gives_the_lock_back(at: tuple[str, str]) -> None:
     script = 'echo "$COORD_LOCK_NAME $COORD_LOCK_TOKEN $COORD_SEQUENCER"; exit 3'
-    first, second = (run_process("lock", "run", "back", *at, "--", "sh", "-c", script) for _ in range(2))
+    first, second = (run_forked("lock", "run", "back", *at, "--", "sh", "-c", script) for _ in range(2))
     assert (first.returncode, first.stderr) == (second.returncode, second.stderr) == (3, "")
     tokens = []
     for done in (first, second):
@@ -154,7 +154,7 @@ def test_not_in_time(at: tuple[str, str], journal: Journal, hold: LockRun) -> No
     # Whoever gave up has left nothing behind.
     assert locks(*at)["busy"]["waiting"] == 0
     assert holder.end() == 0
-    assert run_process("lock", "run", "busy", "--no-wait", *at, "--", "true").returncode == 0
+    assert run_forked("lock", "run", "busy", "--no-wait", *at, "--", "true").returncode == 0
 
 
 @pytest.mark.parametrize(
@@ -198,7 +198,7 @@ def test_told_to_end_it_gives_the_lock_back_without_delay(at: tuple[str, str], j
     assert holder.end() == 0
     assert is_gone(pid)
     assert "told" not in locks(*at)
-    assert run_process("lock", "run", "told", "--no-wait", *at, "--", "true").returncode == 0
+    assert run_forked("lock", "run", "told", "--no-wait", *at, "--", "true").returncode == 0
 
 
 def test_a_waiting_terminal_is_told_nothing_that_a_log_is(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import shutil
-import time
 from pathlib import Path
 from typing import Any
 
 from cli.harness import QUICK, StartNode, error_line, output, parsed
-from support.waiting import MAX_WAIT
+from support.waiting import until
 
 
 class Hosts:
@@ -33,10 +32,10 @@ class Hosts:
         return ["-d", str(self.workdir / name)]
 
     def wait_for_voters(self, asked: str, names: str) -> None:
-        deadline = time.monotonic() + MAX_WAIT
-        while [m["name"] for m in parsed("members", *self.at(asked)) if m["voter"]] != list(names):
-            assert time.monotonic() < deadline, parsed("members", *self.at(asked))
-            time.sleep(0.05)
+        def voters() -> list[str]:
+            return [member["name"] for member in parsed("members", *self.at(asked)) if member["voter"]]
+
+        until(lambda: voters() == list(names), f"the voters are {names}")
 
 
 def test_a_group_grows_loses_a_disk_and_shrinks(workdir: Path, start_node: StartNode) -> None:

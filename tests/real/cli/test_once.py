@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import error_line, output, parsed, run, run_process
+from cli.harness import error_line, output, parsed, run, run_forked
 from coord.api.config_map import Transaction
 from coord.cli import once as once_commands
 from support.waiting import until
@@ -25,7 +25,7 @@ def node(workdir: Path) -> Iterator[coord.Node]:
 
 
 def once(workdir: Path, *arguments: str, key: str = "monday", command: str = "echo $COORD_JOB_KEY") -> tuple[int, str]:
-    done = run_process("once", "run", *arguments, "report", key, "-d", str(workdir / "d"), "--", "sh", "-c", command)
+    done = run_forked("once", "run", *arguments, "report", key, "-d", str(workdir / "d"), "--", "sh", "-c", command)
     return done.returncode, done.stdout + done.stderr
 
 

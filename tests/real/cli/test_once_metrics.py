@@ -8,13 +8,13 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
-from cli.harness import run, run_process
+from cli.harness import run, run_forked
 from support.waiting import until
 
 
 def succeed_and_fail(directory: Path) -> None:
     for key, program, code in (("monday", "sleep 0.1", 0), ("monday", "false", 0), ("tuesday", "false", 1)):
-        done = run_process("once", "run", "report", key, "-d", str(directory), "--", *program.split())
+        done = run_forked("once", "run", "report", key, "-d", str(directory), "--", *program.split())
         assert (done.returncode, done.stderr) == (code, "")
 
 

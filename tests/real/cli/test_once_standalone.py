@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import Process, environment, error_line, run, run_process
+from cli.harness import Process, environment, error_line, run, run_forked
 from coord.cli.standby import is_standby
 from coord.cli.stopped import read_directory
 from support.ports import free_port
@@ -28,7 +28,7 @@ def directory(workdir: Path) -> Path:
 
 
 def once(directory: Path, *options: str, key: str = "monday", command: str = "echo ran") -> tuple[int, str]:
-    done = run_process("once", "run", *options, "report", key, "-d", str(directory), "--", "sh", "-c", command)
+    done = run_forked("once", "run", *options, "report", key, "-d", str(directory), "--", "sh", "-c", command)
     return done.returncode, done.stdout + done.stderr
 
 

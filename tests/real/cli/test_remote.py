@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import Process, error_line, output, parsed, run, run_process
+from cli.harness import Process, error_line, output, parsed, run, run_forked
 from coord.cli import remote
 from support.ports import free_addresses
 
@@ -45,7 +45,7 @@ def test_a_program_that_holds_a_lock(node: coord.Node, address: str, workdir: Pa
     with node.lock("nightly"):
         assert "held by 'a'" in error_line(5, "lock", "run", "--no-wait", "nightly", *at, "--", "true")
         assert [(lock["name"], lock["holders"][0]["owner"]) for lock in parsed("lock", "ls", *at)] == [("nightly", "a")]
-    done = run_process("lock", "run", "nightly", *at, "--", "sh", "-c", "echo $COORD_LOCK_TOKEN; exit 7")
+    done = run_forked("lock", "run", "nightly", *at, "--", "sh", "-c", "echo $COORD_LOCK_TOKEN; exit 7")
     assert (done.returncode, done.stdout.strip().isdecimal()) == (7, True)
     assert run("once", "run", "report", "monday", *at, "--", "true").returncode == 0
     assert [run["state"] for run in parsed("once", "ls", *at)] == ["done"]

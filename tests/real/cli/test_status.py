@@ -12,7 +12,6 @@ import pytest
 import coord
 from cli.harness import NAMES, QUICK, Process, StartNode, Trio, normalized, output, run
 from cli.terminal import COLOUR, CTRL_C, StartTerminal
-from support.pausing import stand_still
 
 
 @pytest.fixture(scope="module")
@@ -81,7 +80,7 @@ def test_a_node_that_stands_still_does_not_hold_up_the_others(trio: Trio) -> Non
     # Each has so long to answer: who runs is in time, however busy this machine is.
     watch = Process("status", "-w", "--interval", "0.5", "-o", "json", *trio.at("a", "b"))
     watch.wait_for('"name": "b"')
-    stand_still(trio.nodes["b"].process.pid)
+    trio.nodes["b"].process.pause()
     try:
         seen = len(watch.lines)
         watch.wait_until(lambda lines: len(lines) > seen + 2)

@@ -9,7 +9,6 @@ import pytest
 
 import coord
 from cli.harness import NAMES, QUICK, Process, StartNode, Trio, error_line, output, parsed, run
-from support.pausing import stand_still
 from support.waiting import until
 
 
@@ -62,7 +61,7 @@ def test_an_acknowledgement_that_does_not_come(trio: Trio) -> None:
     followers = trio.without(leader)
     for name in followers:
         # Stopped, not ended: to the leader they are merely slow.
-        stand_still(trio.nodes[name].process.pid)
+        trio.nodes[name].process.pause()
     try:
         done = run("put", "k", "v", "--timeout", "0.2", *trio.at(leader))
     finally:

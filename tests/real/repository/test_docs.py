@@ -462,13 +462,18 @@ def test_the_limits_of_the_config_map_are_those_in_force() -> None:
 # What other pages name.
 
 
+@pytest.fixture(scope="module")
+def parser() -> argparse.ArgumentParser:
+    return build_parser()
+
+
 @pytest.mark.parametrize("page", PAGES)
-def test_the_commands_to_type_exist_and_take_these_arguments(page: str) -> None:
+def test_documented_commands_parse(page: str, parser: argparse.ArgumentParser) -> None:
     for block in blocks(read(page), "sh"):
         for line in block.replace("\\\n", " ").splitlines():
             if line.startswith("coord "):
                 words = shlex.split(re.split(" [>&]", line)[0], comments=True)[1:]
-                build_parser().parse_args(words)
+                parser.parse_args(words)
 
 
 def test_the_file_with_settings_of_a_member_is_one(workdir: Path) -> None:

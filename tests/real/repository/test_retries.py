@@ -52,7 +52,9 @@ class Suite:
 
     def __init__(self, pytester: pytest.Pytester) -> None:
         self._pytester = pytester
-        pytester.makeini(f"[pytest]\naddopts = --import-mode=importlib\npythonpath = tests {TESTS}")
+        pytester.makeini(
+            f"[pytest]\naddopts = --import-mode=importlib --assert=plain -p xdist.plugin\npythonpath = tests {TESTS}"
+        )
         self.write("conftest.py", HOOKS)
         self.write("noise.py", "def never(found, what):\n    assert not found, what\n")
 
@@ -76,7 +78,9 @@ class Suite:
 
 
 @pytest.fixture
-def suite(pytester: pytest.Pytester) -> Suite:
+def suite(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> Suite:
+    # Loading all installed plugins would take most of the time of each nested run.
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     return Suite(pytester)
 
 

@@ -47,7 +47,7 @@ _APPLY = """        elif operation == commands.PUT_REVERSED:
 
 def make_next(directory: Path) -> Path:
     """Write the next release to `directory`, and return what to put on the path of modules."""
-    shutil.copytree(Path(coord.__file__).parent, directory / "coord", ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(Path(coord.__file__).parent, directory / "coord")
     _edit(directory / "coord/wire/version.py", f"\nNEWEST = {NEWEST}\n", f"\nNEWEST = {NEXT}\n")
     _edit(directory / "coord/wire/version.py", "dict[str, int] = {", f'dict[str, int] = {{"put_reversed": {NEXT}, ')
     _edit(directory / "coord/machine/state_machine.py", _APPLY_BEFORE, _APPLY)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sqlite3
-import subprocess
 from contextlib import closing
 
 import pytest
@@ -12,11 +11,8 @@ import coord
 from processes.harness import Group
 from processes.history import History
 from processes.workload import Workload
-from support.checkout import ROOT
 from support.waiting import MAX_WAIT
 from upgrade.test_rolling import WRITES, check_end, use
-
-FIRST_RELEASE = "c4cdd0d"
 
 
 def commit(client, connection, timeout):
@@ -25,16 +21,11 @@ def commit(client, connection, timeout):
         tx.put("new/transaction", True)
 
 
-def test_what_is_new_waits_for_the_last_member(tmp_path):
-    archive = subprocess.run(
-        ["git", "archive", FIRST_RELEASE, "coord", "transports", "metrics"], cwd=ROOT, capture_output=True
-    )
-    if archive.returncode:
-        pytest.skip(f"this checkout lacks the commit {FIRST_RELEASE}")
-    subprocess.run(["tar", "x"], input=archive.stdout, cwd=tmp_path, check=True)
+@pytest.mark.parametrize("release", ["c4cdd0d"], indirect=True)
+def test_new_features_are_unavailable_until_the_last_member_is_upgraded(release, tmp_path):
     group, history = Group(tmp_path), History()
     for member in group.members.values():
-        use(member, tmp_path)
+        use(member, release)
     with group, coord.connect(group.peers) as client, closing(sqlite3.connect(tmp_path / "orders.db")) as connection:
         with Workload(group, history, 1) as load:
             for member in group.alive:

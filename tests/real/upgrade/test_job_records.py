@@ -13,7 +13,6 @@ import coord
 from cli.harness import environment
 from coord.api.once import records
 from support.waiting import MAX_WAIT
-from upgrade.test_once_command import release  # noqa: F401
 
 #: Calls the job for each key, and prints the outcomes. Keys that start with "order" are explicit.
 WORKER = """
@@ -27,7 +26,7 @@ with coord.open(data_dir=sys.argv[1], registry=None, options=options, timeout=60
 
 
 @pytest.mark.parametrize("release", ["ec146c5"], indirect=True)
-def test_only_superseded_periods_of_an_older_release_are_deleted(release: Path) -> None:  # noqa: F811
+def test_only_superseded_periods_of_an_older_release_are_deleted(release: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="coord-", dir="/tmp") as directory:
 
         def older(*keys: str) -> list[str]:

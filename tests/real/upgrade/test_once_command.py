@@ -7,33 +7,16 @@ import sys
 import tempfile
 from pathlib import Path
 
-import pytest
-
 import coord
 from cli.harness import Process, environment, parsed, run, run_process
 from cli.test_once_rules import by_command, check_agreement
 from cli.test_once_schedules import DECADE, declare
 from coord.control.client import ControlClient, control_address
-from support.checkout import ROOT
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT
 
 
-@pytest.fixture(params=["c4cdd0d", "ec146c5"])
-def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """A directory with the package of an earlier release."""
-    archive = subprocess.run(
-        ["git", "archive", request.param, "coord", "transports", "metrics"], cwd=ROOT, capture_output=True
-    )
-    if archive.returncode:
-        pytest.skip(f"this checkout lacks the commit {request.param}")
-    subprocess.run(["tar", "x"], input=archive.stdout, cwd=tmp_path, check=True)
-    return tmp_path
-
-
-def test_the_command_follows_the_rules_of_the_library(
-    release: Path, tmp_path: Path, request: pytest.FixtureRequest
-) -> None:
+def test_the_command_follows_the_rules_of_the_library(release: Path, tmp_path: Path) -> None:
     address = next(free_addresses())
     with tempfile.TemporaryDirectory(prefix="coord-", dir="/tmp") as directory:
         at = ("-d", directory)
@@ -48,7 +31,7 @@ def test_the_command_follows_the_rules_of_the_library(
                 check_agreement(client, by_command(at, tmp_path / "ran"))
                 _, schedule = declare(client, "rare", DECADE)
                 # The control socket of the first release cannot list values.
-                way = ("--endpoints", address) if request.node.callspec.id == "c4cdd0d" else at
+                way = ("--endpoints", address) if release.name == "c4cdd0d" else at
                 assert [one["schedule"] for one in parsed("once", "ls", "rare", *way)] == [schedule]
             assert parsed("status", *at)["control"]["dropped"] == 0
         finally:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -21,7 +20,7 @@ from processes.harness import Group, MemberProcess
 from processes.history import History
 from processes.workload import Workload
 from support.safety import check_states
-from support.waiting import MAX_WAIT
+from support.waiting import until
 from upgrade.release import NEXT, OPERATION, make_next
 
 #: Enough for each thing learned to have been written down many times over.
@@ -66,14 +65,14 @@ def use(member: MemberProcess, release: Path | None) -> None:
     member.prefix = [] if release is None else ["env", f"PYTHONPATH={path}"]
 
 
-def until(what: str, condition: Callable[[], bool], group: Group) -> None:
-    deadline = time.monotonic() + MAX_WAIT
-    while not condition():
-        if time.monotonic() > deadline:
-            versions = {member.name: member.call("versions") for member in group.alive}
-            logs = "\n".join(member.tail() for member in group.members.values())
-            raise AssertionError(f"waited in vain: {what}; {versions}\n{logs}")
-        time.sleep(0.02)
+def wait_for(what: str, condition: Callable[[], bool], group: Group) -> None:
+    """Wait for `condition`. A failure reports the protocol versions and the logs of all members."""
+    try:
+        until(condition, what, interval=0.02)
+    except AssertionError as error:
+        versions = {member.name: member.call("versions") for member in group.alive}
+        error.args = ("\n".join([f"{error}; {versions}", *(member.tail() for member in group.members.values())]),)
+        raise
 
 
 def advertises(group: Group, name: str, version: int) -> Callable[[], bool]:
@@ -104,7 +103,7 @@ def test_a_rolling_upgrade_under_load(group: Group, next_release: Path) -> None:
             install(group[name], next_release)
             # Serving at every step, whatever stands in the middle of the upgrade.
             load.wait(history.acknowledged + WRITES)
-            until(f"{name} is known to speak {NEXT}", advertises(group, name, NEXT), group)
+            wait_for(f"{name} is known to speak {NEXT}", advertises(group, name, NEXT), group)
             if name != last:
                 load.wait(history.acknowledged + WRITES)
                 assert cluster_versions(group) == {NEWEST}, "in force before all members speak it"
@@ -112,7 +111,7 @@ def test_a_rolling_upgrade_under_load(group: Group, next_release: Path) -> None:
                     if member.call("versions")["own"] == NEXT:
                         with pytest.raises(coord.ConfigurationError, match="not before"):
                             member.call("put_reversed", key="new/early", value="x")
-        until("the version rises", lambda: cluster_versions(group) == {NEXT}, group)
+        wait_for("the version rises", lambda: cluster_versions(group) == {NEXT}, group)
         for member in group.alive:
             assert member.call("put_reversed", key=f"new/{member.name}", value=f"by {member.name}")[0] == 0
         load.wait(history.acknowledged + WRITES)
@@ -127,18 +126,18 @@ def test_it_can_be_undone_until_the_last_member(group: Group, next_release: Path
     with Workload(group, history, 2) as load:
         for name in "ab":
             install(group[name], next_release)
-            until(f"{name} is known to speak {NEXT}", advertises(group, name, NEXT), group)
+            wait_for(f"{name} is known to speak {NEXT}", advertises(group, name, NEXT), group)
         install(group["a"], None)
-        until("a is known to speak less", advertises(group, "a", NEWEST), group)
+        wait_for("a is known to speak less", advertises(group, "a", NEWEST), group)
         load.wait(history.acknowledged + WRITES)
         install(group["c"], next_release)
-        until("c is known to speak more", advertises(group, "c", NEXT), group)
+        wait_for("c is known to speak more", advertises(group, "c", NEXT), group)
         load.wait(history.acknowledged + WRITES)
         assert cluster_versions(group) == {NEWEST}, "in force, though one member went back"
         install(group["b"], None)
         install(group["c"], None)
         for name in "bc":
-            until(f"{name} is known to speak less", advertises(group, name, NEWEST), group)
+            wait_for(f"{name} is known to speak less", advertises(group, name, NEWEST), group)
         load.wait(history.acknowledged + WRITES)
     load.check()
     assert cluster_versions(group) == {NEWEST}
@@ -150,13 +149,13 @@ def test_a_command_that_comes_too_early_is_none_to_all_members_alike(group: Grou
     install(group["a"], next_release)
     install(group["b"], next_release)
     for name in "ab":
-        until(f"{name} is known to speak {NEXT}", advertises(group, name, NEXT), group)
+        wait_for(f"{name} is known to speak {NEXT}", advertises(group, name, NEXT), group)
     status, reason = group["a"].call("put_reversed_unchecked", key="new/early", value="x")
     assert (status, reason) == (BAD_COMMAND, f"no operation has the number {OPERATION}")
     check_states(group.settled())
     assert [member.call("entry", key="new/early") for member in group.alive] == [None, None, None]
     install(group["c"], next_release)
-    until("the version rises", lambda: cluster_versions(group) == {NEXT}, group)
+    wait_for("the version rises", lambda: cluster_versions(group) == {NEXT}, group)
     assert group["a"].call("put_reversed_unchecked", key="new/early", value="x")[0] == OK
     group["b"].kill()
     group["b"].start()
@@ -167,7 +166,7 @@ def test_a_command_that_comes_too_early_is_none_to_all_members_alike(group: Grou
 def upgrade(group: Group, next_release: Path) -> None:
     for member in group.alive:
         install(member, next_release)
-    until("the version rises", lambda: cluster_versions(group) == {NEXT}, group)
+    wait_for("the version rises", lambda: cluster_versions(group) == {NEXT}, group)
 
 
 def test_after_it_the_older_release_is_refused_by_name(group: Group, next_release: Path) -> None:

@@ -18,7 +18,6 @@ import coord
 from coord.member import worker_versions
 from coord.storage.liveness import LivenessLock
 from coord.wire.version import NEWEST
-from support.checkout import ROOT
 from support.ports import free_addresses
 from support.waiting import until
 
@@ -45,23 +44,11 @@ def directory() -> Iterator[Path]:
         yield Path(path)
 
 
-@pytest.fixture(params=RELEASES)
-def release(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
-
-
 @pytest.fixture
-def start_old(release: str, directory: Path) -> Iterator[Callable[..., subprocess.Popen[str]]]:
-    archive = subprocess.run(
-        ["git", "archive", release, "coord", "transports", "metrics"], cwd=ROOT, capture_output=True
-    )
-    if archive.returncode:
-        pytest.skip(f"this checkout lacks the commit {release}")
-    subprocess.run(["tar", "x"], input=archive.stdout, cwd=directory, check=True)
-
+def start_old(release: Path) -> Iterator[Callable[..., subprocess.Popen[str]]]:
     def start(*arguments: object) -> subprocess.Popen[str]:
         command = [sys.executable, "-c", WORKER, *map(str, arguments)]
-        process = stack.enter_context(subprocess.Popen(command, stdin=-1, stdout=-1, text=True, cwd=directory))
+        process = stack.enter_context(subprocess.Popen(command, stdin=-1, stdout=-1, text=True, cwd=release))
         stack.callback(process.kill)
         write(process)
         return process
@@ -81,7 +68,7 @@ def replica_of(opened: Any) -> Any:
 
 
 def test_the_version_rises_only_after_the_last_old_worker(
-    release: str, directory: Path, start_old: Callable[..., subprocess.Popen[str]], monkeypatch: pytest.MonkeyPatch
+    release: Path, directory: Path, start_old: Callable[..., subprocess.Popen[str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data, address = directory / "data", next(free_addresses())
     settings: dict[str, Any] = {"data_dir": data, "bind": address, "options": OPTIONS, "registry": None}
@@ -92,7 +79,7 @@ def test_the_version_rises_only_after_the_last_old_worker(
         os.waitpid(stays.pid, os.WUNTRACED)
         first.communicate()
         new.config["new"] = 1
-        assert replica_of(new).core.membership.protocol == RELEASES[release]
+        assert replica_of(new).core.membership.protocol == RELEASES[release.name]
         stays.send_signal(signal.SIGCONT)
         write(stays)
     write(stays)  # now it runs the member

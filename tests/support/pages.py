@@ -1,4 +1,4 @@
-"""The pages of the documentation, and what a test needs to run their code as it is written."""
+"""Reads the documentation pages, and runs their code blocks."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ def read(name: str) -> str:
 
 
 def blocks(text: str, language: str = "python") -> list[str]:
-    """The blocks of code in that language, in order."""
+    """Return the code blocks in `language`, in order."""
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
 
 
 def functions(text: str) -> Iterator[tuple[str, str]]:
-    """Module and name of each function that is named as `Class.method()`: it is in the file that was linked last."""
+    """Yield the module and name of each `Class.method()` in the text. The module is the last file linked before it."""
     module = ""
     for path, name in re.findall(r"\]\((?:\.\./)*([\w/]+)\.py\)|`([\w.]+)\(\)`", text):
         if path:
@@ -45,13 +45,13 @@ def functions(text: str) -> Iterator[tuple[str, str]]:
 
 
 def output(code: str, directory: Path) -> str:
-    """What a reader sees who saves the code in `directory`, and runs it. It has to end well and without a warning."""
+    """Run the code as a script in `directory`, and return its stdout. It must succeed without warnings."""
     (directory / "main.py").write_text(code)
     return run_shell("python -W error main.py", directory)
 
 
 def run_shell(block: str, directory: Path) -> str:
-    """What a reader sees who types the block into a shell, in `directory`. Every line has to end well."""
+    """Run a shell block in `directory`, and return its stdout. Every line must succeed."""
     done = subprocess.run(
         ["/bin/sh", "-e"],
         input=block,
@@ -69,12 +69,12 @@ def run_shell(block: str, directory: Path) -> str:
 
 
 def without_load_warnings(errors: str) -> str:
-    """What was written on stderr, but for how busy this machine is."""
+    """Remove the warnings that coord logs on an overloaded machine."""
     return "".join(line for line in errors.splitlines(keepends=True) if not _BUSY.fullmatch(line))
 
 
 def shell_variables(directory: Path) -> dict[str, str]:
-    """The environment of a shell that finds the `coord` and the `python` under test, put into `directory`."""
+    """Return an environment whose `coord` and `python` are those under test. Creates wrappers in `directory`."""
     programs = directory / ".programs"
     programs.mkdir(exist_ok=True)
     for name, arguments in (("python", ""), ("coord", "-m coord.cli")):

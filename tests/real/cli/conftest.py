@@ -1,4 +1,4 @@
-"""Directories with short names, as a Unix socket's path has 107 bytes at most, and nodes that run in them."""
+"""Fixtures for nodes, terminals and temporary directories, whose paths are short enough for Unix sockets."""
 
 from __future__ import annotations
 

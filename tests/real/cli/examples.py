@@ -1,4 +1,4 @@
-"""The examples of docs/reference/cli.md, and whether what a command prints is what the page says."""
+"""Parses the examples in docs/reference/cli.md, and compares them with the actual output."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ PAGE = read("cli")
 
 
 def examples(text: str) -> list[tuple[str, str]]:
-    """Each command, and what it is said to print."""
+    """Return each command with its documented output."""
     found: list[tuple[str, str]] = []
     for line in "".join(blocks(text, "console")).splitlines(keepends=True):
         if line.startswith("$ "):
@@ -23,7 +23,7 @@ def examples(text: str) -> list[tuple[str, str]]:
 
 
 def matches_page(command: str, seen: str, text: str = PAGE) -> bool:
-    """But for what differs from run to run: numbers, widths, and how quick this machine is."""
+    """Compare the output with the page, ignoring numbers, column widths and the speed of this machine."""
     said = dict(examples(text))[command]
     pattern = re.escape(_on_any_machine(said)).replace(re.escape("..."), "(?s:.*)")
     return re.fullmatch(pattern, _on_any_machine(seen)) is not None

@@ -1,4 +1,4 @@
-"""What the tests of the command share: running it as a user would, and nodes in processes of their own."""
+"""Helpers that run `coord` commands, in this process or in subprocesses."""
 
 from __future__ import annotations
 
@@ -25,16 +25,15 @@ from coord.cli.main import main
 from support.pages import without_load_warnings
 from support.waiting import MAX_WAIT, until
 
-#: Quick elections, for who has to wait for a whole election timeout. Leadership may move at any moment then: a leader
-#: that a busy machine keeps from running for so long hands over.
+#: Short election timeouts, for tests that wait for one. On a busy machine, leadership may then move at any time.
 QUICK = "heartbeat=0.05 election_timeout=[0.5,1.0]"
-#: Leadership moves only when its holder is ended or asked to hand over; both are noticed at once.
+#: Leadership moves only if the leader is stopped or asked to transfer it. Neither waits for a timeout.
 STEADY = "heartbeat=0.3 election_timeout=[5.0,8.0] session_ttl=20.0 disk_stall_timeout=300.0"
 _SETTINGS = [name for name in os.environ if name.startswith("COORD_")]
 
 
 def environment(**more: str) -> dict[str, str]:
-    """Nothing of the user's settings; and the `coord` that these tests run, not one that lies about."""
+    """Return the environment without the user's `COORD_` settings, in which Python imports the package under test."""
     plain = {name: value for name, value in os.environ.items() if name not in _SETTINGS}
     return {**plain, "PYTHONPATH": str(Path(coord.__file__).parent.parent), **more}
 
@@ -48,7 +47,7 @@ _cached_parser = cache(build_parser)
 
 
 def run(*arguments: str, stdin: str = "", **more: str) -> subprocess.CompletedProcess[str]:
-    """One command, to its end: in this process, as starting one for each takes most of the time there is."""
+    """Run a command in this process if possible, which is much cheaper than a subprocess."""
     if arguments[:1] and arguments[0] in NEED_A_PROCESS and "--help" not in arguments:
         return run_forked(*arguments, **more)
     out, err = (io.TextIOWrapper(io.BytesIO(), encoding="utf-8", newline="") for _ in range(2))
@@ -96,7 +95,7 @@ def run_forked(*arguments: str, **more: str) -> subprocess.CompletedProcess[str]
 
 
 def output(*arguments: str, stdin: str = "", **more: str) -> str:
-    """What a command that must succeed prints."""
+    """Run a command that must succeed, and return its stdout."""
     done = run(*arguments, stdin=stdin, **more)
     assert done.returncode == 0, done.stderr
     assert done.stderr == ""
@@ -104,12 +103,12 @@ def output(*arguments: str, stdin: str = "", **more: str) -> str:
 
 
 def parsed(*arguments: str) -> Any:
-    """What a command that must succeed prints as JSON."""
+    """Run a command that must succeed, and return its JSON output."""
     return json.loads(output(*arguments, "-o", "json"))
 
 
 def error_line(code: int, *arguments: str, stdin: str = "", **more: str) -> str:
-    """The one line on stderr of a command that must end with `code`."""
+    """Run a command that must exit with `code`, and return its single line of stderr."""
     done = run(*arguments, stdin=stdin, **more)
     assert done.returncode == code, (done.returncode, done.stdout, done.stderr)
     assert len(done.stderr.splitlines()) == 1, done.stderr
@@ -118,12 +117,12 @@ def error_line(code: int, *arguments: str, stdin: str = "", **more: str) -> str:
 
 
 def normalized(text: str) -> str:
-    """`text` without what differs from one look to the next: numbers, hashes, widths."""
+    """Replace numbers, hashes and column widths, which differ between runs."""
     return re.sub(" +", " ", re.sub(r"\b[0-9a-f]{16,}\b|\d+(\.\d+)?", "#", text))
 
 
 def in_parallel(*calls: Callable[[], object]) -> None:
-    """Do all of them side by side: most of what is started here is waiting for python."""
+    """Run the calls in threads, and wait for all of them."""
     with ThreadPoolExecutor(len(calls)) as pool:
         for done in [pool.submit(call) for call in calls]:
             done.result()
@@ -158,12 +157,12 @@ class Process:
             thread.start()
 
     def wait_for(self, text: str) -> str:
-        """The first line that holds `text`."""
+        """Wait for the first line that contains `text`, and return it."""
         self.wait_until(lambda lines: any(text in line for line in lines), f"no line with {text!r}")
         return next(line for line in self.lines if text in line)
 
     def wait_until(self, holds: Callable[[list[str]], bool], otherwise: str = "not what was waited for") -> None:
-        """Until its lines are as `holds` wants them."""
+        """Wait until `holds(lines)` is true."""
         with self._changed:
             self._changed.wait_for(lambda: self._ended or holds(self.lines), MAX_WAIT)
             assert holds(self.lines), f"{otherwise} in {self.lines}; stderr: {self._errors}"
@@ -188,7 +187,7 @@ class Process:
 
     @property
     def errors(self) -> str:
-        """What it wrote on stderr, but for how busy this machine is; whole once it has ended."""
+        """Its stderr, without warnings about an overloaded machine. Complete once the process has exited."""
         return without_load_warnings("".join(self._errors))
 
     def _read(self) -> None:
@@ -221,7 +220,7 @@ class Trio:
         self._start_node, self._options, self._data = start_node, options, data
 
     def start(self, *names: str, directory: str = "") -> None:
-        """`directory`: in place of the one it has."""
+        """Start nodes. `directory` overrides the data directory."""
 
         def start(name: str) -> None:
             self.nodes[name] = self._start_node(
@@ -249,7 +248,7 @@ class Trio:
         return status
 
     def leader(self, *asked: str) -> str:
-        """Whom all those asked follow, once they do."""
+        """Wait until the nodes agree on a leader, and return its name."""
         names = asked or NAMES
         found: set[str] = set()
 

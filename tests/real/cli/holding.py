@@ -1,5 +1,4 @@
-"""What the tests of held commands share: a command that keeps a diary, a node that says what a test has it say, and an
-ear on what a real one says."""
+"""Helpers for commands that run under a lock: a command that writes a journal, a scripted node, and a proxy."""
 
 from __future__ import annotations
 
@@ -20,7 +19,7 @@ from coord.system.clock import clock
 from coord.transports.address import Address
 from support.waiting import MAX_WAIT, until
 
-#: Notes what happens to it, and again and again that it lives. Told to end it exits with a code, or (-1) it does not.
+#: Records its start, SIGTERM, and a heartbeat every 5 ms. On SIGTERM it exits with the given code, unless that is -1.
 _COMMAND = """
 import os, signal, sys, time
 path, code = sys.argv[1], int(sys.argv[2])
@@ -42,7 +41,7 @@ while True:
     record("alive")
     time.sleep(0.005)
 """
-#: In place of an exit code: it is killed as soon as it has begun.
+#: A special exit code: the command kills itself right after it starts.
 CRASH = -2
 
 
@@ -54,7 +53,7 @@ class Record(NamedTuple):
 
 
 class Journal:
-    """Of one or more commands that keep it."""
+    """The records that one or more commands write to a file."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -63,7 +62,7 @@ class Journal:
         self._read = 0
 
     def command(self, code: int) -> list[str]:
-        """A command that runs until told to end; then it exits with `code`, or goes on if that is -1."""
+        """Return a command that runs until SIGTERM, and then exits with `code`. With -1 it ignores SIGTERM."""
         return [sys.executable, "-S", "-c", _COMMAND, str(self.path), str(code)]
 
     def records(self) -> list[Record]:
@@ -77,7 +76,7 @@ class Journal:
         return list(self._records)
 
     def wait_for(self, what: str, count: int = 1) -> Record:
-        """The last of so many notes of that kind."""
+        """Wait for `count` records of a kind, and return the last of them."""
 
         def find() -> list[Record]:
             return [record for record in self.records() if record.what == what][count - 1 : count]
@@ -90,7 +89,7 @@ class Journal:
 
 
 def wait_until_gone(pid: int) -> None:
-    """Until there is no such process, or it waits for nothing but to be waited for."""
+    """Wait until the process has exited or is a zombie."""
     until(lambda: is_gone(pid), f"process {pid} exits")
 
 
@@ -119,7 +118,7 @@ HOLD: dict[str, Any] = {
 
 
 class HoldClient:
-    """The other side of a hold, by hand."""
+    """A minimal client for the `hold` operation of the control socket."""
 
     def __init__(self, address: Address, **more: Any) -> None:
         target = target_of(address)
@@ -136,7 +135,7 @@ class HoldClient:
         self.socket.close()
 
     def expect(self, what: str) -> list[Any]:
-        """The next answer of that kind; what leases are told before it is remembered."""
+        """Return the next message, which must be of this kind. Lease updates before it are recorded."""
         while True:
             answer: list[Any] = receive_frame(self.socket)
             if answer[0] == "item" and answer[1][0] == "lease":
@@ -147,7 +146,7 @@ class HoldClient:
             assert said == "lease", answer
 
     def end(self) -> None:
-        """As an asker that dies; what was said until then is heard."""
+        """Disconnect as a dying client would, and record the lease updates that are still in flight."""
         self.socket.shutdown(socket.SHUT_WR)
         with_leases = FrameReader()
         while data := self.socket.recv(65536):
@@ -156,7 +155,7 @@ class HoldClient:
 
 
 class ScriptedNode:
-    """Takes commands as a node does, and says what a test wants. One asker at a time."""
+    """A fake control socket that sends the messages a test chooses. It serves one client at a time."""
 
     def __init__(self, workdir: Path) -> None:
         self.at = ("--control", f"ipc://{workdir}/told.sock")
@@ -192,7 +191,7 @@ class ScriptedNode:
         self.send(LEASE, self.jeopardy_at, self.ends_at)
 
     def receive(self) -> Any:
-        """What the asker says next; None when it is gone."""
+        """Return the client's next message, or None if it has disconnected."""
         try:
             return receive_frame(self._connection)
         except ConnectionClosed:
@@ -210,11 +209,11 @@ class ScriptedNode:
 
 
 class LeaseProxy:
-    """Between commands and a node: passes on what they say, and remembers until when the node let them rely on it."""
+    """A proxy in front of a node's control socket that records the last lease that the node granted."""
 
     def __init__(self, workdir: Path, data_dir: str) -> None:
         self.at = ("--control", f"ipc://{workdir}/ear.sock")
-        #: The last lease that was told.
+        #: The last lease that the node granted.
         self.jeopardy_at = self.ends_at = 0.0
         self._data_dir = data_dir
         self._listener = socket.socket(socket.AF_UNIX)

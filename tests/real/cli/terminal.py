@@ -1,4 +1,4 @@
-"""A command on a terminal of its own, and what stands on its screen."""
+"""Runs a command on a pseudo-terminal, and emulates its screen."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Terminal:
         self._thread.start()
 
     def wait_for(self, holds: Callable[[list[str]], object]) -> list[str]:
-        """The lines on the screen, once they are as `holds` wants them."""
+        """Wait until `holds` accepts the lines on the screen, and return them."""
         lines: list[str] = []
 
         def look(shown: str) -> object:
@@ -54,13 +54,13 @@ class Terminal:
         return lines
 
     def wait_until(self, holds: Callable[[str], object]) -> None:
-        """Until all that was sent to the terminal is as `holds` wants it."""
+        """Wait until `holds` accepts the raw output."""
         with self._changed:
             self._changed.wait_for(lambda: self._ended or holds(self.shown), MAX_WAIT)
             assert holds(self.shown), self.shown
 
     def screen(self) -> list[str]:
-        """What a terminal would show, colours apart; it knows the few commands that are sent."""
+        """Return the lines on the screen, without colours. Only the escape sequences that coord uses are supported."""
         lines, row, column = [""], 0, 0
         for part in _PARTS.findall(COLOUR.sub("", self.shown)):
             if part == "\n":
@@ -91,7 +91,7 @@ class Terminal:
         return code
 
     def end(self) -> None:
-        """Whatever it does. Idempotent."""
+        """Kill the command. Idempotent."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGKILL)
             self.wait()
@@ -113,7 +113,7 @@ class Terminal:
 
 
 def _take_terminal() -> None:
-    """In the child: a session of its own, whose keyboard is this terminal's. Opening it is what takes it."""
+    """Start a new session in the child. Opening the terminal makes it the controlling terminal."""
     os.setsid()
     os.close(os.open(os.ttyname(0), os.O_RDWR))
 

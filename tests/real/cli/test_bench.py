@@ -1,4 +1,4 @@
-"""`coord bench`: it measures, judges, and leaves nothing behind."""
+"""Tests for `coord bench`: measurements, verdicts and cleanup."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def member(shared_workdir: Path) -> Iterator[str]:
 
 @pytest.mark.parametrize("call", ["put", "read", "lock"])
 @pytest.mark.parametrize("more", [(), ("--rate", "50")], ids=["as soon as answered", "at a rate"])
-def test_it_measures_and_cleans_up(member: str, call: str, more: tuple[str, ...]) -> None:
+def test_bench_measures_and_deletes_its_keys(member: str, call: str, more: tuple[str, ...]) -> None:
     arguments = ("bench", call, "--callers", "4", "--seconds", "0.3", "-d", member, *ANYTHING, *more)
     found = parsed(*arguments)
     assert found["calls"] > 0
@@ -42,14 +42,14 @@ def test_it_measures_and_cleans_up(member: str, call: str, more: tuple[str, ...]
     assert "p50" in output(*arguments)
 
 
-def test_what_is_too_slow_fails(member: str) -> None:
+def test_missed_thresholds_fail(member: str) -> None:
     done = run("bench", "--seconds", "0.2", "--min-rate", "1000000", "--max-p99", "0", "-d", member)
     assert done.returncode == FAILED
     assert [line[:4] for line in done.stdout.splitlines()[-3:]] == ["FAIL", "FAIL", "PASS"]
     assert done.stderr == ""
 
 
-def test_on_a_terminal_a_bar_fills_and_ctrl_c_leaves_nothing(member: str, terminal: StartTerminal) -> None:
+def test_progress_bar_and_cleanup_after_ctrl_c(member: str, terminal: StartTerminal) -> None:
     done = terminal("bench", "--seconds", "0.5", "-d", member, *ANYTHING)
     # The bar may be gone before anybody looks at the screen.
     done.wait_until(lambda shown: " of 0.5 s" in shown)
@@ -65,6 +65,6 @@ def test_on_a_terminal_a_bar_fills_and_ctrl_c_leaves_nothing(member: str, termin
     assert parsed("ls", "-d", member) == []
 
 
-def test_a_member_that_no_client_can_reach(workdir: Path) -> None:
+def test_a_member_without_a_bind_address_is_rejected(workdir: Path) -> None:
     with coord.Node(data_dir=workdir / "data", registry=None):
         assert "Start it with --bind" in error_line(USAGE, "bench", "-d", str(workdir / "data"))

@@ -1,4 +1,4 @@
-"""`coord completion`, in real shells: what a line has become once Tab was pressed."""
+"""Tests for `coord completion`, which press Tab in real shells."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The control socket: what it takes, what it refuses, and that no bytes whatever harm the node behind it."""
+"""Tests for the control socket: valid requests, rejected requests and malformed bytes."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def connect(address: Address) -> socket.socket:
 
 
 def rest(connection: socket.socket) -> bytes:
-    """Say that nothing more will come; all that is answered. A reset, as bytes were left unread, is an end like any."""
+    """Shut down the sending side, and return all remaining bytes. A connection reset counts as the end."""
     answer = b""
     try:
         connection.shutdown(socket.SHUT_WR)
@@ -97,7 +97,7 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("data", HOSTILE.values(), ids=HOSTILE)
-def test_what_is_malformed_is_counted_and_does_nothing(server: ControlServer, node: coord.Node, data: bytes) -> None:
+def test_malformed_frames_are_counted_and_have_no_effect(server: ControlServer, node: coord.Node, data: bytes) -> None:
     before = node.status().applied_index
     with connect(server.address) as connection:
         connection.sendall(data)
@@ -109,7 +109,7 @@ def test_what_is_malformed_is_counted_and_does_nothing(server: ControlServer, no
         assert client.call("status")["control"]["dropped"] == 1
 
 
-def test_a_request_of_another_release_is_told_so(server: ControlServer) -> None:
+def test_an_unsupported_protocol_version_is_reported(server: ControlServer) -> None:
     with connect(server.address) as connection:
         connection.sendall(frame([2, "status", {}]))
         assert b"protocol version 1, not 2. Use the coord command of the same release" in rest(connection)
@@ -144,7 +144,7 @@ def test_damaged_requests_are_answered_or_dropped(server: ControlServer) -> None
         ("watch", {"prefix": "", "from_revision": 0, "initial": True}, "from_revision"),
     ],
 )
-def test_values_that_the_map_refuses_are_the_askers_mistake(
+def test_invalid_values_are_usage_errors(
     server: ControlServer, operation: str, arguments: dict[str, Any], problem: str
 ) -> None:
     with ControlClient(server.address) as client, pytest.raises(CommandError, match=problem) as caught:
@@ -171,7 +171,7 @@ def test_every_key_is_listed_however_many(server: ControlServer, node: coord.Nod
     assert len(pages) == 3
 
 
-def test_no_more_than_so_many_at_a_time(server: ControlServer) -> None:
+def test_connections_are_limited(server: ControlServer) -> None:
     idle = [connect(server.address) for _ in range(CONNECTIONS_MAX)]
     try:
         until(lambda: len(server._connections) == CONNECTIONS_MAX)
@@ -186,7 +186,7 @@ def test_no_more_than_so_many_at_a_time(server: ControlServer) -> None:
         assert client.call("status")["role"] == "leader"
 
 
-def test_a_process_without_room_for_a_thread_says_so(server: ControlServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_thread_start_is_reported(server: ControlServer, monkeypatch: pytest.MonkeyPatch) -> None:
     def start(self: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
@@ -199,7 +199,7 @@ def test_a_process_without_room_for_a_thread_says_so(server: ControlServer, monk
 
 
 def test_a_connection_is_known_before_its_thread_runs(server: ControlServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A fork in between left it open in the child, so that its asker never heard of the end."""
+    """Otherwise a fork in between keeps the connection open in the child, and the client never sees it close."""
     start, known = threading.Thread.start, []
 
     def note(thread: threading.Thread) -> None:
@@ -213,7 +213,7 @@ def test_a_connection_is_known_before_its_thread_runs(server: ControlServer, mon
     assert known == [True]
 
 
-def test_a_watch_ends_when_its_reader_goes(server: ControlServer, node: coord.Node) -> None:
+def test_a_watch_ends_when_its_client_disconnects(server: ControlServer, node: coord.Node) -> None:
     node.config["k"] = 1
     with connect(server.address) as connection:
         connection.sendall(frame([1, "watch", {"prefix": "", "from_revision": None, "initial": True}]))
@@ -223,7 +223,7 @@ def test_a_watch_ends_when_its_reader_goes(server: ControlServer, node: coord.No
     assert server.dropped == 0
 
 
-def test_closing_ends_what_is_under_way(node: coord.Node, workdir: Path) -> None:
+def test_close_ends_in_flight_requests(node: coord.Node, workdir: Path) -> None:
     server = ControlServer(node, Listener(control_address(None, str(workdir))))
     node.config["k"] = 1
     watching, waiting = connect(server.address), connect(server.address)
@@ -238,7 +238,7 @@ def test_closing_ends_what_is_under_way(node: coord.Node, workdir: Path) -> None
     server.close(0)
 
 
-def test_the_socket_is_the_owners_alone_and_one_left_behind_is_replaced(node: coord.Node, workdir: Path) -> None:
+def test_the_socket_is_private_and_a_stale_one_is_replaced(node: coord.Node, workdir: Path) -> None:
     address = control_address(None, str(workdir))
     with socket.socket(socket.AF_UNIX) as left_behind:
         left_behind.bind(address.path)
@@ -283,7 +283,7 @@ def test_addresses_that_are_refused(text: str | None, data_dir: str | None, prob
         control_address(text, data_dir)
 
 
-# The asking side.
+# The client side.
 
 
 class FakeNode:
@@ -330,7 +330,7 @@ class FakeNode:
         (frame(["done"]), "unknown format"),
     ],
 )
-def test_answers_that_are_no_answers(workdir: Path, answer: bytes, problem: str) -> None:
+def test_malformed_responses_are_errors(workdir: Path, answer: bytes, problem: str) -> None:
     with FakeNode(workdir, answer) as fake, ControlClient(fake.address) as client:
         with pytest.raises(CommandError, match=problem) as caught:
             client.call("status")
@@ -345,18 +345,18 @@ def test_a_node_that_does_not_answer(workdir: Path, monkeypatch: pytest.MonkeyPa
         assert caught.value.code == TIMEOUT
 
 
-def test_nobody_listens(workdir: Path) -> None:
+def test_a_missing_socket_is_reported(workdir: Path) -> None:
     with pytest.raises(CommandError, match=r"no node is listening .* Check that the node is running"):
         ControlClient(control_address(None, str(workdir)))
 
 
-def test_what_cannot_be_sent(server: ControlServer) -> None:
+def test_an_unencodable_value_is_a_usage_error(server: ControlServer) -> None:
     with ControlClient(server.address) as client, pytest.raises(CommandError, match="cannot be sent") as caught:
         client.call("put", 1.0, key="k", value=1 << 70, revision=None, ttl=None)
     assert caught.value.code == USAGE
 
 
-def test_no_quorum_is_told_from_slowness(workdir: Path) -> None:
+def test_no_quorum_is_distinguished_from_a_timeout(workdir: Path) -> None:
     peers = {name: f"ipc://{workdir}/{name}" for name in "abc"}
     with coord.Node("a", bind=peers["a"], peers=peers, registry=None) as alone:
         server = ControlServer(alone, Listener(control_address(None, str(workdir))))

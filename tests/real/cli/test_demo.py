@@ -1,4 +1,4 @@
-"""`coord demo` from beginning to end, ended early, and killed; and that it would notice if something were lost."""
+"""Tests for `coord demo`: a complete run, interruptions, and the detection of lost writes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ sys.exit(main.main())
 """
 
 
-def test_the_whole_story_in_plain_lines(workdir: Path) -> None:
+def test_a_complete_run_without_a_terminal(workdir: Path) -> None:
     demo = Process("demo", TMPDIR=str(workdir))
     for step in ("is the leader in term", "killed the leader", "with its existing data directory", "has caught up"):
         demo.wait_for(step)
@@ -52,7 +52,7 @@ def test_the_whole_story_in_plain_lines(workdir: Path) -> None:
     assert list(workdir.iterdir()) == []
 
 
-def test_on_a_terminal_it_draws_and_ends_by_ctrl_c(workdir: Path, terminal: StartTerminal) -> None:
+def test_keep_runs_on_a_terminal_until_ctrl_c(workdir: Path, terminal: StartTerminal) -> None:
     """In `--keep`, to the end of the story and into the time after it, then Ctrl-C from the keyboard."""
     program = (sys.executable, "-c", SHORT_PAUSES)
     demo = terminal("demo", "--keep", program=program, TMPDIR=str(workdir), COLUMNS="100", LINES="30")
@@ -84,7 +84,7 @@ def wait_until_gone(workdir: Path) -> None:
     until(lambda: not member_pids(workdir) and not list(workdir.iterdir()), "nothing is left")
 
 
-def test_ended_early_it_leaves_nothing(workdir: Path) -> None:
+def test_sigterm_leaves_nothing_behind(workdir: Path) -> None:
     demo = Process("demo", TMPDIR=str(workdir))
     demo.wait_for("is the leader in term")
     assert demo.end(signal.SIGTERM) == 130
@@ -93,7 +93,7 @@ def test_ended_early_it_leaves_nothing(workdir: Path) -> None:
     wait_until_gone(workdir)
 
 
-def test_killed_its_members_end_by_themselves_and_clean_up(workdir: Path) -> None:
+def test_members_exit_and_clean_up_after_sigkill(workdir: Path) -> None:
     demo = Process("demo", TMPDIR=str(workdir))
     demo.wait_for("is the leader in term")
     if Path("/proc/self").exists():
@@ -102,7 +102,7 @@ def test_killed_its_members_end_by_themselves_and_clean_up(workdir: Path) -> Non
     wait_until_gone(workdir)
 
 
-def test_each_step_has_its_own_time_however_long_the_story_takes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_step_has_its_own_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 0.0
 
     def process_reports(seconds: float) -> None:

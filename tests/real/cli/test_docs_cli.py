@@ -22,8 +22,7 @@ from support.pages import blocks
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
-#: Of two members, who is told this leads, since it would rather do so than vote for the other; then no stall of this
-#: machine is so long that another stands.
+#: The member with `LEADS` wins the election. The timeouts are so long that no other member campaigns on a busy machine.
 LEADS = "priority=1 heartbeat=0.3 election_timeout=[10.0,15.0] session_ttl=200.0 disk_stall_timeout=300.0"
 FOLLOWS = "heartbeat=0.3 election_timeout=[60.0,90.0] session_ttl=200.0 disk_stall_timeout=300.0"
 #: Its own tests compare it with the page: it takes long.
@@ -86,7 +85,7 @@ def printed(command: str) -> str:
     ).stdout
 
 
-def test_every_example_prints_what_the_page_says(page: str) -> None:
+def test_every_example_prints_the_documented_output(page: str) -> None:
     for command, _ in examples(page):
         if command in ELSEWHERE:
             continue
@@ -111,7 +110,7 @@ def names(text: str) -> list[str]:
     return re.findall("`([^`]+)`", re.sub(r"\([^)]*\)", "", text))
 
 
-def test_json_has_the_names_that_are_promised(workdir: Path) -> None:
+def test_json_output_has_the_documented_keys(workdir: Path) -> None:
     rows = re.findall(r"^\| `coord ([^`]+)` \| [^|]+ \| (.+) \|$", PAGE, re.MULTILINE)
     assert len(rows) == 17
     at, address = ("-d", str(workdir / "a")), f"tcp://127.0.0.1:{free_port()}"

@@ -1,4 +1,4 @@
-"""`coord doctor`: what is well passes, and each thing that is put wrong is found, with what to do."""
+"""Tests for `coord doctor`: a correct setup passes, and each problem is reported with a fix."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_a_member_that_stops_during_the_examination(workdir: Path, monkeypatch: 
     assert marks(findings, "voters") == [PASSED]
 
 
-def test_a_group_that_runs_is_asked_by_its_directory_alone(
+def test_a_running_group_is_checked_through_its_data_directory(
     workdir: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(doctor, "_ANSWER_SECONDS", MAX_WAIT)
@@ -88,14 +88,14 @@ def test_a_group_that_runs_is_asked_by_its_directory_alone(
     assert "c is unavailable" in findings["members"]["found"]
 
 
-def test_a_member_within_an_app_says_what_it_was_told(workdir: Path) -> None:
+def test_an_embedded_member_reports_its_settings(workdir: Path) -> None:
     bind = f"ipc://{workdir}/a.sock"
     with coord.Node("a", bind=bind, peers={"a": bind}, data_dir=workdir / "data", registry=None):
         _, findings = run_doctor("-d", str(workdir / "data"))
         assert marks(findings, "directory", "port", "members") == [PASSED] * 3
 
 
-def test_a_member_that_takes_its_commands_elsewhere(workdir: Path, start_node: StartNode) -> None:
+def test_a_member_with_a_custom_control_address(workdir: Path, start_node: StartNode) -> None:
     bind = f"ipc://{workdir}/a.sock"
     arguments = ("--name", "a", "--bind", bind, "--peers", f"a={bind}", "-d", str(workdir / "data"))
     node = start_node(*arguments, "--control", f"ipc://{workdir}/elsewhere")
@@ -107,7 +107,7 @@ def test_a_member_that_takes_its_commands_elsewhere(workdir: Path, start_node: S
     assert f"process {node.process.pid}" in findings["port"]["found"]
 
 
-def test_what_is_wrong_before_a_start_is_found(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_settings_are_found_before_the_start(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor, "_ANSWER_SECONDS", 0.2)  # nobody is there to answer
     key = str(workdir / "key")
     generate(key)
@@ -124,7 +124,7 @@ def test_what_is_wrong_before_a_start_is_found(workdir: Path, monkeypatch: pytes
     assert "chmod 600" in findings["keys"]["found"]
 
 
-def test_for_people_each_finding_says_why_and_what_to_do(workdir: Path) -> None:
+def test_text_output_gives_the_reason_and_the_fix(workdir: Path) -> None:
     done = run("doctor", *SHORT, "--bind", "tcp://0.0.0.0:0", "-d", str(workdir / "data"), COLUMNS="120")
     assert done.returncode == 1
     about_keys = done.stdout.partition("✗  keys ")[2]
@@ -153,7 +153,7 @@ def test_a_file_system_is_the_one_mounted_there(path: str, kind: str) -> None:
 @pytest.mark.parametrize(
     ("kind", "mark"), [("ext4", PASSED), ("tmpfs", ERROR), ("nfs4", ERROR), ("fuse.sshfs", ERROR), ("overlay", WARNING)]
 )
-def test_some_file_systems_keep_nothing_or_nobody_out(tmp_path: Path, kind: str, mark: str) -> None:
+def test_volatile_and_network_file_systems_are_reported(tmp_path: Path, kind: str, mark: str) -> None:
     finding = checks.check_file_system(MemberSetup(str(tmp_path)), [f"22 1 8:1 / / rw - {kind} somewhere rw"])
     assert finding is not None and finding.mark == mark
 
@@ -178,7 +178,7 @@ def test_some_file_systems_keep_nothing_or_nobody_out(tmp_path: Path, kind: str,
         (lambda: checks.check_encryption(SETUP), ERROR),
     ],
 )
-def test_where_the_marks_change(check: Callable[[], Finding], expected: str) -> None:
+def test_thresholds_of_the_checks(check: Callable[[], Finding], expected: str) -> None:
     assert check().mark == expected
 
 
@@ -187,7 +187,7 @@ def reporting(**more: Any) -> MemberSetup:
     return MemberSetup("/", name="a", bind="tcp://10.0.0.1:7400", reported=reported)
 
 
-def test_another_port_than_the_others_dial() -> None:
+def test_a_bind_port_that_differs_from_the_advertised_port() -> None:
     def dialled(address: str) -> Finding | None:
         return checks.check_advertised_address(
             MemberSetup("/", name="a", bind="tcp://0.0.0.0:7400", peers={"a": address})
@@ -199,7 +199,7 @@ def test_another_port_than_the_others_dial() -> None:
     assert wrong.mark == WARNING
 
 
-def test_a_port_that_the_system_gives_away() -> None:
+def test_a_port_in_the_ephemeral_range() -> None:
     with socket.create_server(("127.0.0.3", 0)) as given:
         port = given.getsockname()[1]
     finding = checks.check_port(MemberSetup("/", bind=f"tcp://127.0.0.3:{port}"))
@@ -207,7 +207,7 @@ def test_a_port_that_the_system_gives_away() -> None:
     assert "outgoing connections" in finding.found
 
 
-def test_software_that_is_not_what_runs() -> None:
+def test_mismatched_releases_and_protocol_versions() -> None:
     assert checks.check_software(reporting()).mark == PASSED
     assert checks.check_software(reporting(release="0.0.1")).mark == WARNING
     protocols = [
@@ -216,7 +216,7 @@ def test_software_that_is_not_what_runs() -> None:
     assert [finding and finding.mark for finding in protocols] == [PASSED, WARNING, ERROR]
 
 
-def test_figures_of_processes_that_are_gone(tmp_path: Path) -> None:
+def test_metric_files_of_dead_processes(tmp_path: Path) -> None:
     (tmp_path / f"counter_{os.getpid()}.db").touch()
     environment = {"PROMETHEUS_MULTIPROC_DIR": str(tmp_path)}
     finding = checks.check_metrics(MemberSetup("/"), environment)

@@ -1,4 +1,4 @@
-"""`coord hash`: equal, diverged, or not to be compared; of members that are asked, and of those that told others."""
+"""Tests for `coord hash`: equal, diverged and incomparable replicas."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ ABC = ("a", "b", "c")
         ({5: {"a": "1"}, 6: {"b": "2"}, 7: {"c": "3"}}, {}),
     ],
 )
-def test_who_is_the_odd_one(hashes: dict[int, dict[str, str]], odd: dict[str, int]) -> None:
+def test_diverged_members(hashes: dict[int, dict[str, str]], odd: dict[str, int]) -> None:
     assert diverged_members(hashes, ABC) == odd
 
 
@@ -50,7 +50,9 @@ def test_who_is_the_odd_one(hashes: dict[int, dict[str, str]], odd: dict[str, in
         ({5: dict.fromkeys("ab", "1"), 6: dict.fromkeys("cd", "1"), 9: dict.fromkeys("bc", "2")}, tuple("abcd"), []),
     ],
 )
-def test_who_was_not_compared(hashes: dict[int, dict[str, str]], members: tuple[str, ...], missing: list[str]) -> None:
+def test_members_that_were_not_compared(
+    hashes: dict[int, dict[str, str]], members: tuple[str, ...], missing: list[str]
+) -> None:
     assert not_compared(hashes, members) == missing
 
 
@@ -126,7 +128,7 @@ def test_a_difference_is_named(workdir: Path) -> None:
         )
 
 
-def test_two_that_are_asked_are_caught_at_one_index(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_members_are_polled_until_they_share_an_index(monkeypatch: pytest.MonkeyPatch) -> None:
     """While there are writes their indexes differ again and again; what was seen of each is kept."""
     seen = iter([(10, 11), (11, 13), (13, 14)])
     asked: list[int] = []

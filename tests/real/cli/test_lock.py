@@ -1,4 +1,4 @@
-"""`coord lock` and the node behind it: who waits for whom, what is given back when, and what no asker can do to it."""
+"""Tests for `coord lock` and the node's side of a hold: ordering, release, crashes and invalid requests."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def journal(workdir: Path) -> Journal:
     return Journal(workdir / "journal")
 
 
-def test_it_runs_a_command_and_gives_the_lock_back(at: tuple[str, str]) -> None:
+def test_lock_run_runs_the_command_and_releases_the_lock(at: tuple[str, str]) -> None:
     script = 'echo "$COORD_LOCK_NAME $COORD_LOCK_TOKEN $COORD_SEQUENCER"; exit 3'
     first, second = (run_forked("lock", "run", "back", *at, "--", "sh", "-c", script) for _ in range(2))
     assert (first.returncode, first.stderr) == (second.returncode, second.stderr) == (3, "")
@@ -145,7 +145,7 @@ def test_permits_and_shared_holders(at: tuple[str, str], journal: Journal, workd
     assert [process.end() for process in permitted + shared] == [0] * 4
 
 
-def test_not_in_time(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
+def test_timeouts_name_the_holder(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
     holder = hold("busy", *at, "--", *journal.command(0))
     token = journal.wait_for("start").token
     for how in (("--timeout", "0.2"), ("--timeout", "0"), ("--no-wait",)):
@@ -169,7 +169,7 @@ def test_not_in_time(at: tuple[str, str], journal: Journal, hold: LockRun) -> No
         (("x", "--lock-delay", "61"), "lock_delay"),
     ],
 )
-def test_what_cannot_be(at: tuple[str, str], options: tuple[str, ...], problem: str) -> None:
+def test_invalid_arguments_are_rejected(at: tuple[str, str], options: tuple[str, ...], problem: str) -> None:
     assert problem in error_line(2, "lock", "run", *options, *at, "--", "true")
 
 
@@ -192,7 +192,7 @@ def test_a_waiter_that_is_killed_gives_up_its_place(at: tuple[str, str], journal
     assert holder.end() == 0
 
 
-def test_told_to_end_it_gives_the_lock_back_without_delay(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
+def test_sigterm_releases_the_lock_without_a_delay(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
     holder = hold("told", *at, "--", *journal.command(0))
     pid = journal.wait_for("start").pid
     assert holder.end() == 0
@@ -201,7 +201,7 @@ def test_told_to_end_it_gives_the_lock_back_without_delay(at: tuple[str, str], j
     assert run_forked("lock", "run", "told", "--no-wait", *at, "--", "true").returncode == 0
 
 
-def test_a_waiting_terminal_is_told_nothing_that_a_log_is(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
+def test_waiting_prints_nothing_without_a_terminal(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
     holder = hold("quiet", *at, "--", *journal.command(0))
     journal.wait_for("start")
     waiter = hold("quiet", *at, "--", "true")
@@ -214,7 +214,7 @@ def test_a_waiting_terminal_is_told_nothing_that_a_log_is(at: tuple[str, str], j
 # A node that stops, is killed, or is stopped by a signal.
 
 
-def test_a_node_that_is_stopped_has_commands_ended_first(
+def test_a_stopping_node_terminates_commands_first(
     workdir: Path, start_node: StartNode, journal: Journal, hold: LockRun
 ) -> None:
     at = ("--data-dir", str(workdir / "data"))
@@ -233,7 +233,7 @@ def test_a_node_that_is_stopped_has_commands_ended_first(
     assert {record.pid for record in journal.records()} == {pid}
 
 
-def test_a_command_that_does_not_heed_does_not_outlive_a_stopped_node(
+def test_a_command_that_ignores_sigterm_does_not_outlive_a_stopped_node(
     workdir: Path, start_node: StartNode, journal: Journal, hold: LockRun
 ) -> None:
     at = ("--data-dir", str(workdir / "data"))
@@ -253,7 +253,7 @@ def proxy(workdir: Path) -> Iterator[LeaseProxy]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
-def test_a_node_that_is_gone_or_hangs_changes_nothing_of_what_it_told(
+def test_the_command_ends_within_its_lease_if_the_node_dies_or_hangs(
     workdir: Path, start_node: StartNode, journal: Journal, proxy: LeaseProxy, number: int, hold: LockRun
 ) -> None:
     node = start_node("--data-dir", str(workdir / "data"), COORD_OPTIONS=SHORT)
@@ -268,7 +268,7 @@ def test_a_node_that_is_gone_or_hangs_changes_nothing_of_what_it_told(
 
 
 @pytest.mark.parametrize("delay", [(), ("--lock-delay", "0")])
-def test_a_node_that_is_started_again_gives_nobody_what_it_had_promised(
+def test_a_restarted_node_honours_earlier_leases(
     workdir: Path, start_node: StartNode, journal: Journal, proxy: LeaseProxy, delay: tuple[str, ...], hold: LockRun
 ) -> None:
     at = ("--data-dir", str(workdir / "data"))
@@ -285,7 +285,7 @@ def test_a_node_that_is_started_again_gives_nobody_what_it_had_promised(
     assert after.end() == 0
 
 
-def test_a_node_that_is_started_again_serves_while_that_goes_on(
+def test_a_restarted_node_serves_requests_during_an_earlier_lease(
     workdir: Path, start_node: StartNode, journal: Journal, proxy: LeaseProxy, hold: LockRun
 ) -> None:
     at = ("--data-dir", str(workdir / "data"))
@@ -326,7 +326,7 @@ def server(node: coord.Node, workdir: Path) -> Iterator[ControlServer]:
     made.close(MAX_WAIT)
 
 
-def test_the_words_of_a_hold(server: ControlServer, node: coord.Node) -> None:
+def test_the_message_sequence_of_a_hold(server: ControlServer, node: coord.Node) -> None:
     with HoldClient(server.address) as hold_client:
         kind, (what, token, sequencer) = hold_client.expect("held")
         assert (kind, what) == ("item", "held")
@@ -358,7 +358,7 @@ def test_the_words_of_a_hold(server: ControlServer, node: coord.Node) -> None:
     assert server.dropped == 0
 
 
-def test_one_that_waits_may_give_up(server: ControlServer, node: coord.Node) -> None:
+def test_a_waiter_can_cancel(server: ControlServer, node: coord.Node) -> None:
     with node.lock("x"), HoldClient(server.address) as hold_client:
         assert hold_client.expect("waiting") == ["item", ["waiting", "'node'"]]
         send_frame(hold_client.socket, ["release"])
@@ -370,7 +370,9 @@ def wait_for_waiters(node: coord.Node, count: int) -> None:
     until(lambda: len(node.lock("x").describe().waiting) == count, f"{count} wait")
 
 
-def test_what_a_vanished_asker_may_still_use_stays_held(server: ControlServer, node: coord.Node) -> None:
+def test_the_lock_of_a_disconnected_client_is_held_until_its_lease_ends(
+    server: ControlServer, node: coord.Node
+) -> None:
     last_words = {"silent": b"", "nonsense": b"\0\0\0\1\1", "half": b"\0\0", "endless": b"\xff\xff\xff\xff"}
     with ExitStack() as asking:
         hold_clients = {name: asking.enter_context(HoldClient(server.address, name=name)) for name in last_words}
@@ -389,7 +391,7 @@ def test_what_a_vanished_asker_may_still_use_stays_held(server: ControlServer, n
     until(lambda: read_leases(str(Path(server.address.path).parent)) == (0.0, 0.0), "nobody relies on anything")
 
 
-def test_what_was_told_is_remembered_as_long_as_it_is_relied_on(server: ControlServer, node: coord.Node) -> None:
+def test_leases_are_stored_until_they_are_released(server: ControlServer, node: coord.Node) -> None:
     workdir = str(Path(server.address.path).parent)
     with HoldClient(server.address) as hold_client, HoldClient(server.address, name="y") as other:
         hold_client.expect("held")
@@ -404,7 +406,7 @@ def test_what_was_told_is_remembered_as_long_as_it_is_relied_on(server: ControlS
     assert read_leases(workdir) == (0.0, 0.0)
 
 
-def test_one_that_waits_in_vain_leaves_its_place(server: ControlServer, node: coord.Node) -> None:
+def test_a_disconnected_waiter_leaves_the_queue(server: ControlServer, node: coord.Node) -> None:
     with node.lock("x"):
         with HoldClient(server.address) as hold_client:
             hold_client.expect("waiting")
@@ -417,7 +419,7 @@ def test_one_that_waits_in_vain_leaves_its_place(server: ControlServer, node: co
     until(lambda: server.dropped == 1, "the nonsense is counted")
 
 
-def test_a_hold_that_is_lost_is_told(server: ControlServer, node: coord.Node) -> None:
+def test_a_lost_hold_is_reported(server: ControlServer, node: coord.Node) -> None:
     with HoldClient(server.address) as hold_client:
         hold_client.expect("held")
         node.stop()
@@ -482,7 +484,7 @@ def test_holds_that_are_malformed(server: ControlServer, more: dict[str, Any]) -
     assert (server.served, server.dropped) == (0, 1)
 
 
-def test_a_place_that_is_not_granted_at_once(server: ControlServer, node: coord.Node) -> None:
+def test_a_non_blocking_request_fails_immediately(server: ControlServer, node: coord.Node) -> None:
     with node.lock("x"), ControlClient(server.address) as client, pytest.raises(CommandError) as caught:
         list(client._request("hold", {**HOLD, "wait": False, "timeout": 30}, MAX_WAIT))
     assert caught.value.code == TIMEOUT

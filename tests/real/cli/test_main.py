@@ -1,4 +1,4 @@
-"""The command as a whole: what it says of itself, and how it ends when something is wrong."""
+"""Tests for the `coord` command as a whole: help, version, errors and exit codes."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_wrong_usage_ends_with_2(arguments: tuple[str, ...]) -> None:
     assert "Traceback" not in done.stderr
 
 
-def test_without_a_node_named_it_says_how() -> None:
+def test_a_missing_node_argument_is_explained() -> None:
     assert error_line(2, "status").endswith(
         "Pass --data-dir DIR or --control ADDRESS, or set COORD_DATA_DIR or COORD_CONTROL."
     )
@@ -73,7 +73,7 @@ def test_ctrl_c_while_it_is_loaded_shows_no_traceback(tmp_path: Path) -> None:
         ("monitoring dashboard | true", 0, ""),
     ],
 )
-def test_nobody_has_to_listen(shell: str, code: int, said: str, tmp_path: Path) -> None:
+def test_closed_or_full_stdout(shell: str, code: int, said: str, tmp_path: Path) -> None:
     done = subprocess.run(
         ["sh", "-c", f"{shlex.quote(sys.executable)} -m coord.cli {shell}"],
         stdout=subprocess.DEVNULL,
@@ -115,7 +115,7 @@ def test_without_a_command_it_shows_its_help(tmp_path: Path) -> None:
         assert done.returncode == 2 and "run-if-leader" in done.stderr
 
 
-def test_a_text_that_looks_like_something_else_is_told_of(workdir: Path) -> None:
+def test_put_warns_about_a_string_that_looks_like_json(workdir: Path) -> None:
     """`false` as a text is true in every program that reads it."""
     with coord.Node(data_dir=workdir / "d", registry=None) as node:
         at = ("-d", str(workdir / "d"))

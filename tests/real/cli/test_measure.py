@@ -1,4 +1,4 @@
-"""Measuring measures what it says: quantiles, the callers' waits at a steady rate, and calls that really happen."""
+"""Tests for the load generator: quantiles, latencies at a fixed rate, and the workloads."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ def test_a_quantile_is_within_one_percent_of_the_exact_one(durations: list[float
 
 
 @given(DURATIONS, st.floats(1e-8, 1e3))
-def test_how_many_were_within_a_time_is_as_exact(durations: list[float], bound: float) -> None:
+def test_within_is_accurate_to_two_percent(durations: list[float], bound: float) -> None:
     fewest, most = (sum(each <= bound * factor for each in durations) for factor in (0.98, 1.02))
     assert fewest <= histogram(durations).within(bound) <= most
 
 
-def test_the_longest_is_exact_and_of_nothing_there_is_none() -> None:
+def test_the_maximum_is_exact_and_zero_if_empty() -> None:
     assert histogram([0.001, 0.12345, 0.1]).quantile(1.0) == 0.12345
     assert load.Histogram().quantile(0.5) == 0.0
 
 
 @given(DURATIONS, DURATIONS)
-def test_merged_or_sent_as_json_it_says_the_same(some: list[float], others: list[float]) -> None:
+def test_histograms_merge_and_round_trip_through_json(some: list[float], others: list[float]) -> None:
     merged = histogram(some)
     merged.merge(histogram(others))
     sent = load.Histogram.from_json(json.loads(json.dumps(merged.to_json())))
@@ -62,7 +62,7 @@ class Clock:
         self.now += seconds
 
 
-def test_at_a_steady_rate_a_stall_is_seen_by_all_that_fell_into_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_open_loop_has_no_coordinated_omission(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = Clock(monkeypatch)
 
     def call(number: int) -> None:
@@ -77,7 +77,7 @@ def test_at_a_steady_rate_a_stall_is_seen_by_all_that_fell_into_it(monkeypatch: 
     assert result.gap == pytest.approx(0.7 - 0.101)
 
 
-def test_at_a_steady_rate_failures_are_counted_and_are_no_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_open_loop_counts_failures_separately(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = Clock(monkeypatch)
 
     def call(number: int) -> None:
@@ -91,7 +91,7 @@ def test_at_a_steady_rate_failures_are_counted_and_are_no_answers(monkeypatch: p
     assert result.gap == pytest.approx(1.0 - 0.301)
 
 
-def test_callers_that_wait_for_answers_call_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_closed_loop_calls_back_to_back(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = Clock(monkeypatch)
     result = load.closed_loop(lambda: lambda number: clock.spend(0.25), callers=1, seconds=1.0)
     assert (len(result.took), result.seconds, result.rate, result.took.longest) == (4, 1.0, 4.0, 0.25)
@@ -110,7 +110,7 @@ def test_each_caller_makes_its_own_call_and_no_number_comes_twice() -> None:
     assert len(set(numbers)) == len(numbers) > 0
 
 
-def test_the_first_failure_of_callers_that_wait_is_raised() -> None:
+def test_a_closed_loop_raises_the_first_failure() -> None:
     def make() -> Callable[[int], None]:
         raise LookupError("no lock to be had")
 
@@ -118,7 +118,7 @@ def test_the_first_failure_of_callers_that_wait_is_raised() -> None:
         load.closed_loop(make, callers=3, seconds=10.0)
 
 
-def test_a_failure_ends_those_that_do_not_fail() -> None:
+def test_a_failure_stops_the_other_callers() -> None:
     def call(number: int) -> None:
         if number == 2:
             raise LookupError("no key")
@@ -127,7 +127,7 @@ def test_a_failure_ends_those_that_do_not_fail() -> None:
         load.closed_loop(lambda: call, callers=3, seconds=math.inf)
 
 
-def test_pipelined_there_are_never_more_under_way_than_the_window() -> None:
+def test_in_flight_calls_never_exceed_the_window() -> None:
     begun: list[int] = []
     done: list[int] = []
     most = 0
@@ -153,7 +153,7 @@ def test_every_load_can_be_put_on_a_group(calls: Callable[[load.LoadTarget], loa
         assert bool(node.config) == written
 
 
-def test_a_fan_out_is_over_when_every_watcher_was_told() -> None:
+def test_a_fan_out_waits_for_every_watcher() -> None:
     told: list[bytes] = []
 
     class Target(load.CoordTarget):
@@ -173,7 +173,7 @@ def test_a_fan_out_is_over_when_every_watcher_was_told() -> None:
         assert len(told) == 15
 
 
-def test_written_without_waiting_it_is_there_in_the_end() -> None:
+def test_all_async_puts_are_applied() -> None:
     with coord.Node(registry=None) as node:
         load.pipelined(load.async_puts(load.CoordTarget(node), keys=50), window=16, calls=200)
         assert (len(node.config), node.config["k0000049"]) == (50, load.value_of(199))

@@ -1,4 +1,4 @@
-"""`coord node` itself: what it refuses, how it ends, what it says."""
+"""Tests for `coord node`: settings, signals, restarts and output."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ def test_settings_that_are_refused(
     assert not list(workdir.iterdir())
 
 
-def test_a_directory_that_cannot_be() -> None:
+def test_an_invalid_data_directory_is_rejected() -> None:
     assert "/dev/null/d" in error_line(2, "node", "-d", "/dev/null/d")
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_it_cleanly(workdir: Path, start_node: StartNode, number: int) -> None:
+def test_a_signal_stops_the_node_cleanly(workdir: Path, start_node: StartNode, number: int) -> None:
     directory = workdir / "data"
     node = start_node("--data-dir", str(directory), "--name", "a")
     assert node.end(number) == 0
@@ -61,7 +61,7 @@ def test_a_signal_ends_it_cleanly(workdir: Path, start_node: StartNode, number: 
     assert not (directory / "control.sock").exists()
 
 
-def test_it_serves_its_pages_and_tells_systemd(workdir: Path, start_node: StartNode) -> None:
+def test_the_node_serves_http_and_notifies_systemd(workdir: Path, start_node: StartNode) -> None:
     port = free_port()
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(str(workdir / "notify"))
@@ -72,7 +72,7 @@ def test_it_serves_its_pages_and_tells_systemd(workdir: Path, start_node: StartN
         assert answer.read() == b"ok\n"
 
 
-def test_it_starts_again_after_a_kill_with_what_it_had(workdir: Path, start_node: StartNode) -> None:
+def test_data_survives_sigkill(workdir: Path, start_node: StartNode) -> None:
     at = ("--data-dir", str(workdir / "data"))
     node = start_node(*at)
     output("put", "k", "kept", *at)
@@ -85,7 +85,7 @@ def test_it_starts_again_after_a_kill_with_what_it_had(workdir: Path, start_node
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="limits of another process are Linux's")
-def test_a_disk_that_fails_ends_it_with_the_reason(workdir: Path, start_node: StartNode) -> None:
+def test_a_disk_failure_stops_the_node_with_the_reason(workdir: Path, start_node: StartNode) -> None:
     import resource
 
     at = ("--data-dir", str(workdir / "data"))
@@ -114,7 +114,7 @@ def test_a_control_address_that_is_taken(workdir: Path, start_node: StartNode) -
 
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="tomllib came with Python 3.11")
-def test_a_file_says_it_all(workdir: Path, start_node: StartNode) -> None:
+def test_settings_from_a_config_file(workdir: Path, start_node: StartNode) -> None:
     path = workdir / "node.toml"
     path.write_text(f'name = "x"\ndata_dir = "{workdir}/data"\ngroup = "filed"\n[options]\npriority = 1\n')
     start_node("--config", str(path))

@@ -1,4 +1,4 @@
-"""`coord once run` and `ls`: a command is run one time for each key, however often and wherever it is called."""
+"""Tests for `coord once run` and `coord once ls`: a command runs once per key."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def once(workdir: Path, *arguments: str, key: str = "monday", command: str = "ec
     return done.returncode, done.stdout + done.stderr
 
 
-def test_it_runs_one_time_for_each_key(node: coord.Node, workdir: Path) -> None:
+def test_the_command_runs_once_per_key(node: coord.Node, workdir: Path) -> None:
     assert [once(workdir), once(workdir), once(workdir, key="tuesday")] == [(0, "monday\n"), (0, ""), (0, "tuesday\n")]
     found = parsed("once", "ls", "-d", str(workdir / "d"))
     assert [(run["key"], run["state"], run["tries"], run["by"]) for run in found] == [
@@ -47,7 +47,7 @@ def test_ls_skips_values_that_are_not_records(node: coord.Node, workdir: Path) -
     assert len(output("once", "ls", "-d", str(workdir / "d")).splitlines()) == 2
 
 
-def test_the_library_and_the_command_know_of_each_other(node: coord.Node, workdir: Path) -> None:
+def test_the_library_and_the_command_share_records(node: coord.Node, workdir: Path) -> None:
     job = node.once("report", key="monday")(lambda: "done by the library")
     assert once(workdir) == (0, "monday\n")
     assert job.run().outcome == "done"
@@ -55,7 +55,7 @@ def test_the_library_and_the_command_know_of_each_other(node: coord.Node, workdi
     assert once(workdir, key="sunday") == (0, "")
 
 
-def test_one_that_fails_rests_and_is_given_up(node: coord.Node, workdir: Path) -> None:
+def test_a_failed_job_backs_off_and_is_given_up(node: coord.Node, workdir: Path) -> None:
     assert once(workdir, "--retry", "0", command="exit 7") == (7, "")
     assert once(workdir, "--retry", "600", command="exit 7") == (7, "")
     assert once(workdir) == (0, ""), "it rests"
@@ -66,7 +66,7 @@ def test_one_that_fails_rests_and_is_given_up(node: coord.Node, workdir: Path) -
     assert once(workdir) == (0, "monday\n")
 
 
-def test_while_another_runs_it_there_is_nothing_to_do(node: coord.Node, workdir: Path) -> None:
+def test_a_job_that_is_running_elsewhere_is_skipped(node: coord.Node, workdir: Path) -> None:
     @node.once("report", key="monday")
     def report() -> tuple[int, str]:
         return once(workdir)
@@ -92,7 +92,7 @@ def lost(node: coord.Node, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return states
 
 
-def test_a_run_whose_end_was_noted_is_done_though_the_answer_was_lost(
+def test_a_run_is_done_if_only_the_response_to_its_last_write_was_lost(
     node: coord.Node, workdir: Path, lost: list[str]
 ) -> None:
     lost.append("done")
@@ -100,7 +100,7 @@ def test_a_run_whose_end_was_noted_is_done_though_the_answer_was_lost(
     assert not lost and once(workdir) == (0, "")
 
 
-def test_nothing_is_run_before_its_beginning_is_noted(node: coord.Node, workdir: Path, lost: list[str]) -> None:
+def test_nothing_runs_before_its_start_is_recorded(node: coord.Node, workdir: Path, lost: list[str]) -> None:
     lost.append("running")
     code, said = once(workdir)
     assert code == 3 and "was not started" in said and "monday" not in said
@@ -115,7 +115,7 @@ def spared() -> Iterator[None]:
     signal.signal(signal.SIGTERM, before)
 
 
-def test_it_ends_when_asked_though_the_end_of_the_run_is_not_noted(
+def test_sigterm_interrupts_the_retries_to_record_the_result(
     node: coord.Node, workdir: Path, spared: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It would wait for ever before its second try."""
@@ -135,7 +135,7 @@ def test_it_ends_when_asked_though_the_end_of_the_run_is_not_noted(
     assert done.returncode == 1 and "ran, but its result could not be recorded" in done.stderr
 
 
-def test_what_makes_no_sense_is_refused(node: coord.Node, workdir: Path) -> None:
+def test_invalid_arguments_are_rejected(node: coord.Node, workdir: Path) -> None:
     at = ("-d", str(workdir / "d"))
     assert "--attempts must be at least 1, got 0" in error_line(
         2, "once", "run", "--attempts", "0", "report", "monday", *at, "--", "true"

@@ -98,7 +98,7 @@ def test_delete(at: tuple[str, str]) -> None:
     assert parsed("delete", "gone", *at) == {"key": "gone", "deleted": True}
 
 
-def test_a_key_with_a_ttl_goes(at: tuple[str, str]) -> None:
+def test_a_key_with_a_ttl_expires(at: tuple[str, str]) -> None:
     output("put", "ttl/there", "x", *at)
     watch = Process("watch", "ttl/", "-o", "json", "--timeout", "30", *at)
     watch.wait_for("ttl/there")
@@ -128,7 +128,7 @@ def test_watch_of_one_key(at: tuple[str, str]) -> None:
     assert watch.end(signal.SIGINT) == 0
 
 
-def test_watch_tells_what_is_there_and_what_changes(at: tuple[str, str]) -> None:
+def test_watch_prints_initial_values_and_changes(at: tuple[str, str]) -> None:
     revision = int(output("put", "watch/a", "[1]", "--json", *at))
     watch = Process("watch", "watch/", *at)
     assert watch.wait_for("watch/a") == f"{revision}  put  watch/a = [1]"
@@ -212,5 +212,5 @@ def test_the_directory_is_taken(at: tuple[str, str]) -> None:
     assert at[1] in error_line(1, "node", *at)
 
 
-def test_the_log_can_be_looked_into_meanwhile(at: tuple[str, str]) -> None:
+def test_the_log_of_a_running_node_can_be_verified(at: tuple[str, str]) -> None:
     assert run("wal", "verify", at[1]).returncode == 0

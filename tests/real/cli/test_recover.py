@@ -1,5 +1,4 @@
-"""`coord recover --force-new-cluster`: a group whose majority is lost goes on with one member, and nothing of the old
-one is believed any more. And what is left on the disk when that, or a restore, is stopped anywhere."""
+"""Tests for `coord recover --force-new-cluster`, and for crashes during a recovery or a restore."""
 
 from __future__ import annotations
 
@@ -88,7 +87,7 @@ def seen(recovered: Recovered) -> Start:
 
 
 def survivors(disk: MemoryDisk, act: Callable[[], None]) -> Iterator[MemoryDisk]:
-    """Each different disk that a power cut may leave before, between and after the file operations of `act`."""
+    """Yield each distinct disk state that a power failure during `act` can leave."""
     seen_already: set[bytes] = set()
     kept: list[MemoryDisk] = []
 
@@ -121,8 +120,8 @@ def restore_on(disk: MemoryDisk) -> None:
     )
 
 
-def test_a_restore_that_is_stopped_anywhere_leaves_nothing_or_all() -> None:
-    """What is not all there no member starts on, not even as a fresh one: two such would found an empty group."""
+def test_a_restore_is_atomic_across_crashes() -> None:
+    """No member may start on a partial directory. Two that treated it as empty would bootstrap an empty group."""
     restored: Start = (HardState(6), meta_at(1000, 4), (batch(1001, 5).data,), 1000)
     outcomes: dict[str, int] = {"fresh": 0, "refused": 0, "whole": 0}
     disk = MemoryDisk()
@@ -181,7 +180,7 @@ def old_member() -> MemoryDisk:
     return disk
 
 
-def test_a_recovery_that_is_stopped_anywhere_leaves_the_old_or_the_new() -> None:
+def test_a_recovery_is_atomic_across_crashes() -> None:
     new = meta_at(8 + (1 << 30), 3)
     disk = old_member()
     before = start_on(disk)
@@ -200,7 +199,7 @@ def test_a_recovery_that_is_stopped_anywhere_leaves_the_old_or_the_new() -> None
     assert start_on(disk) == after
 
 
-def test_a_copy_counts_only_when_it_is_whole() -> None:
+def test_a_copy_has_an_identity_only_when_it_is_complete() -> None:
     copy = "/copy"
     disk = old_member()
     stopped = open_stopped(PATH, mint=counter_mint(), files=disk, segment_bytes=SEGMENT_BYTES)
@@ -277,8 +276,8 @@ with ControlClient(control_address(None, sys.argv[1])) as client:
 """
 
 
-def test_the_drill(workdir: Path, start_node: StartNode) -> None:
-    """Three members under load; two disks are lost; the third goes on alone, and the old group stays what it was."""
+def test_recovery_after_the_loss_of_two_disks_under_load(workdir: Path, start_node: StartNode) -> None:
+    """The third member continues alone, and rejects a member of the old group."""
     group = Trio(workdir, start_node, QUICK)
     group.start(*NAMES)
     wait_for_leader(*group.at("c"))
@@ -383,7 +382,7 @@ def at_a_terminal(directory: str, run_shell: str) -> int:
         os.close(theirs)
 
 
-def test_commands_of_the_version_in_force_are_recovered(workdir: Path) -> None:
+def test_commands_of_the_cluster_protocol_version_are_recovered(workdir: Path) -> None:
     directory = str(workdir / "data")
     member(directory)
     with Node(data_dir=directory, group="g 1", registry=None) as node, node.config.transaction() as changes:
@@ -411,7 +410,7 @@ def test_the_copy_is_the_member_as_it_was(workdir: Path) -> None:
     assert rows == sorted(set(rows))
 
 
-def test_what_is_refused(workdir: Path, start_node: StartNode) -> None:
+def test_unusable_directories_are_rejected(workdir: Path, start_node: StartNode) -> None:
     yes = ("--force-new-cluster", "--yes-i-know", "coord")
     assert "cannot be read" in error_line(USAGE, "recover", *yes, "-d", str(workdir / "nowhere"))
     empty = workdir / "empty"
@@ -514,7 +513,7 @@ def test_the_commands_of_the_documentation_run_in_its_order(workdir: Path, start
     assert len(parsed("members", *at_a)) == 3
 
 
-def test_the_documentation_names_the_figures_and_files_in_force() -> None:
+def test_the_documented_constants_match_the_code() -> None:
     assert INDEX_GAP == 1 << 30
     assert "continue 2³⁰ above" in DOCUMENT
     assert f"`backup.coord{HISTORY_SUFFIX}`" in DOCUMENT

@@ -1,4 +1,4 @@
-"""Commands from a host that has no member: `--endpoints`."""
+"""Tests for `--endpoints`, which runs commands from a machine that has no member."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def node(address: str) -> Iterator[coord.Node]:
         yield node
 
 
-def test_the_map_from_afar(node: coord.Node, address: str) -> None:
+def test_config_commands_through_endpoints(node: coord.Node, address: str) -> None:
     at = ("--endpoints", address, "--group", "orders")
     node.config["limit"] = 5
     assert output("get", "limit", *at) == "5\n"
@@ -60,7 +60,7 @@ def test_a_command_killed_beside_a_member_keeps_its_lock(node: coord.Node, addre
     assert node.lock("kept").acquire(timeout=1) is None
 
 
-def test_what_only_a_member_knows(
+def test_member_only_commands_and_unreachable_endpoints_are_errors(
     node: coord.Node, address: str, workdir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     at = ("--endpoints", address, "--group", "orders")

@@ -1,4 +1,4 @@
-"""A held command in time: what happens to it, and when, whatever the node, the terminal or our own process does."""
+"""Tests for the supervision of a command under a lock, against a scripted node: leases, signals and deadlines."""
 
 from __future__ import annotations
 
@@ -22,10 +22,9 @@ from support.waiting import MAX_WAIT
 
 #: A lease that does not matter.
 LONG = (500.0, 1000.0)
-#: For a command that ends when told. It has to begin before SIGTERM is due, and to end long before SIGKILL, on a busy
-#: machine too.
+#: For a command that exits on SIGTERM. Even on a busy machine, it must start before SIGTERM and exit before SIGKILL.
 GRACEFUL = (1.0, 20.0)
-#: For one that does not, and is waited for.
+#: For a command that ignores SIGTERM. The test waits for this lease to end.
 KILLED = (1.0, 3.0)
 
 
@@ -77,7 +76,7 @@ def start(node: ScriptedNode, journal: Journal) -> Iterator[Start]:
         one.process.end(signal.SIGKILL)
 
 
-def test_it_gets_what_was_granted_and_its_exit_code_is_ours(node: ScriptedNode) -> None:
+def test_the_command_gets_the_grant_and_its_exit_code_is_returned(node: ScriptedNode) -> None:
     script = 'echo "$COORD_LOCK_NAME $COORD_LOCK_TOKEN $COORD_SEQUENCER"; exit 7'
     process = Process("lock", "run", "x", *node.at, "--", "sh", "-c", script)
     asked = node.accept()
@@ -114,7 +113,7 @@ def test_the_arguments_of_a_command_are_its_own(node: ScriptedNode) -> None:
     assert process.lines == ["-o json -- --shared"]
 
 
-def test_a_signal_that_ends_it_is_told_as_shells_do(node: ScriptedNode) -> None:
+def test_a_killed_command_exits_with_128_plus_the_signal(node: ScriptedNode) -> None:
     process = Process("lock", "run", "x", *node.at, "--", "sh", "-c", "kill -KILL $$")
     node.accept()
     node.grant()
@@ -130,7 +129,7 @@ def test_a_command_that_cannot_be_run(workdir: Path, command: str, code: int, pr
     assert problem in error_line(code, "run-if-leader", "-d", str(workdir), "--", command)
 
 
-def test_one_that_proves_impossible_gives_back_what_was_granted(node: ScriptedNode, workdir: Path) -> None:
+def test_a_command_that_fails_to_start_releases_the_lock(node: ScriptedNode, workdir: Path) -> None:
     path = workdir / "script"
     path.write_text("#!/no/such/interpreter\n")
     path.chmod(0o755)
@@ -144,7 +143,7 @@ def test_one_that_proves_impossible_gives_back_what_was_granted(node: ScriptedNo
     assert "cannot be run" in process.errors
 
 
-def test_in_jeopardy_it_is_told_to_end_and_before_the_lease_ends_it_is_killed(
+def test_sigterm_in_jeopardy_and_sigkill_before_the_lease_ends(
     node: ScriptedNode, journal: Journal, start: Start
 ) -> None:
     started = start(journal.command(-1), lease=KILLED)
@@ -157,7 +156,7 @@ def test_in_jeopardy_it_is_told_to_end_and_before_the_lease_ends_it_is_killed(
 
 
 @pytest.mark.parametrize(("exits", "code"), [(3, 3), (0, 1)])
-def test_one_that_ends_when_told_is_no_success_for_that(
+def test_a_command_terminated_in_jeopardy_never_counts_as_a_success(
     node: ScriptedNode, journal: Journal, start: Start, exits: int, code: int
 ) -> None:
     started = start(journal.command(exits), lease=GRACEFUL)
@@ -165,7 +164,7 @@ def test_one_that_ends_when_told_is_no_success_for_that(
     assert journal.last().what == "term"
 
 
-def test_a_lease_that_is_renewed_goes_on(node: ScriptedNode, journal: Journal, start: Start) -> None:
+def test_a_renewed_lease_keeps_the_command_running(node: ScriptedNode, journal: Journal, start: Start) -> None:
     started = start(journal.command(0), lease=(2.0, 3.0))
     first_end = node.ends_at
     node.lease(*LONG)
@@ -184,7 +183,7 @@ def test_a_lease_that_recovers_too_late_changes_nothing(node: ScriptedNode, jour
     assert len([record for record in journal.records() if record.what == "term"]) == 1
 
 
-def test_what_is_lost_is_not_waited_for(node: ScriptedNode, journal: Journal, start: Start) -> None:
+def test_a_lost_hold_kills_the_command_immediately(node: ScriptedNode, journal: Journal, start: Start) -> None:
     started = start(journal.command(-1))
     node.send("lost", "superseded")
     node.done()
@@ -193,21 +192,23 @@ def test_what_is_lost_is_not_waited_for(node: ScriptedNode, journal: Journal, st
     assert "superseded" in started.process.errors
 
 
-def test_a_node_that_stops_has_it_ended_first(node: ScriptedNode, journal: Journal, start: Start) -> None:
+def test_a_stopping_node_terminates_the_command_first(node: ScriptedNode, journal: Journal, start: Start) -> None:
     started = start(journal.command(4))
     node.send("ending", "the node is being stopped")
     assert started.exit_code(node) == 4
     assert journal.last().what == "term"
 
 
-def test_a_node_that_is_gone_leaves_it_its_lease(node: ScriptedNode, journal: Journal, start: Start) -> None:
+def test_the_command_keeps_its_lease_after_a_disconnect(node: ScriptedNode, journal: Journal, start: Start) -> None:
     started = start(journal.command(3), lease=GRACEFUL)
     node.hang_up()
     assert started.process.wait() == 3
     assert node.jeopardy_at <= journal.wait_for("term").at < node.ends_at
 
 
-def test_a_command_that_is_faster_than_the_end_of_its_lease_went_well(node: ScriptedNode, workdir: Path) -> None:
+def test_a_command_that_finishes_within_its_lease_succeeds_after_a_disconnect(
+    node: ScriptedNode, workdir: Path
+) -> None:
     fifo = workdir / "fifo"
     os.mkfifo(fifo)
     process = Process("lock", "run", "x", *node.at, "--", "sh", "-c", f"echo begun; cat {fifo}")
@@ -222,7 +223,9 @@ def test_a_command_that_is_faster_than_the_end_of_its_lease_went_well(node: Scri
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
-def test_told_to_end_we_end_it_first(node: ScriptedNode, journal: Journal, start: Start, number: int) -> None:
+def test_a_signal_terminates_the_command_before_the_release(
+    node: ScriptedNode, journal: Journal, start: Start, number: int
+) -> None:
     started = start(journal.command(5))
     started.process.process.send_signal(number)
     assert started.exit_code(node) == 5
@@ -230,7 +233,7 @@ def test_told_to_end_we_end_it_first(node: ScriptedNode, journal: Journal, start
     assert started.process.errors == ""
 
 
-def test_told_twice_we_kill_it(node: ScriptedNode, journal: Journal, start: Start) -> None:
+def test_a_second_signal_kills_the_command(node: ScriptedNode, journal: Journal, start: Start) -> None:
     started = start(journal.command(-1), "--term-grace", "1000")
     started.process.process.send_signal(signal.SIGTERM)
     journal.wait_for("term")
@@ -245,7 +248,7 @@ def test_the_grace_never_goes_beyond_the_lease(node: ScriptedNode, journal: Jour
     assert journal.last().at < node.ends_at
 
 
-def test_told_to_end_while_waiting(node: ScriptedNode) -> None:
+def test_a_signal_cancels_the_wait(node: ScriptedNode) -> None:
     process = Process("lock", "run", "x", *node.at, "--", "true")
     node.accept()
     node.send("waiting", "'b'")
@@ -266,7 +269,7 @@ def test_ctrl_z_stops_neither(node: ScriptedNode, journal: Journal, start: Start
 NESTED = ["sh", "-c", '"$@" & wait', "sh"]
 
 
-def test_killed_we_take_everything_with_us(node: ScriptedNode, journal: Journal, start: Start) -> None:
+def test_sigkill_also_kills_the_process_group(node: ScriptedNode, journal: Journal, start: Start) -> None:
     started = start([*NESTED, *journal.command(-1)])
     assert started.process.end(signal.SIGKILL) == -signal.SIGKILL
     wait_until_gone(started.command)
@@ -274,7 +277,7 @@ def test_killed_we_take_everything_with_us(node: ScriptedNode, journal: Journal,
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="the kernel of Linux does it")
-def test_killed_together_with_the_guard_the_command_still_goes(
+def test_the_command_dies_even_if_the_watchdog_is_killed_too(
     node: ScriptedNode, journal: Journal, start: Start
 ) -> None:
     started = start(journal.command(-1))
@@ -286,7 +289,9 @@ def test_killed_together_with_the_guard_the_command_still_goes(
     wait_until_gone(started.command)
 
 
-def test_stopped_we_do_not_let_it_outlive_the_lease(node: ScriptedNode, journal: Journal, start: Start) -> None:
+def test_the_command_does_not_outlive_the_lease_of_a_paused_supervisor(
+    node: ScriptedNode, journal: Journal, start: Start
+) -> None:
     started = start([*NESTED, *journal.command(-1)], lease=KILLED)
     started.process.process.send_signal(signal.SIGSTOP)
     wait_until_gone(started.command)
@@ -296,7 +301,9 @@ def test_stopped_we_do_not_let_it_outlive_the_lease(node: ScriptedNode, journal:
     assert "was at risk" in started.process.errors
 
 
-def test_what_it_leaves_running_ends_with_it(node: ScriptedNode, journal: Journal, start: Start, workdir: Path) -> None:
+def test_background_processes_end_with_the_command(
+    node: ScriptedNode, journal: Journal, start: Start, workdir: Path
+) -> None:
     fifo = workdir / "fifo"
     os.mkfifo(fifo)
     started = start(["sh", "-c", f'"$@" & cat {fifo}; exit 6', "sh", *journal.command(-1)])
@@ -307,7 +314,7 @@ def test_what_it_leaves_running_ends_with_it(node: ScriptedNode, journal: Journa
     assert started.process.wait() == 6
 
 
-def test_a_log_whose_reader_is_gone_ends_nobody(node: ScriptedNode, journal: Journal) -> None:
+def test_a_closed_stderr_does_not_end_the_supervisor(node: ScriptedNode, journal: Journal) -> None:
     process = subprocess.Popen(
         [sys.executable, "-m", "coord.cli", "run-if-leader", *node.at, "--", *journal.command(0)],
         stdin=subprocess.DEVNULL,
@@ -332,7 +339,7 @@ def test_a_log_whose_reader_is_gone_ends_nobody(node: ScriptedNode, journal: Jou
     assert journal.last().what == "term"
 
 
-def test_a_log_that_nobody_reads_keeps_nobody_alive(node: ScriptedNode, journal: Journal) -> None:
+def test_a_blocked_stderr_does_not_delay_the_kill(node: ScriptedNode, journal: Journal) -> None:
     read, write = os.pipe()
     os.set_blocking(write, False)
     try:
@@ -371,7 +378,7 @@ def test_a_node_that_does_not_answer_in_time(node: ScriptedNode) -> None:
 
 
 @pytest.mark.parametrize("item", [["held"], ["held", "x", "y"], ["lease", 1], ["news"], "text", 7, [], [[]]])
-def test_nonsense_about_a_hold(node: ScriptedNode, item: object) -> None:
+def test_malformed_hold_messages_are_errors(node: ScriptedNode, item: object) -> None:
     def answer() -> None:
         node.accept()
         node.send_raw(item)
@@ -395,19 +402,19 @@ def test_frames_in_pieces() -> None:
 
 
 @pytest.mark.parametrize("data", [b"\0\0\0\0", b"\xff\xff\xff\xff", b"\0\0\0\1\xc1", b"\0\0\0\2\1\1"])
-def test_frames_that_are_none(data: bytes) -> None:
+def test_malformed_frames_are_rejected(data: bytes) -> None:
     with pytest.raises(BadControlFrame):
         FrameReader().feed(data)
 
 
-def test_pauses_grow_until_it_goes_well() -> None:
+def test_the_restart_backoff_doubles_until_it_is_reset() -> None:
     pauses = RestartBackoff(1.0, 5.0)
     assert [pauses.next() for _ in range(5)] == [1.0, 2.0, 4.0, 5.0, 5.0]
     pauses.reset()
     assert pauses.next() == 1.0
 
 
-def test_what_is_relied_on_outlives_the_process(workdir: Path) -> None:
+def test_promised_leases_survive_a_restart(workdir: Path) -> None:
     nothing, now = (0.0, 0.0), clock()
     assert read_leases(str(workdir)) == nothing
     promises = LeaseFile(str(workdir))
@@ -434,7 +441,7 @@ def test_what_is_relied_on_outlives_the_process(workdir: Path) -> None:
         assert read_leases(str(workdir)) == nothing
 
 
-def test_the_help_says_what_is_linux_alone() -> None:
+def test_the_help_mentions_the_linux_only_guarantee() -> None:
     for command in (("lock", "run"), ("run-if-leader",)):
         text = " ".join(run(*command, "--help").stdout.split())
         assert "On Linux, the kernel also kills the command" in text

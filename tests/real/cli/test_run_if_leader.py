@@ -1,4 +1,4 @@
-"""`coord run-if-leader`: one command in the whole group, and again and again, whatever becomes of nodes and of us."""
+"""Tests for `coord run-if-leader`: one command at a time in the group, across restarts and failures."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def wait_for_candidates(election: str, waiting: int, *at: str) -> None:
 
 
 def check_never_two_at_a_time(journal: Journal) -> None:
-    """Each command has begun after the last sign of life of the one before, with a greater token."""
+    """Check that each command started after the last record of the previous one, with a higher token."""
     records = journal.records()
     order = list(dict.fromkeys(record.pid for record in records))
     for before, after in itertools.pairwise(order):
@@ -72,7 +72,9 @@ def at(shared_workdir: Path) -> Iterator[tuple[str, str]]:
     assert node.errors == ""
 
 
-def test_one_of_two_runs_it_and_then_the_other(at: tuple[str, str], journal: Journal, supervise: Supervise) -> None:
+def test_the_second_candidate_takes_over_after_the_first(
+    at: tuple[str, str], journal: Journal, supervise: Supervise
+) -> None:
     first = supervise(*at, "--value", "me", "--", *journal.command(0))
     begun = journal.wait_for("start")
     second = supervise(*at, "--", *journal.command(0))
@@ -102,7 +104,7 @@ def test_once(at: tuple[str, str], supervise: Supervise) -> None:
     assert seen("once", *at)["holders"] == []
 
 
-def test_a_command_that_crashes_is_run_again_after_pauses_that_grow(
+def test_a_crashing_command_is_restarted_with_backoff(
     at: tuple[str, str], journal: Journal, supervise: Supervise
 ) -> None:
     process = supervise(*at, "--election", "crash", "--", *journal.command(CRASH))
@@ -116,7 +118,7 @@ def test_a_command_that_crashes_is_run_again_after_pauses_that_grow(
     assert seen("crash", *at)["holders"] == []
 
 
-def test_told_to_end_while_it_waits(at: tuple[str, str], journal: Journal, supervise: Supervise) -> None:
+def test_a_signal_cancels_the_campaign(at: tuple[str, str], journal: Journal, supervise: Supervise) -> None:
     first = supervise(*at, "--election", "wait", "--", *journal.command(0))
     journal.wait_for("start")
     second = supervise(*at, "--election", "wait", "--", *journal.command(0))
@@ -126,19 +128,19 @@ def test_told_to_end_while_it_waits(at: tuple[str, str], journal: Journal, super
     assert first.end() == 0
 
 
-def test_killed_we_take_the_command_with_us(at: tuple[str, str], journal: Journal, supervise: Supervise) -> None:
+def test_sigkill_also_kills_the_command(at: tuple[str, str], journal: Journal, supervise: Supervise) -> None:
     process = supervise(*at, "--election", "killed", "--", *journal.command(-1))
     pid = journal.wait_for("start").pid
     process.end(signal.SIGKILL)
     wait_until_gone(pid)
 
 
-def test_without_a_node_it_says_so(workdir: Path) -> None:
+def test_a_missing_node_is_an_error(workdir: Path) -> None:
     assert "no node is listening" in error_line(1, "run-if-leader", "-d", str(workdir / "x"), "--", "true")
 
 
 @pytest.mark.parametrize("option", [("--election", "x" * 250), ("--election", ""), ("--value", "x" * 5000)])
-def test_what_cannot_be(at: tuple[str, str], option: tuple[str, str]) -> None:
+def test_invalid_arguments_are_rejected(at: tuple[str, str], option: tuple[str, str]) -> None:
     error_line(2, "run-if-leader", *at, *option, "--", "true")
 
 
@@ -196,6 +198,6 @@ def test_another_host_takes_over_after_the_command_of_the_first_has_ended(
 
 
 def check_in_time(proxy: LeaseProxy, journal: Journal, pid: int) -> None:
-    """Told to end when the lease became short, dead before it was over."""
+    """Check that the command got SIGTERM in jeopardy, and was dead before the lease ended."""
     (term,) = (record for record in journal.records() if record.what == "term" and record.pid == pid)
     assert proxy.jeopardy_at <= term.at <= journal.last(pid).at < proxy.ends_at

@@ -1,4 +1,4 @@
-"""`coord session ls` and `end`, and `coord lock release`: what a program holds that hangs is taken from it."""
+"""Tests for `coord session` and `coord lock release`, which take locks away from a program that hangs."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_a_lock_is_taken_from_a_program_that_hangs(node: coord.Node, workdir: Pa
         assert node.lock("billing").acquire(timeout=MAX_WAIT)
 
 
-def test_whose_session_is_meant(node: coord.Node, workdir: Path) -> None:
+def test_sessions_are_selected_by_lock_owner_or_id(node: coord.Node, workdir: Path) -> None:
     at = ("-d", str(workdir / "d"))
     assert "Lock 'billing' is not held" in error_line(1, "lock", "release", "billing", *at)
     assert "No session matches 'worker'" in error_line(1, "session", "end", "worker", *at)

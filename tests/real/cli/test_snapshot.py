@@ -1,4 +1,4 @@
-"""`coord snapshot`: a state in one file, and new groups out of it that give nothing twice."""
+"""Tests for `coord snapshot`: backup files, and restored groups that never reuse a token or a revision."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Old:
         return self.machine.apply(self._index, 1, 1000 * self._index, command)
 
 
-def test_nobody_of_the_old_group_holds_anything() -> None:
+def test_a_restore_ends_all_sessions_and_holds() -> None:
     old = Old()
     last = old.machine.applied_index
     cut = derive_initial_state(old.machine, 3, INDEX_GAP, commands.set_epoch(41))
@@ -143,7 +143,7 @@ def saved_file(path: Path) -> BackupMetadata:
     return write_file(str(path), blank, cut.chunks())
 
 
-def test_a_file_says_what_is_in_it(tmp_path: Path) -> None:
+def test_inspect_describes_the_backup(tmp_path: Path) -> None:
     path = tmp_path / "saved"
     saved = saved_file(path)
     with open_file(str(path)) as (read, state):
@@ -175,7 +175,7 @@ def test_a_file_says_what_is_in_it(tmp_path: Path) -> None:
     assert f"member      b {PEERS['b']}" in text
 
 
-def test_no_damage_passes(tmp_path: Path) -> None:
+def test_every_corruption_is_detected(tmp_path: Path) -> None:
     """Every byte changed, and the end missing at every length: never read as another state, never a traceback."""
     path = tmp_path / "saved"
     saved_file(path)
@@ -207,7 +207,7 @@ def test_a_file_of_another_version_is_not_called_damaged(tmp_path: Path, monkeyp
     )
 
 
-def test_a_file_is_there_whole_or_not_at_all(tmp_path: Path) -> None:
+def test_a_backup_is_written_atomically(tmp_path: Path) -> None:
     path = tmp_path / "saved"
     saved = saved_file(path)
     before = path.read_bytes()
@@ -224,7 +224,7 @@ def test_a_file_is_there_whole_or_not_at_all(tmp_path: Path) -> None:
         write_file(str(tmp_path), saved, [])
 
 
-def test_files_that_are_none(tmp_path: Path) -> None:
+def test_invalid_paths_and_files_are_rejected(tmp_path: Path) -> None:
     (tmp_path / "text").write_text("not at all a snapshot, but long enough to be one\n")
     assert "the magic number is wrong" in error_line(FAILED, "snapshot", "inspect", str(tmp_path / "text"))
     assert "No such file" in error_line(FAILED, "snapshot", "inspect", str(tmp_path / "none"))
@@ -269,7 +269,7 @@ def test_a_group_of_other_members_is_another_attempt(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", ["{", "[1]", '[{"attempt": 1}]', '{"a": 1}', "null"])
-def test_notes_that_cannot_be_read(tmp_path: Path, content: str) -> None:
+def test_an_unreadable_restore_history(tmp_path: Path, content: str) -> None:
     path = tmp_path / "notes"
     path.write_text(content)
     with pytest.raises(CommandError, match=r"cannot be used: .* or pass --attempt \(1 if this backup was never"):
@@ -278,7 +278,7 @@ def test_notes_that_cannot_be_read(tmp_path: Path, content: str) -> None:
     assert RestoreHistory.read(str(path), {"snapshot": "d"}, required=False).attempt_for("a") == 1
 
 
-def test_two_restores_of_one_file_take_turns(tmp_path: Path) -> None:
+def test_two_restores_of_one_file_are_serialized(tmp_path: Path) -> None:
     path = tmp_path / "saved"
     saved_file(path)
     entered = threading.Event()
@@ -385,7 +385,7 @@ def test_a_new_group_of_three(workdir: Path, start_node: StartNode) -> None:
     assert groups.pop() != parsed("snapshot", "inspect", saved)["cluster_id"]
 
 
-def test_whoever_leads_first_gives_its_own_epoch(workdir: Path) -> None:
+def test_members_restored_at_different_times_get_different_terms(workdir: Path) -> None:
     """Members made in different minutes differ in one entry that is not committed; nothing of that is left over."""
     saved = str(workdir / "saved")
     saved_file(Path(saved))
@@ -409,7 +409,7 @@ def test_whoever_leads_first_gives_its_own_epoch(workdir: Path) -> None:
     assert list(epochs.values()) == [1_000_001, 1_000_002, 1_000_003]
 
 
-def test_what_restore_refuses(workdir: Path) -> None:
+def test_invalid_restores_are_rejected(workdir: Path) -> None:
     saved, directory = str(workdir / "saved"), str(workdir / "data")
     saved_file(Path(saved))
     peers = ",".join(f"{name}={address}" for name, address in PEERS.items())
@@ -442,7 +442,7 @@ def test_what_restore_refuses(workdir: Path) -> None:
     assert again["epoch"] > other["epoch"]
 
 
-def test_a_quorum_is_asked_unless_told_otherwise(workdir: Path, start_node: StartNode) -> None:
+def test_save_needs_a_quorum_unless_local(workdir: Path, start_node: StartNode) -> None:
     group = Trio(workdir, start_node, QUICK)
     group.start("a", "b")
     wait_for_leader(*group.at("a"))
@@ -482,7 +482,7 @@ def test_a_large_state_passes_while_others_write(workdir: Path) -> None:
     assert parsed("snapshot", "inspect", saved)["keys"] == 7
 
 
-def test_the_description_is_all_in_the_digest(tmp_path: Path) -> None:
+def test_the_digest_covers_the_metadata(tmp_path: Path) -> None:
     """Two files of different states never found the same group."""
     saved = saved_file(tmp_path / "saved")
     changed: list[Callable[[BackupMetadata], BackupMetadata]] = [

@@ -1,4 +1,4 @@
-"""`coord status`: on a terminal and off, once and over and over, whoever fails meanwhile."""
+"""Tests for `coord status` and `--watch`, with and without a terminal, while members fail."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def row_of(lines: list[str], name: str) -> list[str]:
     return next((line.split() for line in lines if line.split()[:1] == [name]), [""] * 9)
 
 
-def test_it_is_drawn_in_place_and_outlives_the_leader(trio: Trio, terminal: StartTerminal) -> None:
+def test_watch_redraws_in_place_and_survives_a_failover(trio: Trio, terminal: StartTerminal) -> None:
     watch = terminal("status", "-w", "--interval", "0.1", *trio.at(*NAMES))
     first = leader_of(watch.wait_for(leader_of))
     trio.nodes[first].end(signal.SIGKILL)
@@ -65,7 +65,7 @@ def test_it_is_drawn_in_place_and_outlives_the_leader(trio: Trio, terminal: Star
     assert watch.shown.rindex("\x1b[?25h") > watch.shown.rindex("\x1b[?25l")
 
 
-def test_the_only_one_asked_may_go_and_come_back(workdir: Path, terminal: StartTerminal) -> None:
+def test_watch_survives_a_restart_of_its_only_node(workdir: Path, terminal: StartTerminal) -> None:
     at = ("-d", str(workdir / "data"))
     with coord.Node(data_dir=workdir / "data", registry=None):
         watch = terminal("status", "-w", "--interval", "0.1", *at)
@@ -76,7 +76,7 @@ def test_the_only_one_asked_may_go_and_come_back(workdir: Path, terminal: StartT
         watch.wait_for(lambda lines: "(retrying)" not in str(lines) and row_of(lines, "node")[2] == "2")
 
 
-def test_a_node_that_stands_still_does_not_hold_up_the_others(trio: Trio) -> None:
+def test_a_paused_node_does_not_block_the_others(trio: Trio) -> None:
     # Each has so long to answer: who runs is in time, however busy this machine is.
     watch = Process("status", "-w", "--interval", "0.5", "-o", "json", *trio.at("a", "b"))
     watch.wait_for('"name": "b"')
@@ -93,7 +93,7 @@ def test_a_node_that_stands_still_does_not_hold_up_the_others(trio: Trio) -> Non
     assert watch.errors.count("is not responding; it may be overloaded (retrying)") == watch.errors.count("\n") == 1
 
 
-def test_one_that_is_gone_does_not_hide_the_others(trio: Trio) -> None:
+def test_a_stopped_node_does_not_hide_the_others(trio: Trio) -> None:
     trio.nodes["c"].end()
     done = run("status", *trio.at(*NAMES))
     assert done.returncode == 1

@@ -1,4 +1,4 @@
-"""Three real `coord node` processes: who leads, what survives, and the exit codes without a quorum."""
+"""Tests against three `coord node` processes: leadership, restarts, and exit codes without a quorum."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_one_group_through_all_its_members(trio: Trio) -> None:
     assert known == {leader: (True, None), follower: (True, None), other: (None, None)}
 
 
-def test_an_acknowledgement_that_does_not_come(trio: Trio) -> None:
+def test_an_unacknowledged_write_has_an_unknown_outcome(trio: Trio) -> None:
     leader = trio.leader()
     followers = trio.without(leader)
     for name in followers:

@@ -76,7 +76,7 @@ def test_every_step_is_taken(called: set[CodeType]) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_links_to_the_sources_lead_somewhere(page: str) -> None:
+def test_links_to_the_sources_resolve(page: str) -> None:
     """Sphinx does not check these links, because the site omits them."""
     for target in re.findall(r"\]\((\.\./[^)#]+)", read(page)):
         assert (PAGES[page].parent / target).exists(), target

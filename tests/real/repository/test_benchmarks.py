@@ -1,4 +1,4 @@
-"""`python -m benchmarks` measures coord by itself, and leaves nothing behind, whatever becomes of it."""
+"""Smoke tests for the benchmarks, which must also clean up after an interruption."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def test_the_script_is_timed(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=["interrupted", "killed"])
 @pytest.mark.parametrize("measuring", [False, True], ids=["while-it-starts", "while-it-measures"])
-def test_what_it_started_ends_with_it(tmp_path: Path, number: signal.Signals, measuring: bool) -> None:
+def test_child_processes_end_with_the_benchmark(tmp_path: Path, number: signal.Signals, measuring: bool) -> None:
     run = start(tmp_path, "--workloads", "put-1", "--seconds", "1", "--rounds", "1000")
     assert run.stderr is not None
     with run:
@@ -115,7 +115,7 @@ def test_what_it_started_ends_with_it(tmp_path: Path, number: signal.Signals, me
             run.kill()  # else the end of this block would wait for one that goes on, for ever
 
 
-def test_an_unknown_workload_is_refused_with_those_there_are(tmp_path: Path) -> None:
+def test_an_unknown_workload_lists_the_known_ones(tmp_path: Path) -> None:
     run = start(tmp_path, "--workloads", "put-17")
     _, said = run.communicate(timeout=LONG_WAIT)
     assert run.returncode == 2
@@ -138,7 +138,7 @@ def test_every_write_is_on_the_disks_of_a_majority_before_it_is_answered() -> No
     assert sum(int(found[1]) for found in counts if found) == 30
 
 
-def test_what_metrics_cost() -> None:
+def test_the_metrics_benchmark() -> None:
     run = subprocess.run(
         [sys.executable, "-m", "benchmarks.watched", "--rounds", "1", "--seconds", "0.5", "--rates", "20"],
         cwd=ROOT,

@@ -97,7 +97,7 @@ def workdir() -> Iterator[Path]:
         yield Path(path)
 
 
-def test_no_page_has_code_that_nobody_runs() -> None:
+def test_every_page_with_code_is_tested() -> None:
     with_code = {page for page in PAGES if blocks(read(page))}
     assert with_code == PRINTS.keys() | ELSEWHERE.keys() | HERE | GENERATED
     for page, module in ELSEWHERE.items():
@@ -105,7 +105,7 @@ def test_no_page_has_code_that_nobody_runs() -> None:
 
 
 @pytest.mark.parametrize("page", PRINTS)
-def test_it_runs(page: str, workdir: Path) -> None:
+def test_the_code_of_a_page_prints_the_expected_output(page: str, workdir: Path) -> None:
     # Pydantic is optional, so its recipe has a separate test.
     code = [block for block in blocks(read(page)) if "from pydantic" not in block]
     assert output("\n".join(code), workdir) == PRINTS[page]
@@ -179,7 +179,7 @@ def test_the_pool_and_the_arguments_for_three_hosts(workdir: Path) -> None:
     assert output(f"import coord\nkeys = coord.Keys('11' * 32)\n{made}print(handle)", workdir).startswith("coord.Node(")
 
 
-def test_the_figures_of_processes_are_the_real_ones() -> None:
+def test_the_numbers_in_processes_match_the_code() -> None:
     text = read("processes")
     assert f"up to {_REST_MAX:g} s" in text
     assert f"`{ATTACH}` and `{SOCKET}` in the data directory" in text
@@ -271,7 +271,7 @@ def test_a_job_runs_in_one_of_many_schedulers(workdir: Path, examples: list[str]
             each.wait()
 
 
-def test_the_scheduler_for_celery_is_where_it_says(examples: list[str]) -> None:
+def test_the_celery_scheduler_has_the_documented_path(examples: list[str]) -> None:
     assert 'app.conf.coordinator = "coordination:here"' in examples[1]
     assert "-S coord.contrib.celery.LeaderScheduler" in examples[1]
     pytest.importorskip("celery")
@@ -368,7 +368,7 @@ def test_the_reasons_for_refusals_are_counted() -> None:
     assert [(metric, reason) for metric, reason in named if reason not in known[metric]] == []
 
 
-def test_the_limits_of_the_network_are_those_in_force() -> None:
+def test_the_network_limits_match_the_code() -> None:
     section = read("security").partition("## Network limits")[2].partition("\n## ")[0]
     options = coord.Options()
     for said in (
@@ -441,7 +441,7 @@ def test_a_pydantic_model_is_stored_and_read_back() -> None:
             node.config["limits/api"] = found["limit"].model_dump()
 
 
-def test_the_limits_of_the_config_map_are_those_in_force() -> None:
+def test_the_config_map_limits_match_the_code() -> None:
     text, options = read("config-map"), coord.Options()
     for said in (
         f"1 to {KEY_BYTES_MAX} bytes in UTF-8",
@@ -476,7 +476,7 @@ def test_documented_commands_parse(page: str, parser: argparse.ArgumentParser) -
                 parser.parse_args(words)
 
 
-def test_the_file_with_settings_of_a_member_is_one(workdir: Path) -> None:
+def test_the_documented_config_file_is_valid(workdir: Path) -> None:
     pytest.importorskip("tomllib")  # Python 3.10 has none
     (text,) = blocks(read("cli"), "toml")
     (workdir / "member.toml").write_text(text)
@@ -513,7 +513,7 @@ def test_every_way_to_change_the_members_is_named() -> None:
     assert {"add", "promote", "remove", "replace", "members", "leader"} <= set(dir(coord.Node().cluster))
 
 
-def test_what_helps_performance_is_there() -> None:
+def test_the_performance_advice_matches_the_code() -> None:
     options, text = coord.Options(), read("performance")
     assert "`Options(lease_reads=True)`" in text and not options.lease_reads
     assert '`fsync="auto"`, the default' in text and options.fsync == "auto"
@@ -523,7 +523,7 @@ def test_what_helps_performance_is_there() -> None:
     assert (ROOT / "benchmarks" / "durable.py").exists()
 
 
-def test_the_comparison_has_no_figures_of_its_own() -> None:
+def test_the_comparison_quotes_only_the_performance_page() -> None:
     measurements = re.findall(r"\b\d[\d.,]*(?:x| ms| s)\b", re.sub(r"https://\S+", "", read("comparison")))
     assert len(measurements) == 5
     assert [figure for figure in measurements if figure not in read("performance")] == []

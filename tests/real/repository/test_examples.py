@@ -1,4 +1,4 @@
-"""Every example runs as it is, with no argument, and prints what it says it would."""
+"""Every example runs without arguments and prints the expected output."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ EXPECTED = {
 }
 
 
-def test_every_example_is_looked_at() -> None:
+def test_every_example_is_tested() -> None:
     assert {path.stem for path in EXAMPLES.glob("*.py")} == EXPECTED.keys()
 
 

@@ -43,7 +43,7 @@ print(*sorted(name for name in sys.modules.keys() - before if name.split(".")[0]
 """
 
 
-def test_a_process_has_all_that_it_needs_to_run_the_member_one_day(tmp_path: Path) -> None:
+def test_taking_over_the_member_imports_nothing(tmp_path: Path) -> None:
     """A deployment may have replaced the package by then, and it is another thread that starts the member."""
     assert run(TAKE_OVER, tmp_path / "data") == "\n"
 

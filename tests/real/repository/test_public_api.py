@@ -23,7 +23,7 @@ def shape(function: Any) -> str:
     return str(signature.replace(parameters=bare, return_annotation=inspect.Signature.empty))
 
 
-def test_every_public_name_is_there_and_says_what_it_is() -> None:
+def test_every_public_name_exists_and_is_documented() -> None:
     assert sorted(coord.__all__) == coord.__all__
     for name in coord.__all__:
         value = getattr(coord, name)
@@ -173,7 +173,7 @@ BASES = {
 
 
 @pytest.mark.parametrize("error", BASES, ids=lambda error: error.__name__)
-def test_errors_are_also_what_callers_catch_already(error: type[coord.CoordError]) -> None:
+def test_errors_derive_from_standard_exceptions(error: type[coord.CoordError]) -> None:
     assert issubclass(error, BASES[error])
     assert issubclass(error, coord.CoordError)
 

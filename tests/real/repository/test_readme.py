@@ -76,7 +76,7 @@ def test_the_first_code_in_two_terminals(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("target", sorted(set(re.findall(r"\]\((?!https?:)([^)#]+)", README))))
-def test_a_link_leads_somewhere(target: str) -> None:
+def test_links_resolve(target: str) -> None:
     assert (ROOT / target).is_file()
 
 
@@ -86,7 +86,7 @@ def test_every_page_has_a_line_in_the_table() -> None:
     assert sorted(name for name, _ in listed) == sorted(PAGES)
 
 
-def test_the_figures_are_those_of_the_page_that_has_them_all() -> None:
+def test_the_results_match_the_performance_page() -> None:
     section = README.partition("## Performance")[2].partition("\n## ")[0]
     measurements = re.findall(r"\b\d[\d.,]*(?:/s| ms| s)", section)
     assert len(measurements) == 8

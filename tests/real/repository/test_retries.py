@@ -1,4 +1,4 @@
-"""Who gets a second chance (`second_chance`): pytest on a few tests in a folder of their own."""
+"""Tests for `support.retries`, which run pytest on small generated suites."""
 
 from __future__ import annotations
 
@@ -95,14 +95,14 @@ def test_a_flaky_test_of_real_processes_passes_and_is_listed(suite: Suite) -> No
     assert "= 1 passed, 1 unstable in" in said.splitlines()[-1], said
 
 
-def test_one_that_fails_again_fails(suite: Suite) -> None:
+def test_a_second_failure_is_final(suite: Suite) -> None:
     suite.fails("real/test_steady.py", times=2)
     code, tries, said = suite.run()
     assert (code, tries) == (1, {"test_steady": 2}), said
     assert "unstable" not in said and "= 1 failed in" in said.splitlines()[-1], said
 
 
-def test_a_finding_and_a_pure_test_get_none(suite: Suite) -> None:
+def test_safety_violations_and_pure_tests_are_not_retried(suite: Suite) -> None:
     """Then the run has failed, so nothing else that failed is tried again either."""
     suite.fails("real/test_flaky.py", times=1)
     suite.fails("real/test_finding.py", times=1, checker="support.safety")
@@ -112,20 +112,20 @@ def test_a_finding_and_a_pure_test_get_none(suite: Suite) -> None:
         assert code == 1 and list(tries.values()) == [1, 1], said
 
 
-def test_a_finding_is_one_though_the_end_of_its_group_fails_too(suite: Suite) -> None:
+def test_a_safety_violation_is_not_hidden_by_a_teardown_error(suite: Suite) -> None:
     suite.write("real/test_hidden.py", HIDDEN)
     code, _, said = suite.run()
     assert code == 1 and "it does not end" in said and "once more" not in said, said
 
 
-def test_many_failures_are_no_accident(suite: Suite) -> None:
+def test_many_failures_are_not_retried(suite: Suite) -> None:
     for number in range(TESTS_MAX + 1):
         suite.fails(f"real/test_{number}.py", times=1)
     code, tries, said = suite.run()
     assert code == 1 and list(tries.values()) == [1] * (TESTS_MAX + 1), said
 
 
-def test_a_run_that_did_not_try_all_has_failed(suite: Suite) -> None:
+def test_an_incomplete_run_is_not_retried(suite: Suite) -> None:
     suite.fails("real/test_flaky.py", times=1)
     suite.fails("real/test_good.py", times=0)
     code, tries, said = suite.run("-x")
@@ -135,7 +135,7 @@ def test_a_run_that_did_not_try_all_has_failed(suite: Suite) -> None:
     assert (code, tries) == (1, {"test_flaky": 1, "test_good": 1}), said
 
 
-def test_a_process_that_ends_in_the_midst_of_a_test_is_a_fault(suite: Suite) -> None:
+def test_a_crashed_worker_is_not_retried(suite: Suite) -> None:
     suite.write("real/test_crash.py", CRASH)
     code, _, said = suite.run("-n", "1")
     assert code == 1 and "crashed while running" in said and "once more" not in said, said

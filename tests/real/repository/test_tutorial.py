@@ -25,7 +25,7 @@ DONE = "the block is done"
 
 
 class Reader:
-    """Somebody with a terminal, who types what the page says."""
+    """A shell into which the test types the tutorial's commands."""
 
     def __init__(self, home: Path) -> None:
         self.workdir = home / "coord-tutorial"
@@ -87,7 +87,7 @@ def check_each_sent_once(reports: list[list[str]]) -> None:
     assert len(keys) - len(set(keys)) <= 1, reports
 
 
-def test_a_reader_who_follows_it_gets_there(reader: Reader) -> None:
+def test_the_tutorial_works_as_written(reader: Reader) -> None:
     page = PAGE
     for written, free in zip(WRITTEN, free_addresses(), strict=False):
         page = page.replace(written, free)

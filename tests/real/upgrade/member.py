@@ -1,7 +1,4 @@
-"""A member in a process of its own, of the present release or the next (`upgrade.release`): which, its path says.
-
-As `processes.member`, and it tells which versions are advertised.
-"""
+"""Like `processes.member`, but also reports protocol versions. `PYTHONPATH` selects the release."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ from processes import member
 
 
 class Served(member.Served):
-    """What a test may ask of it beside the usual. After `stop` all else is refused, and whoever asks tries another."""
+    """Adds operations for upgrade tests. After `stop`, calls raise Unavailable, so that clients try another member."""
 
     def put(self, key: str, value: Any, timeout: float | None = None, ttl: float | None = None) -> int:
         with _stopped_is_unavailable():
@@ -32,8 +29,7 @@ class Served(member.Served):
             return super().entry(key, linearizable, timeout)
 
     def versions(self) -> dict[str, Any]:
-        """The newest version this process speaks, the one in force as far as committed, and what each member is known
-        to speak."""
+        """Return this process's newest protocol version, the committed cluster version, and each member's version."""
         loop = self._node._caller.running_loop()
         found: dict[str, Any] = loop.call(lambda: self._versions(loop.engine.core), 30.0)
         return found
@@ -44,18 +40,18 @@ class Served(member.Served):
         return {"own": version.NEWEST, "cluster": committed.protocol, "advertised": advertised}
 
     def put_reversed(self, key: str, value: str) -> list[Any]:
-        """Use what the next release has, once it may be used, to set `key` to `value`; the reply."""
+        """Set `key` with the next release's command if its version is active, and return the reply."""
         if not version.active("put_reversed", self.versions()["cluster"]):
             raise coord.ConfigurationError("not before all members know it")
         return list(self._node._caller.propose(_maker(), (key, encode_value(value)[::-1]), 30.0))
 
     def put_reversed_unchecked(self, key: str, value: str) -> list[Any]:
-        """Use it at once, as a release with a bug might."""
+        """Propose the command without checking the version, as a buggy release might."""
         return list(self._node._caller.propose(_maker(), (key, encode_value(value)[::-1]), 30.0))
 
 
 def _maker() -> Callable[..., bytes]:
-    """Of the command that is new in the next release."""
+    """Return the constructor of the next release's new command."""
     maker: Callable[..., bytes] = vars(commands)["put_reversed"]
     return maker
 

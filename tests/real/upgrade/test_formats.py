@@ -1,4 +1,4 @@
-"""What newer software has written is refused by name, and left as it is: it is no damage, and nothing to throw away."""
+"""Files of a newer format are rejected with their version and left unchanged. They are not treated as corrupt."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_a_file_of_a_newer_format_is_refused_and_not_touched(what: str) -> None:
 
 
 @pytest.mark.parametrize("what", ["identity", "segment"])
-def test_a_version_that_rotted_on_the_disk_is_damage(what: str) -> None:
+def test_a_corrupt_version_is_reported_as_damage(what: str) -> None:
     """One flipped bit: the checksum tells it from a newer format."""
     files = samples.write_directory().files
     name, data = files[what]
@@ -94,7 +94,7 @@ def test_a_version_that_rotted_on_the_disk_is_damage(what: str) -> None:
         assert "checksum does not match" in samples.storage_on(disk).recover().damage
 
 
-def test_a_snapshot_whose_version_rotted_is_set_aside() -> None:
+def test_a_snapshot_with_a_corrupt_version_is_set_aside() -> None:
     files = samples.write_directory().files
     name, data = files["snapshot"]
     changed = bytearray(data)
@@ -124,7 +124,9 @@ def test_a_member_does_not_start_on_newer_data(newer_directory: Path) -> None:
 
 
 @pytest.mark.parametrize("command", ["verify", "dump"])
-def test_the_command_line_says_so_too(newer_directory: Path, command: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_wal_commands_report_a_newer_format(
+    newer_directory: Path, command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["wal", command, str(newer_directory)]) != 0
     output = capsys.readouterr()
     assert "was written by newer software" in output.err
@@ -144,7 +146,7 @@ def test_a_newer_state_is_refused_by_its_version() -> None:
 
 
 @pytest.mark.parametrize("readers", [records._HEADER_READERS, directory._READERS, snapshots._READERS, state._READERS])
-def test_what_is_written_can_be_read(readers: dict[int, object]) -> None:
+def test_the_newest_format_has_a_reader(readers: dict[int, object]) -> None:
     """Each format has a table of readers, by version; what is written is the newest."""
     assert max(readers) in (records.FORMAT_VERSION, directory.FORMAT_VERSION, state.FORMAT_VERSION)
 

@@ -1,7 +1,4 @@
-"""A group goes from one release to the next, member by member, and serves all the while.
-
-The members are real processes; the next release is a real copy with something new in it (`upgrade.release`).
-"""
+"""Rolling upgrades of real processes to a hypothetical next release (`upgrade.release`)."""
 
 from __future__ import annotations
 
@@ -53,7 +50,7 @@ class Mixed(Group):
 
 
 def install(member: MemberProcess, release: Path | None) -> None:
-    """Stop `member` as one should, and start it with another release; None: the present one."""
+    """Stop `member` cleanly, and restart it with another release. None means the current release."""
     member.call("stop")
     member.kill()
     use(member, release)
@@ -76,7 +73,7 @@ def wait_for(what: str, condition: Callable[[], bool], group: Group) -> None:
 
 
 def advertises(group: Group, name: str, version: int) -> Callable[[], bool]:
-    """Whether the group has written down that this member speaks up to `version`."""
+    """Return a check that the group has recorded `version` as this member's newest."""
     return lambda: bool(group.leader().call("versions")["advertised"][name] == version)
 
 
@@ -85,7 +82,7 @@ def cluster_versions(group: Group) -> set[int]:
 
 
 def check_end(group: Group, history: History) -> None:
-    """Every member has the same, and it is what was written."""
+    """Check that all replicas match and contain the acknowledged writes."""
     check_states(group.settled())
     for member in group.alive:
         found = member.call("everything")
@@ -121,7 +118,7 @@ def test_a_rolling_upgrade_under_load(group: Group, next_release: Path) -> None:
         assert [member.call("entry", key=f"new/{name}")[0] for name in "abc"] == ["by a", "by b", "by c"]
 
 
-def test_it_can_be_undone_until_the_last_member(group: Group, next_release: Path) -> None:
+def test_an_upgrade_can_be_rolled_back_until_the_last_member(group: Group, next_release: Path) -> None:
     history = History()
     with Workload(group, history, 2) as load:
         for name in "ab":
@@ -144,8 +141,8 @@ def test_it_can_be_undone_until_the_last_member(group: Group, next_release: Path
     check_end(group, history)
 
 
-def test_a_command_that_comes_too_early_is_none_to_all_members_alike(group: Group, next_release: Path) -> None:
-    """A release with a bug proposes it before its version is in force: half of the group knows it, and must not act."""
+def test_all_members_reject_a_command_before_its_version_is_active(group: Group, next_release: Path) -> None:
+    """Members that already know the command must reject it too, or the replicas would diverge."""
     install(group["a"], next_release)
     install(group["b"], next_release)
     for name in "ab":
@@ -169,7 +166,7 @@ def upgrade(group: Group, next_release: Path) -> None:
     wait_for("the version rises", lambda: cluster_versions(group) == {NEXT}, group)
 
 
-def test_after_it_the_older_release_is_refused_by_name(group: Group, next_release: Path) -> None:
+def test_an_older_release_refuses_to_start_after_the_upgrade(group: Group, next_release: Path) -> None:
     """It finds the version in its own log, and does not start; the others go on, and it may come back as it was."""
     upgrade(group, next_release)
     with pytest.raises(
@@ -185,8 +182,10 @@ def test_after_it_the_older_release_is_refused_by_name(group: Group, next_releas
     check_states(group.settled())
 
 
-def test_one_that_has_not_heard_of_it_is_told_by_the_others(group: Group, next_release: Path, tmp_path: Path) -> None:
-    """Its own log ends before the version rose, and it cannot read what is said now, but for the reason."""
+def test_an_older_member_with_a_stale_log_is_rejected_by_its_peers(
+    group: Group, next_release: Path, tmp_path: Path
+) -> None:
+    """Its own log ends before the upgrade, so it can only learn the reason from its peers."""
     group["c"].call("put", key="k", value=0)
     group["c"].kill()
     group["c"].copy_data(tmp_path / "before")

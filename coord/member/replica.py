@@ -132,9 +132,9 @@ class Replica(EngineBase):
 
         `epoch` becomes the group's epoch if this member bootstraps the group. `alone` means that any previous process
         of this member is known to be dead. `keep_group_number` is called to store the group number and the fingerprint.
-        For `expect`, see `Start`. With `join`, the member never bootstraps a group and waits to be added to an existing
-        group. `volatile` means that `storage` loses all data when the member stops. `wall_clock` returns the Unix time,
-        from which an elastic group derives its epoch."""
+        For `expect`, see `InitialState`. With `join`, the member never bootstraps a group and waits to be added to an
+        existing group. `volatile` means that `storage` loses all data when the member stops. `wall_clock` returns the
+        Unix time, from which an elastic group derives its epoch."""
         self.identity = identity
         self.options, self.seeds = options, seeds or Seeds()
         self.counters = Counters()

@@ -180,7 +180,7 @@ class ThreePhaseParticipant:
 
     def _may_have_forgotten(self, age: float | None) -> bool:
         """Return whether a branch is so old that this member may have forgotten its outcome. This uses the same clock
-        margin as `Outcomes.covers`. A branch of unknown age is presumed to be recent."""
+        margin as `CommitHistory.covers`. A branch of unknown age is presumed to be recent."""
         paxos = self._registers.paxos
         horizon = max(self._started, paxos.commits.horizon) if paxos is not None else self._started
         return age is not None and 2 * age >= self._loop.clock() - horizon

@@ -126,7 +126,8 @@ class SubscriptionService:
         self._by_prefix: PrefixIndex[_KeyWatch] = PrefixIndex()
         #: The revision of the last `publish`.
         self._published = 0
-        #: All watches are advanced at this time, at this `History.turnover`, and at a snapshot after this log index.
+        #: All watches are advanced at this time, at this `ChangeHistory.turnover`, and at a snapshot after this log
+        #: index.
         self._advance_at, self._advance_by, self._advanced_index = 0.0, 0.0, 0
         self._locks: dict[tuple[bytes, int], _LockWatch] = {}
         #: Requests that wait while the member is loading its first data.

@@ -141,7 +141,7 @@ def test_two_with_one_name(nodes: Nodes) -> None:
         member.config.put("k", 1, timeout=MAX_WAIT)
     address = next(free_addresses())
     second = nodes.make("c", bind=address, data_dir=nodes.directory / "second").start()
-    assert re.search(r"refused by its group: . knows 'c' as .* stop this process", refused(second))
+    assert re.search(r"refused by its group: . expects 'c' to have incarnation .* stop this process", refused(second))
     # The original member is not refused.
     assert members[2]._caller.running_loop().engine.refusals.reason == ""
     for member in members:

@@ -74,7 +74,7 @@ def test_bootstrap_with_attached_clients_logs_no_unknown_peers(hosts, caplog):
     with ThreadPoolExecutor() as pool:
         for here in list(pool.map(lambda place: hosts.start(place, "open"), "abc")):
             here.config["k"] = 1
-    assert not [line for line in caplog.messages if "does not belong" in line and "~" in line]
+    assert not [line for line in caplog.messages if "is not in the receiver's group" in line and "~" in line]
 
 
 @pytest.mark.parametrize("configured_with", ["seeds", "peers"])

@@ -26,7 +26,7 @@ from coord.cli.load import Result
 from coord.engine.counters import Counters
 
 #: What the background thread does whenever there is something to count.
-COUNTS = {"a counter": "counters.turns += 1", "a histogram": "counters.fsync.add(0.002)"}
+COUNTS = {"a counter": "counters.iterations += 1", "a histogram": "counters.fsync.add(0.002)"}
 #: How often each is done for one figure, of which the least counts: whatever else happens only adds.
 _TIMES, _REPEATS = 200_000, 10
 #: Processor time is told in hundredths of a second.

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from coord.engine.loop import Loop
 
 #: How long a probe waits for the loop or for a client's attached member, in seconds.
-_PATIENCE = 1.0
+_PROBE_SECONDS = 1.0
 #: A loop that has not started an iteration for this many seconds after a call is considered stuck, not just starved.
 _STUCK_SECONDS = 30.0
 #: A member whose state is older than this many seconds is lagging or partitioned.
@@ -53,7 +53,7 @@ class Health(ABC):
         if loop is None:
             return ""
         try:
-            loop.call(_nothing, _PATIENCE)
+            loop.call(_nothing, _PROBE_SECONDS)
         except Unavailable as error:
             return str(error) if loop.clock() - loop.engine.now > _STUCK_SECONDS else ""
         except CoordError as error:
@@ -62,11 +62,11 @@ class Health(ABC):
 
     def ready(self) -> str:
         """Check that this process can use its group."""
-        return self._look(lambda loop: self._why_not_ready(loop) or str(loop.engine.own.refusal or ""))
+        return self._check_on_loop(lambda loop: self._why_not_ready(loop) or str(loop.engine.own.refusal or ""))
 
     def leads(self) -> str:
         """Check that this coordinator's member is the group's leader."""
-        return self._look(self._why_not_leader)
+        return self._check_on_loop(self._why_not_leader)
 
     def report(self) -> str:
         """Return the data for the status page as JSON.
@@ -99,10 +99,10 @@ class Health(ABC):
         loop.check()
         return loop
 
-    def _look(self, why_not: Callable[[Loop], str]) -> str:
+    def _check_on_loop(self, why_not: Callable[[Loop], str]) -> str:
         try:
             loop = self._started()
-            found: str = loop.call(lambda: why_not(loop), _PATIENCE)
+            found: str = loop.call(lambda: why_not(loop), _PROBE_SECONDS)
         except CoordError as error:
             return str(error)
         return found
@@ -132,7 +132,7 @@ class MemberHealth(Health):
         return f"{replica.core.leader} leads" if replica.core.leader else "this member knows of no leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
-        report: dict[str, Any] = loop.call(lambda: report_of(member_of(loop)), _PATIENCE)
+        report: dict[str, Any] = loop.call(lambda: report_of(member_of(loop)), _PROBE_SECONDS)
         return report
 
 
@@ -160,7 +160,7 @@ class ClientHealth(Health):
         return f"{leader} leads" if leader else "this client knows of no leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
-        report: dict[str, Any] = json.loads(self._view().query("report", timeout=_PATIENCE).value)
+        report: dict[str, Any] = json.loads(self._view().query("report", timeout=_PROBE_SECONDS).value)
         return report
 
 
@@ -174,7 +174,9 @@ class ElasticHostHealth(ClientHealth):
         try:
             self._started()
             view = self._view()
-            if view.local_member() == self._member() and (reason := view.query("readiness", timeout=_PATIENCE).value):
+            if view.local_member() == self._member() and (
+                reason := view.query("readiness", timeout=_PROBE_SECONDS).value
+            ):
                 return str(reason)
         except CoordError as error:
             return str(error)

@@ -211,22 +211,22 @@ def resolve(wanted: DnsName, timeout: float = RESOLVE_SECONDS, look_up: LookUp |
     Raises ConfigurationError for too many members or for an invalid or duplicate name, and Unavailable if DNS does not
     list all members in time.
     """
-    ask = look_up or host_names
+    lookup = look_up or host_names
     deadline = clock() + timeout
     outcome: list[list[str] | OSError] = []
-    news = threading.Condition()
+    updated = threading.Condition()
 
     def work() -> None:
         # Runs on a separate thread, because an unresponsive name server can block a lookup for minutes.
         while clock() < deadline:
             try:
-                found: list[str] | OSError = ask(wanted.host)
+                found: list[str] | OSError = lookup(wanted.host)
             except OSError as error:
                 found = error
-            with news:
+            with updated:
                 outcome[:] = [found]
-                news.notify_all()
-                if enough(found) or news.wait_for(lambda: clock() >= deadline, _RETRY_SECONDS):
+                updated.notify_all()
+                if enough(found) or updated.wait_for(lambda: clock() >= deadline, _RETRY_SECONDS):
                     return
 
     def enough(found: list[str] | OSError) -> bool:
@@ -234,8 +234,8 @@ def resolve(wanted: DnsName, timeout: float = RESOLVE_SECONDS, look_up: LookUp |
 
     thread = threading.Thread(target=work, name="coord-discovery", daemon=True)
     thread.start()
-    with news:
-        news.wait_for(lambda: bool(outcome) and enough(outcome[0]), max(0.0, deadline - clock()))
+    with updated:
+        updated.wait_for(lambda: bool(outcome) and enough(outcome[0]), max(0.0, deadline - clock()))
         last = outcome[0] if outcome else OSError("no name server has answered")
     if isinstance(last, OSError) or len(last) < wanted.members:
         known = str(last) if isinstance(last, OSError) else f"it lists {', '.join(last) or 'none'}"

@@ -28,7 +28,7 @@ def inline_write(loop: Loop, proposal: Proposal, deadline: float) -> Any:
     reply = inline_call(loop, proposal, deadline)
     if reply is None and inline_calls.needs_sending(remote, proposal):
         loop.send(proposal)
-    elif remote.numbering.lags:
+    elif remote.numbering.needs_advance:
         loop.post(remote.numbering.advance)
     return reply
 
@@ -44,7 +44,7 @@ def inline_call(loop: Loop, call: Proposal | Query, deadline: float) -> Any:
     remote: Any = loop.engine
     if not isinstance(dialer, Dialer) or deadline - now <= MAX_WAIT_SECONDS:
         return None
-    member = inline_calls.home_for(remote, call)
+    member = inline_calls.address_for(remote, call)
     if member is None or (connection := dialer.borrow_inline_connection(member)) is None:
         return None
     thread = threading.get_ident()

@@ -82,7 +82,7 @@ class _StandbyMember(HostMember):
 
 
 class _StandbyHost(Host):
-    def _mind(self, member: HostMember | Helper) -> None:
+    def _supervise(self, member: HostMember | Helper) -> None:
         assert isinstance(member, _StandbyMember)
         with suppress(CoordError):  # the member has ended, which the base class handles
             while not member.serves_application():
@@ -92,7 +92,7 @@ class _StandbyHost(Host):
             member.stop(_STOP_SECONDS)
             self._not_before = clock() + _TAKEOVER_SECONDS
             return
-        super()._mind(member)
+        super()._supervise(member)
 
 
 class _StandbyBackend(SharedBackend):

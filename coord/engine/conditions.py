@@ -16,7 +16,7 @@ RESPONSE_SECONDS = 0.5
 Condition = tuple[Callable[[], Any], Waiter]
 
 
-class Call:
+class LoopCall:
     """A function call for the loop thread to run. The call is skipped if its caller has already timed out."""
 
     def __init__(self, function: Callable[[], Any], waiter: Waiter) -> None:
@@ -51,7 +51,7 @@ class Call:
             return None
 
 
-class Conditions:
+class ConditionWaiters:
     def __init__(self) -> None:
         #: Only the loop's thread touches this.
         self.awaited: list[Condition] = []
@@ -62,7 +62,7 @@ class Conditions:
     def discard(self, condition: Condition) -> None:
         self.awaited = [entry for entry in self.awaited if entry is not condition]
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Wake each caller whose condition is now true."""
         waiting = []
         for entry in self.awaited:

@@ -26,7 +26,7 @@ class Granted(Protocol):
     def shared(self) -> bool: ...
 
 
-class Locks(Protocol):
+class LockLookup(Protocol):
     """Looks up the current state of a session's lock requests."""
 
     def hold(self, session: int, request: int) -> Granted | None: ...
@@ -34,11 +34,11 @@ class Locks(Protocol):
     def waiting(self, session: int, request: int) -> object | None: ...
 
 
-class State(Protocol):
+class SessionView(Protocol):
     """The locally known part of the replicated state that concerns this process's session."""
 
     @property
-    def locks(self) -> Locks: ...
+    def locks(self) -> LockLookup: ...
 
     def has_session(self, session: int) -> bool: ...
 
@@ -47,7 +47,7 @@ class State(Protocol):
     def take_session_events(self) -> Sequence[tuple[int, str]]: ...
 
 
-class InSession(Protocol):
+class SessionRequests(Protocol):
     """The lock requests of a session. They are notified when the session changes state."""
 
     def lease_state(self, state: str) -> None: ...
@@ -85,13 +85,13 @@ class Context(Protocol):
         ...
 
     @property
-    def machine(self) -> State: ...
+    def machine(self) -> SessionView: ...
 
     @property
     def lease(self) -> Lease: ...
 
     @property
-    def requests(self) -> InSession: ...
+    def requests(self) -> SessionRequests: ...
 
     def submit(self, maker: Maker, arguments: tuple[Any, ...], done: Callable[[Any], None]) -> bool:
         """Queue a command that never expires. Return False if the queue is full."""

@@ -32,14 +32,14 @@ _FRESH = 0.75
 class Lease:
     """The lease of one session. Only the loop thread modifies the lease, but any thread may read it."""
 
-    __slots__ = ("_grace", "_heard_at", "_jeopardy", "_length", "confirmed_at", "ended", "late", "session")
+    __slots__ = ("_grace", "_grace_starts_at", "_jeopardy", "_length", "confirmed_at", "ended", "late", "session")
 
     def __init__(self, session: int, options: Options) -> None:
         self.session = session
         #: When the last acknowledged renewal was sent. Before the first renewal, when the session was requested.
         self.confirmed_at = float("-inf")
         #: Like `confirmed_at`, but initially the time when the session was seen open. The grace period starts here.
-        self._heard_at = float("inf")
+        self._grace_starts_at = float("inf")
         #: The reason why the lease ended permanently, or "" if it has not ended.
         self.ended = ""
         #: The loop's thread ran late, so its knowledge may be old: JEOPARDY until the next acknowledgement.
@@ -48,16 +48,16 @@ class Lease:
         self._jeopardy = options.jeopardy
         self._grace = options.session_grace
 
-    def begin(self, asked_at: float, now: float) -> None:
-        """Start the lease when its session opens. `asked_at` is the time when the session was first requested."""
-        self.confirmed_at = asked_at
-        self._heard_at = now
+    def begin(self, requested_at: float, now: float) -> None:
+        """Start the lease when its session opens. `requested_at` is the time when the session was first requested."""
+        self.confirmed_at = requested_at
+        self._grace_starts_at = now
         self.late = False  # replaying a long log at startup causes lag before the lease exists
 
     def confirm(self, sent_at: float) -> None:
         """Record that the renewal sent at `sent_at` was acknowledged."""
         self.confirmed_at = max(self.confirmed_at, sent_at)
-        self._heard_at = max(self._heard_at, sent_at)
+        self._grace_starts_at = max(self._grace_starts_at, sent_at)
         self.late = False
 
     def remaining(self, now: float) -> float:
@@ -69,7 +69,7 @@ class Lease:
 
     def lapsed(self, now: float) -> bool:
         """Return whether both the lease and the grace period have passed without an acknowledged renewal."""
-        return now >= self._heard_at + self._length + self._grace
+        return now >= self._grace_starts_at + self._length + self._grace
 
     def state(self, now: float) -> str:
         if self.ended:
@@ -91,7 +91,7 @@ class Lease:
         if at <= now:
             at = self.confirmed_at + self._length
         if at <= now:
-            at = self._heard_at + self._length + self._grace
+            at = self._grace_starts_at + self._length + self._grace
         return at if at > now else float("inf")
 
 

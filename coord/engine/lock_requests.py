@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from coord.engine.proposals import Maker
 
 #: Request states. LEAVING means that a release or cancellation is in flight.
-NEW, ASKED, WAITING, HELD, LEAVING, OVER = "new", "asked", "waiting", "held", "leaving", "over"
+NEW, SUBMITTED, WAITING, HELD, LEAVING, OVER = "new", "asked", "waiting", "held", "leaving", "over"
 #: The outcomes of a request.
 GRANTED, DENIED, REFUSED = "granted", "denied", "refused"
 
@@ -47,7 +47,7 @@ class LockRequest:
     """
 
     __slots__ = (
-        "asked_at",
+        "requested_at",
         "claim",
         "delay",
         "done",
@@ -122,7 +122,7 @@ class LockRequest:
         #: Whether the caller has been notified of the outcome.
         self.notified = False
         #: When the caller made the request, and when it was notified of the grant.
-        self.asked_at = self.granted_at = 0.0
+        self.requested_at = self.granted_at = 0.0
         #: Called when the release is done.
         self.done: Done | None = None
 
@@ -152,8 +152,8 @@ class LockRequest:
     def give_up(self) -> bool:
         """Stop waiting for the lock. Any thread may call this.
 
-        Return True if `notify` will not be called, in which case the caller must call `LockRequests.abandon`. Return False
-        if `notify` has been or is being called, in which case every field is set.
+        Return True if `notify` will not be called, in which case the caller must call `LockRequests.abandon`.
+        Return False if `notify` has been or is being called, in which case every field is set.
         """
         try:
             self.claim.pop()
@@ -216,7 +216,7 @@ class LockRequests:
             self._refuse(request, self._error)
             return
         self._live[request] = None
-        request.asked_at = self._context.now
+        request.requested_at = self._context.now
         self._context.counters.changed()
         self._submit_acquire(request)
 
@@ -226,9 +226,9 @@ class LockRequests:
             return
         if request.state == NEW or not request.id:
             # The request has not been submitted in the current session, or is still in the backlog.
-            self._over(request)
-        elif request.state == ASKED and self._withdrawn(request):
-            self._over(request)
+            self._finish(request)
+        elif request.state == SUBMITTED and self._withdrawn(request):
+            self._finish(request)
         else:
             self._cancel(request)
 
@@ -241,7 +241,7 @@ class LockRequests:
         if request.state != HELD:
             done(_NOT_HELD if self._error is None else self._error)
             return
-        self._note_end(request)
+        self._record_hold_end(request)
         self._leave(request)
         request.done = done
         arguments = (request.name, request.id, request.token, successor)
@@ -307,15 +307,15 @@ class LockRequests:
         for event in events:
             request = named.get((event.session, event.request))
             if request is not None:
-                self._look(request, self._tell_later)
+                self._refresh(request, self._notify_granted_later)
             if event.name in observers:
                 observed[event.name] = None
         if observed:
             # Notify the granted callers first, so that this process is already leading when an observer sees it
             # elected.
-            self._context.defer(self._tell_observers, observed)
+            self._context.defer(self._notify_observers, observed)
 
-    def _tell_observers(self, names: Iterable[str]) -> None:
+    def _notify_observers(self, names: Iterable[str]) -> None:
         for name in names:
             for observer in list(self._observers.get(name, ())):
                 observer()
@@ -325,8 +325,8 @@ class LockRequests:
         for request in list(self._named.values()):
             # `session_over` reports the end of a session, because it knows the reason.
             if self._context.machine.has_session(request.session):
-                self._look(request, self._tell_later)
-        self._tell_observers(list(self._observers))
+                self._refresh(request, self._notify_granted_later)
+        self._notify_observers(list(self._observers))
 
     def session_over(self, lease: Lease) -> None:
         """Handle the end of a session: mark its held locks as lost, and resubmit its waiting requests.
@@ -341,10 +341,10 @@ class LockRequests:
                 self._lose(request, lease.ended)
             elif request.state in (WAITING, HELD):
                 self._forget(request)
-                self._context.defer(self._ask_again, request)
+                self._context.defer(self._resubmit, request)
             elif request.state == LEAVING:
                 # The end of the session released it, or took it from the queue.
-                done = self._over(request)
+                done = self._finish(request)
                 if done is not None:
                     self._context.defer(done, _NOT_HELD)
 
@@ -356,7 +356,7 @@ class LockRequests:
             if request.state != HELD or lease is None:
                 continue
             if not request.notified:
-                self._tell_later(request)
+                self._notify_granted_later(request)
             elif lease.ended:
                 # The leader reported that the session has ended. Do not wait for the log to confirm it.
                 self._lose(request, lease.ended)
@@ -366,7 +366,7 @@ class LockRequests:
         self._drain()
         for request in self._named.values():
             if request.state == HELD and not request.notified:
-                self._tell_later(request)
+                self._notify_granted_later(request)
 
     def end(self, error: CoordError) -> None:
         """Fail all requests because the engine has stopped.
@@ -379,20 +379,20 @@ class LockRequests:
                 ended = request.lease.ended if request.lease is not None else ""
                 self._lose(request, ended or "stopped")
             elif request.state != LEAVING:
-                self._over(request)
+                self._finish(request)
                 self._context.defer(self._refuse, request, error)
         while self._backlog:
             self._context.defer(self._backlog.popleft()[3], error)
-        self._tell_observers(list(self._observers))
+        self._notify_observers(list(self._observers))
 
     # ----------------------------------------------------------------------------------------------------------------
     # Acquiring.
 
     def _submit_acquire(self, request: LockRequest) -> None:
-        request.state = ASKED
+        request.state = SUBMITTED
         self._submit(request, request.make, (), partial(self._answered, request))
 
-    def _ask_again(self, request: LockRequest) -> None:
+    def _resubmit(self, request: LockRequest) -> None:
         if request.state == NEW and self._error is None:
             self._submit_acquire(request)
 
@@ -401,35 +401,35 @@ class LockRequests:
 
         This runs while results are being delivered to callers, so the caller is notified immediately.
         """
-        if request.state != ASKED:
+        if request.state != SUBMITTED:
             return
         if not isinstance(reply, CoordError):
             self.gate.record(request.name, reply, self._context.now)
         if isinstance(reply, OutcomeUnknown) and self._error is None:
             # It was sent in a session that is over, and any effect it had ended with that session.
             self._forget(request)
-            self._ask_again(request)
+            self._resubmit(request)
         elif isinstance(reply, CoordError):
-            self._over(request)
+            self._finish(request)
             self._refuse(request, reply)
         elif reply[0] in (replies.GRANTED, replies.WAITING):
             if request.session != self._context.lease.session:
                 # The session has ended since, in the same loop iteration.
                 self._forget(request)
-                self._ask_again(request)
+                self._resubmit(request)
                 return
             request.state = WAITING
             self._named[request.session, request.id] = request
-            self._look(request, self._tell)
+            self._refresh(request, self._notify_granted)
         elif reply[0] == replies.DENIED:
-            self._over(request)
+            self._finish(request)
             request.holder = reply[1]
             self._announce(request, DENIED)
         else:
-            self._over(request)
+            self._finish(request)
             self._refuse(request, refusal(request, reply))
 
-    def _look(self, request: LockRequest, tell: Callable[[LockRequest], None]) -> None:
+    def _refresh(self, request: LockRequest, on_granted: Callable[[LockRequest], None]) -> None:
         """Update a WAITING or HELD request from the lock table."""
         locks = self._context.machine.locks
         hold = locks.hold(request.session, request.id)
@@ -439,18 +439,18 @@ class LockRequests:
             if request.state == WAITING:
                 request.state = HELD
                 request.lease = self._context.lease
-                tell(request)
+                on_granted(request)
         elif request.state == HELD and request.notified:
             self._lose(request, TTL if self._context.now >= request.until else "gone")
         elif request.state == HELD or locks.waiting(request.session, request.id) is None:
             self._forget(request)
-            self._context.defer(self._ask_again, request)
+            self._context.defer(self._resubmit, request)
 
-    def _tell_later(self, request: LockRequest) -> None:
+    def _notify_granted_later(self, request: LockRequest) -> None:
         """Notify the caller at the end of the loop iteration, when it is known whether the lease is valid."""
-        self._context.defer(self._tell, request)
+        self._context.defer(self._notify_granted, request)
 
-    def _tell(self, request: LockRequest, renewed: bool = False) -> None:
+    def _notify_granted(self, request: LockRequest, renewed: bool = False) -> None:
         """Notify the caller of the grant if the lease is valid.
 
         Otherwise, `lease_state` retries the notification when the lease becomes valid.
@@ -466,15 +466,15 @@ class LockRequests:
                 self._announce(request, GRANTED)
             elif not own.unanswered:
                 # The TTL started at the grant, which may have happened at any time since the acquire was sent.
-                self.renew(request, own.ttl, now, partial(self._freshened, request))
+                self.renew(request, own.ttl, now, partial(self._on_initial_renewal, request))
 
-    def _freshened(self, request: LockRequest, reply: Any) -> None:
+    def _on_initial_renewal(self, request: LockRequest, reply: Any) -> None:
         if isinstance(reply, CoordError) or reply[0] == replies.NOT_HELD:
             return  # the request is resubmitted when the hold or its session ends
         if reply[0] == replies.OK:
-            self._tell(request, renewed=True)
+            self._notify_granted(request, renewed=True)
         elif request.state == HELD and not request.notified:
-            self._over(request)
+            self._finish(request)
             self._refuse(request, refusal(request, reply))
 
     def _refuse(self, request: LockRequest, error: CoordError) -> None:
@@ -492,7 +492,7 @@ class LockRequests:
             request.granted_at = self._context.now
             request.notified = True
             if outcome == GRANTED:
-                self._context.counters.lock_granted(request.name, request.granted_at - request.asked_at)
+                self._context.counters.lock_granted(request.name, request.granted_at - request.requested_at)
             request.notify(request)
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -513,7 +513,7 @@ class LockRequests:
         if isinstance(reply, OutcomeUnknown) and self._error is None and self._in_present_session(request):
             self._cancel(request)
             return
-        done = self._over(request)
+        done = self._finish(request)
         if done is not None:
             done(reply)
 
@@ -525,18 +525,18 @@ class LockRequests:
             # The release named an old token, because a downgrade that the caller abandoned was in flight.
             self._cancel(request)
             return
-        done = self._over(request)
+        done = self._finish(request)
         if done is not None and isinstance(reply, Exception):
             done(reply)
         elif done is not None:
             # Wake the next holder first if it is in this process, because the lock is idle until that holder runs.
             self._context.defer(done, reply)
 
-    def _note_end(self, request: LockRequest) -> None:
+    def _record_hold_end(self, request: LockRequest) -> None:
         self._context.counters.hold_ended(request.name, self._context.now - request.granted_at)
 
     def _lose(self, request: LockRequest, reason: str) -> None:
-        self._note_end(request)
+        self._record_hold_end(request)
         self._context.counters.lock_lost(request.name, reason)
         if reason == LAPSED:
             # This process no longer holds the lock, but the group may think so, since the session may still be open.
@@ -546,7 +546,7 @@ class LockRequests:
             self._leave(request)
             self._submit(request, commands.renew_hold, (request.name, request.id, 1), partial(self._cancelled, request))
         else:
-            self._over(request)
+            self._finish(request)
         request.lost(request, reason)
 
     def _leave(self, request: LockRequest) -> None:
@@ -565,7 +565,7 @@ class LockRequests:
         if request.own_lease is not None:
             request.own_lease.unanswered.clear()
 
-    def _over(self, request: LockRequest) -> Done | None:
+    def _finish(self, request: LockRequest) -> Done | None:
         """Finish the request, and return the callback that is waiting for its release, if any."""
         self._named.pop((request.session, request.id), None)
         self._live.pop(request, None)

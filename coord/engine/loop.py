@@ -23,11 +23,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from coord.engine.conditions import RESPONSE_SECONDS, Call, Conditions
+from coord.engine.conditions import RESPONSE_SECONDS, ConditionWaiters, LoopCall
 from coord.engine.engine import Engine
 from coord.engine.proposals import Maker, Proposal
 from coord.engine.reads import Read
-from coord.engine.shared_thread import Guest, Turns, share
+from coord.engine.shared_thread import Guest, Iterations, share
 from coord.errors import ClosedError, CoordError, Unavailable
 from coord.system import logs
 from coord.system.clock import clock
@@ -53,12 +53,12 @@ from coord.transports.dialer import Dialer
 _log = logs.Log("coord.host")
 
 #: The maximum number of frames received in one loop iteration.
-_FRAMES_PER_TURN = 256
+_FRAMES_PER_ITERATION = 256
 #: The loop runs at least this often, even when idle. A member detects that its thread is starved by measuring timer
 #: delays, and a follower that is in contact with its leader has no other timers.
 _BEAT_SECONDS = 0.25
 #: The minimum interval between two runs of `Loop.periodic_tasks`, in seconds.
-_CHORES_SECONDS = 0.9
+_PERIODIC_SECONDS = 0.9
 #: The maximum time that `stop` waits for pending log records to reach the handlers.
 _FLUSH_SECONDS = 0.5
 #: The maximum sleep between loop iterations during shutdown.
@@ -99,20 +99,20 @@ class Loop:
         self._proposals: deque[Proposal] = deque()
         self._reads: deque[Read] = deque()
         self._calls: deque[Callable[[], None]] = deque()
-        self._conditions = Conditions()
+        self._conditions = ConditionWaiters()
         #: (when, tiebreaker, function). Only the loop's thread touches it.
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._timer_numbers = itertools.count()
         self._executors: list[Dispatcher] = []
         #: Called on the loop thread about once a second, without causing an extra wake-up.
         self.periodic_tasks: list[Callable[[], None]] = []
-        self._chores_due = -math.inf
+        self._periodic_due = -math.inf
         #: Called once on the loop's thread when it ends, or in a forked child.
         self.at_end: list[Callable[[], None]] = []
         self._ready = ReentrantEvent()
         self._ended = ReentrantEvent()
         #: Set when the thread has ended, or when `stop` has given up waiting for it.
-        self._gone = ReentrantEvent()
+        self._stopped = ReentrantEvent()
         self._problem: BaseException | None = None
         self._stop_deadline: float | None = None
         #: More frames may be waiting than one loop iteration can receive.
@@ -252,7 +252,7 @@ class Loop:
                 expires_at=expires_at,
             )
         finally:
-            if proposal is None and engine.numbering.lags:
+            if proposal is None and engine.numbering.needs_advance:
                 self.post(engine.numbering.advance)
         return proposal
 
@@ -291,7 +291,7 @@ class Loop:
         self.check()
         if threading.current_thread() is self._thread:
             return function()
-        call = Call(function, self.waiter())
+        call = LoopCall(function, self.waiter())
         self.post(call.run)
         if not call.wait(timeout):
             seconds = max(timeout, RESPONSE_SECONDS)
@@ -354,7 +354,7 @@ class Loop:
         if self._stop_deadline is not None and not is_awaited():
             self.dispatcher.join(max(0.0, self._stop_deadline - self.clock()))
         logs.flush(_FLUSH_SECONDS)
-        self._gone.set()
+        self._stopped.set()
 
     def _join(self, deadline: float) -> bool:
         """Wait for the last loop iteration to finish. Also join the thread, unless other clients still use it."""
@@ -387,7 +387,7 @@ class Loop:
 
         A `timeout` of None waits forever. Afterwards, `check` raises an error that gives the reason for the stop.
         """
-        return self._gone.wait(timeout)
+        return self._stopped.wait(timeout)
 
     def background(self, task: Callable[[], Callable[[], None]]) -> None:
         """Run `task` on a new thread, then run the function that it returns on the loop thread.
@@ -419,15 +419,15 @@ class Loop:
 
     def _run(self) -> None:
         with awaited():
-            turns = self._live()
+            iterations = self._live()
             with suppress(StopIteration):
-                seconds = next(turns)
+                seconds = next(iterations)
                 if isinstance(self.transport, Dialer):
                     self._shares = True
-                    if share(Guest(turns, self.transport, self._moved, self._has_left, self.at_end)):
+                    if share(Guest(iterations, self.transport, self._moved, self._has_left, self.at_end)):
                         return
                 while True:
-                    seconds = turns.send(seconds)
+                    seconds = iterations.send(seconds)
             self._has_left(True)
 
     def _moved(self) -> None:
@@ -438,12 +438,12 @@ class Loop:
         self._left = True
         self._bell.ring()
 
-    def _live(self) -> Turns:
+    def _live(self) -> Iterations:
         try:
             self._set_up()
         except BaseException as error:
             self._problem = error if isinstance(error, Exception) else CoordError(f"start was interrupted: {error!r}")
-            self._let_go()
+            self._release_resources()
             self._ready.set()
             return
         self._ready.set()
@@ -463,7 +463,7 @@ class Loop:
             _log.exception("%s: stopped by an internal error", self.name)
             failure = CoordError(f"member stopped by an internal error. Please report this bug: {error!r}")
             logs.clean_up(_log, partial(engine.end, failure))
-        self._let_go()
+        self._release_resources()
 
     def _set_up(self) -> None:
         # Not seeded from anything shared: two members must not draw the same timeouts.
@@ -480,19 +480,19 @@ class Loop:
 
     def _iterate(self) -> float | None:
         """Run one engine iteration. Return the maximum seconds to sleep, or None to continue without polling."""
-        engine, began = self._engine, clock()
+        engine, started = self._engine, clock()
         assert engine is not None
         self.lag = 0.0
-        if began > self._due or began > self._next_beat:
+        if started > self._due or started > self._next_beat:
             # The idle timer may have expired while the thread was working. That also counts as lag.
-            self._note_lag(began - min(self._due, self._next_beat))
-        self._next_beat = beat = began + self._beat
+            self._record_lag(started - min(self._due, self._next_beat))
+        self._next_beat = beat = started + self._beat
         if not self._many:
             lower_switch_interval(self)
         with self._fork_guard.lock:
             due = self._work()
         now = clock()
-        self._worked = worked = now - began
+        self._worked = worked = now - started
         engine.counters.busy += worked
         if due is None:
             self._due = math.inf
@@ -507,7 +507,7 @@ class Loop:
         self._due = due if due > now else now
         return self._due - now
 
-    def _note_lag(self, lag: float) -> None:
+    def _record_lag(self, lag: float) -> None:
         self.lag = lag
         self.engine.counters.record_lag(lag)
         if lag > _LATE_SECONDS:
@@ -516,10 +516,10 @@ class Loop:
                 cause = f"the last iteration took {self._worked:.2f} s (for example to replay a long log), or {cause}"
             _log.warning("%s: the background thread woke %.2f s late. Likely cause: %s.", self.name, lag, cause)
 
-    def _do_chores(self, now: float) -> None:
-        self._chores_due = now + _CHORES_SECONDS
+    def _run_periodic_tasks(self, now: float) -> None:
+        self._periodic_due = now + _PERIODIC_SECONDS
         for executor in (self.dispatcher, *self._executors):
-            executor.go_on()  # an earlier attempt to start its thread may have failed
+            executor.ensure_started()  # an earlier attempt to start its thread may have failed
         for chore in self.periodic_tasks:
             chore()
 
@@ -542,16 +542,16 @@ class Loop:
         while timers and timers[0][0] <= (now := clock()):
             engine.now = now
             heapq.heappop(timers)[2]()
-        frames = transport.receive(_FRAMES_PER_TURN)
+        frames = transport.receive(_FRAMES_PER_ITERATION)
         proposals = _drain(self._proposals) if self._proposals else ()
         reads = _drain(self._reads) if self._reads else ()
         now = clock()
         due = engine.iterate(now, frames, transport.events(), proposals, reads)
-        if now >= self._chores_due:
-            self._do_chores(now)
+        if now >= self._periodic_due:
+            self._run_periodic_tasks(now)
         if self._conditions.awaited:
-            self._conditions.look()
-        self._flooded = len(frames) == _FRAMES_PER_TURN
+            self._conditions.check()
+        self._flooded = len(frames) == _FRAMES_PER_ITERATION
         if self._flooded or self._proposals or self._reads or self._calls or engine.failure is not None:
             return None
         return min(due, timers[0][0]) if timers else due
@@ -563,11 +563,11 @@ class Loop:
         self._iterate()
         yield 0.0
         if self._end_session:
-            yield from self._turn_until(lambda: not engine.close_session())
+            yield from self._iterate_until(lambda: not engine.close_session())
         if engine.hand_over():
-            yield from self._turn_until(lambda: engine.handed_over() is not None)
+            yield from self._iterate_until(lambda: engine.handed_over() is not None)
 
-    def _turn_until(self, over: Callable[[], bool]) -> Iterator[float]:
+    def _iterate_until(self, over: Callable[[], bool]) -> Iterator[float]:
         """Run loop iterations until `over()` is true, the stop timeout expires, or the group appears unavailable."""
         assert self._stop_deadline is not None
         while not over() and self.engine.may_decide() and self.clock() < self._stop_deadline:
@@ -575,7 +575,7 @@ class Loop:
             if not over():
                 yield min(seconds or 0.0, _LEAVING_SECONDS)
 
-    def _let_go(self) -> None:
+    def _release_resources(self) -> None:
         self._closed = True
         engine, timeout = self._engine, 0.0
         if engine is not None:
@@ -589,7 +589,7 @@ class Loop:
         close_engine = [partial(engine.close, timeout)] if engine is not None else []
         executors = [executor.close for executor in (self.dispatcher, *self._executors)]
         logs.clean_up(_log, self._sweep, *self.at_end, self.transport.close, *close_engine, *executors)
-        self._gone.set()
+        self._stopped.set()
 
     def _sweep(self) -> None:
         """Fail the requests that arrived after the loop ended.

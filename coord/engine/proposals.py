@@ -134,7 +134,7 @@ class Numbering:
         self._ended: set[int] = set()
         self._low_water = 0
         #: Callers waiting for space in the queue.
-        self._crowd: deque[Waiter] = deque()
+        self._blocked_callers: deque[Waiter] = deque()
         #: The number of proposals that were abandoned without an answer.
         self.given_up = 0
 
@@ -152,8 +152,8 @@ class Numbering:
         """Create and encode a proposal. Any thread may call this.
 
         If `most` proposals are open or the session's window is full, wait up to `timeout` seconds for space, then
-        return None. Raise QuotaExceeded if the entry exceeds `max_bytes`. If no proposal is returned and `lags` is
-        true, the caller must schedule `advance` on the loop thread.
+        return None. Raise QuotaExceeded if the entry exceeds `max_bytes`. If no proposal is returned and
+        `needs_advance` is true, the caller must schedule `advance` on the loop thread.
         """
         deadline = clock() + timeout
         is_full = len(self._open) >= most or self._drawn - self._low_water >= WINDOW
@@ -194,11 +194,11 @@ class Numbering:
     def _wait_until(self, there_is_room: Callable[[], bool], deadline: float) -> bool:
         while not there_is_room():
             waiter = Waiter()
-            self._crowd.append(waiter)
+            self._blocked_callers.append(waiter)
             # Check again, because space that was freed before the waiter was queued causes no wake-up.
             if not there_is_room() and not waiter.wait(deadline - clock()):
                 with suppress(ValueError, IndexError):  # waiters were woken concurrently
-                    self._crowd.remove(waiter)
+                    self._blocked_callers.remove(waiter)
                 return False
         return True
 
@@ -210,7 +210,7 @@ class Numbering:
                 self._low_water = sequence
             elif sequence > self._low_water:  # or `end_oldest` was interrupted
                 self._ended.add(sequence)
-            if self._ended or self._crowd:
+            if self._ended or self._blocked_callers:
                 self.advance()
         return proposal
 
@@ -222,23 +222,23 @@ class Numbering:
         """End the oldest open proposal, which must not have been passed to the loop thread.
 
         This is safe on the caller's thread, because no other thread can raise the low-water mark while the proposal is
-        open. If `lags` is true afterwards, schedule `advance`.
+        open. If `needs_advance` is true afterwards, schedule `advance`.
         """
         self._low_water = proposal.sequence
         del self._open[proposal.sequence]
 
     @property
-    def lags(self) -> bool:
+    def needs_advance(self) -> bool:
         """Whether the low-water mark can be raised, or callers are waiting to be woken by `advance`."""
-        return self._low_water + 1 in self._ended or bool(self._crowd)
+        return self._low_water + 1 in self._ended or bool(self._blocked_callers)
 
     def advance(self) -> None:
         """Raise the low-water mark past all finished proposals, and wake the callers that are waiting for space."""
         while (following := self._low_water + 1) in self._ended:
             self._low_water = following
             self._ended.discard(following)
-        while self._crowd:
-            self._crowd.popleft().done(None)
+        while self._blocked_callers:
+            self._blocked_callers.popleft().done(None)
 
     def give_up(self, sequence: int) -> None:
         """End a proposal that timed out."""
@@ -274,7 +274,7 @@ class Numbering:
     @property
     def waiting(self) -> int:
         """The number of callers waiting for space in the queue."""
-        return len(self._crowd)
+        return len(self._blocked_callers)
 
 
 def _sequence(proposal: Proposal) -> int:
@@ -301,7 +301,7 @@ class Outbox:
         self._sent: deque[bytes] = deque()
         self._taken = 0
         #: The number of entries in `_sent` that are in flight.
-        self._on_the_way = 0
+        self._in_flight = 0
         #: When to send `_sent` again. Only the leader's progress postpones this. New entries must not: the leader
         #: rejects everything after a gap, so steady writes would prevent the retry forever.
         self._retry_at = float("inf")
@@ -327,7 +327,7 @@ class Outbox:
         self._waiting = deque([*first, *proposals])
         self._stream = self._mint_stream()
         self._sent.clear()
-        self._taken = self._on_the_way = 0
+        self._taken = self._in_flight = 0
         self._retry_at = float("inf")
 
     def local(self, propose: Callable[[list[bytes]], int]) -> None:
@@ -340,23 +340,23 @@ class Outbox:
     def remote(self, now: float) -> tuple[int, int, list[bytes]] | None:
         """Return (stream, first entry number, entries) to send to the leader now, or None."""
         if now >= self._retry_at:
-            self._on_the_way = 0
-        if not self._waiting and self._on_the_way == len(self._sent):
+            self._in_flight = 0
+        if not self._waiting and self._in_flight == len(self._sent):
             return None
         self._sent.extend(self._take(WINDOW - len(self._sent)))
         fresh: list[bytes] = []
         size = 0
-        for entry in islice(self._sent, self._on_the_way, None):
+        for entry in islice(self._sent, self._in_flight, None):
             size += len(entry)
             if fresh and size > self._max_bytes:
                 break
             fresh.append(entry)
         if not fresh:
             return None
-        if not self._on_the_way:
+        if not self._in_flight:
             self._retry_at = now + self._retry_after
-        number = self._taken + self._on_the_way
-        self._on_the_way += len(fresh)
+        number = self._taken + self._in_flight
+        self._in_flight += len(fresh)
         return self._stream, number, fresh
 
     def taken(self, stream: int, expected: int, now: float) -> bool:
@@ -371,7 +371,7 @@ class Outbox:
         while self._sent and self._taken < expected:
             self._sent.popleft()
             self._taken += 1
-            self._on_the_way = max(0, self._on_the_way - 1)
+            self._in_flight = max(0, self._in_flight - 1)
             self._retry_at = now + self._retry_after
         if not self._sent:
             self._retry_at = float("inf")

@@ -39,8 +39,8 @@ class Reads:
     """Pending reads. Each read is queued, waiting for its read index, or waiting for that index to be applied."""
 
     def __init__(self) -> None:
-        self.gathered: list[Read] = []
-        self._asked: dict[int, list[Read]] = {}
+        self.queued: list[Read] = []
+        self._in_flight: dict[int, list[Read]] = {}
         #: (log index, reads). The indexes never decrease, because a later request never gets a lower index.
         self.ready: deque[tuple[int, list[Read]]] = deque()
         self._number = 0
@@ -48,30 +48,30 @@ class Reads:
 
     def __len__(self) -> int:
         """Return the number of waiting callers."""
-        waiting = [self.gathered, *self._asked.values(), *(reads for _, reads in self.ready)]
+        waiting = [self.queued, *self._in_flight.values(), *(reads for _, reads in self.ready)]
         return sum(type(read) is not Confirmation for reads in waiting for read in reads)
 
     def add(self, reads: Sequence[Read]) -> None:
-        self.gathered += reads
+        self.queued += reads
 
     def start_request(self, now: float) -> int | None:
         """Start a ReadIndex request for all queued reads, and return its number. Return None if there are no reads, or
         if the last request was refused too recently."""
-        if not self.gathered or now < self._not_before:
+        if not self.queued or now < self._not_before:
             return None
         self._number += 1
-        self._asked[self._number] = [read for read in self.gathered if not read.abandoned]
-        self.gathered = []
+        self._in_flight[self._number] = [read for read in self.queued if not read.abandoned]
+        self.queued = []
         return self._number
 
     def due(self) -> float:
         """Return when the next ReadIndex request is due, or infinity if no reads are queued."""
-        return self._not_before if self.gathered else float("inf")
+        return self._not_before if self.queued else float("inf")
 
     def answered(self, numbers: Sequence[int], index: int) -> None:
         """Record that the reads in the given ReadIndex requests can be served once log index `index` is applied."""
         for number in numbers:
-            self.ready.append((index, self._asked.pop(number, [])))
+            self.ready.append((index, self._in_flight.pop(number, [])))
 
     def refused(self, numbers: Sequence[int], again_at: float) -> list[Confirmation]:
         """Requeue the reads of rejected ReadIndex requests, to be retried at `again_at` or later.
@@ -80,11 +80,11 @@ class Reads:
         """
         confirmations = []
         for number in numbers:
-            for read in self._asked.pop(number, []):
+            for read in self._in_flight.pop(number, []):
                 if isinstance(read, Confirmation):
                     confirmations.append(read)
                 else:
-                    self.gathered.append(read)
+                    self.queued.append(read)
         self._not_before = again_at
         return confirmations
 
@@ -97,12 +97,12 @@ class Reads:
 
     def prune(self) -> None:
         """Drop abandoned reads, which would otherwise accumulate while there is no leader."""
-        self.gathered = [read for read in self.gathered if not read.abandoned]
+        self.queued = [read for read in self.queued if not read.abandoned]
 
     def drop(self) -> list[Read]:
         """Remove and return all reads."""
-        taken = [*self.gathered, *(read for asked in self._asked.values() for read in asked)]
+        taken = [*self.queued, *(read for in_flight in self._in_flight.values() for read in in_flight)]
         taken += [read for _, ready in self.ready for read in ready]
-        self.gathered, self._asked = [], {}
+        self.queued, self._in_flight = [], {}
         self.ready.clear()
         return taken

@@ -41,7 +41,7 @@ _REASONS = {
 }
 #: Log text for an ageing lease. If this process was paused, the group is not the cause.
 _UNANSWERED = "no renewal was acknowledged for %.1f s"
-_STOOD_STILL = "this process was paused, and no renewal was acknowledged for %.1f s"
+_WAS_PAUSED = "this process was paused, and no renewal was acknowledged for %.1f s"
 #: For log messages: what a state means, or why the session's last lease ended.
 _MEANINGS = {
     VALID: "this process can hold locks",
@@ -78,11 +78,11 @@ class OwnSession:
         self.leaving = False
         self._closing = False
         #: When the command that opens the current session was first sent to a leader.
-        self._asked_at: float | None = None
+        self._requested_at: float | None = None
         #: The last known session of this member, which the new session replaces.
         self._replaces = 0
         #: When to retry opening a delayed session, and the earliest time at which a session may be opened.
-        self._ask_again_at = float("inf")
+        self._retry_open_at = float("inf")
         self._not_before = float("-inf")
         self._number = 0
         self._sent: dict[int, float] = {}
@@ -90,28 +90,28 @@ class OwnSession:
         self._interval = context.options.keepalive
         #: Renewals stop at this time, unless a heartbeat from the application extends it. Any thread may write it.
         self.beat_by = float("inf")
-        self._told = SUSPENDED
+        self._reported_state = SUSPENDED
         #: Called as fn(lease, state) when the state has changed.
         self.watchers: list[Callable[[Lease, str], None]] = []
 
     @property
     def is_valid(self) -> bool:
         """Whether the session is open, and was last reported to the watchers as VALID."""
-        return self.is_open and self._told == VALID
+        return self.is_open and self._reported_state == VALID
 
     # -- opening
 
     def wait_until(self, time: float) -> None:
         """Delay opening a session until `time`, while programs may still rely on the previous session's locks."""
         if time > self._context.now:
-            self._not_before = self._ask_again_at = time
+            self._not_before = self._retry_open_at = time
 
     def opening(self) -> list[bytes]:
         """Return the command that opens the session, if it is due. It must be sent before all other commands."""
         if self.is_open or self.leaving or self._context.now < self._not_before:
             return []
-        if self._asked_at is None:
-            self._asked_at = self._context.now
+        if self._requested_at is None:
+            self._requested_at = self._context.now
         self._replaces = self._context.machine.session_of(self._context.identity.name) or self._replaces
         ttl = int(self._options.session_ttl * NANOSECONDS)
         name = self._context.identity.name
@@ -126,7 +126,7 @@ class OwnSession:
             self._replaces = reply[1]
             context.restart_outbox()
         elif status == replies.QUOTA:
-            self._ask_again_at = context.now + min(self._options.keepalive, _RETRY_SECONDS)
+            self._retry_open_at = context.now + min(self._options.keepalive, _RETRY_SECONDS)
             if not self.is_open:  # a client may learn that a later attempt succeeded before it gets this reply
                 self._refused(reply)
         elif status in (replies.SESSION_ENDED, replies.SESSION_ID_IN_USE):
@@ -159,8 +159,8 @@ class OwnSession:
         elif is_open and not self.is_open:
             # From now on, an older session of this name may be one of this process, which is alive.
             self._alone = False
-            assert self._asked_at is not None, "the session is open but was never requested"
-            self.lease.begin(self._asked_at, self._context.now)
+            assert self._requested_at is not None, "the session is open but was never requested"
+            self.lease.begin(self._requested_at, self._context.now)
             self._renew_at = self._context.now
             self.is_open, self.refusal = True, None
 
@@ -168,8 +168,8 @@ class OwnSession:
 
     def when_due(self) -> None:
         now = self._context.now
-        if now >= self._ask_again_at:
-            self._ask_again_at = float("inf")
+        if now >= self._retry_open_at:
+            self._retry_open_at = float("inf")
             self._context.restart_outbox()
         if self._renews and now >= self._renew_at and now < self.beat_by:
             self._renew(now)
@@ -234,7 +234,7 @@ class OwnSession:
         lease = self.lease
         if self.is_open and not lease.ended and lease.lapsed(self._context.now):
             lease.ended = LAPSED
-            self._tell(lease, EXPIRED)
+            self._report_state(lease, EXPIRED)
 
     def renew(self, event: str) -> None:
         """Start a new session after the group has ended the current one, and resend the unanswered commands.
@@ -245,10 +245,10 @@ class OwnSession:
         context, lease = self._context, self.lease
         lease.ended = lease.ended or _REASONS.get(event, event)
         self.is_open = False
-        self._asked_at = None
+        self._requested_at = None
         self._sent.clear()
         self.lease = Lease(self._rng.getrandbits(64) or 1, self._options)
-        self._tell(lease, EXPIRED)
+        self._report_state(lease, EXPIRED)
         context.requests.session_over(lease)
         if self.leaving:
             closed = ClosedError(
@@ -298,7 +298,7 @@ class OwnSession:
             self.leaving = True
             # End the lease first, because the group may grant our locks to others before its reply arrives.
             self.lease.ended = self.lease.ended or "closed"
-            self._tell(self.lease, EXPIRED)
+            self._report_state(self.lease, EXPIRED)
         if not self.is_open:
             return False
         if not context.can_send:
@@ -311,19 +311,19 @@ class OwnSession:
     def stop(self, error: CoordError) -> None:
         """End the lease and all lock requests, because the member has stopped permanently."""
         self.lease.ended = self.lease.ended or "stopped"
-        self._tell(self.lease, EXPIRED)
+        self._report_state(self.lease, EXPIRED)
         self._context.requests.end(error)
 
     # -- watchers of the state
 
     def notify_watchers(self) -> None:
         """Notify the watchers if the state has changed."""
-        self._tell(self.lease, self.lease.state(self._context.now))
+        self._report_state(self.lease, self.lease.state(self._context.now))
 
-    def _tell(self, lease: Lease, state: str) -> None:
-        if state != self._told:
+    def _report_state(self, lease: Lease, state: str) -> None:
+        if state != self._reported_state:
             self._log_change(lease, state)
-            self._told = state
+            self._reported_state = state
             self._context.requests.lease_state(state)
             for watcher in list(self.watchers):
                 watcher(lease, state)
@@ -331,19 +331,19 @@ class OwnSession:
     def _log_change(self, lease: Lease, state: str) -> None:
         if lease.confirmed_at == float("-inf"):
             return  # the lease has not started
-        say = _log.info if state == VALID or lease.ended in ("closed", "stopped") else _log.warning
+        log = _log.info if state == VALID or lease.ended in ("closed", "stopped") else _log.warning
         meaning = _MEANINGS.get(lease.ended or state, _MEANINGS[state])
         if lease.late:
-            meaning = meaning.replace(_UNANSWERED, _STOOD_STILL)
+            meaning = meaning.replace(_UNANSWERED, _WAS_PAUSED)
         now = self._context.now
         times = (now - lease.confirmed_at, lease.remaining(now))[: meaning.count("%")]
         fields = {"session": f"{lease.session:016x}", "state": state, "reason": lease.ended}
-        say(f"%s: its session is %s: {meaning}", self._context.identity.name, state, *times, **fields)
+        log(f"%s: its session is %s: {meaning}", self._context.identity.name, state, *times, **fields)
 
     def deadline(self) -> float:
         """Return the time of the next renewal, retry or lease state change."""
         now = self._context.now
-        due = min(self.lease.changes_at(now), self._ask_again_at)
+        due = min(self.lease.changes_at(now), self._retry_open_at)
         if self._renews and self._context.can_send and now < self.beat_by:
             due = min(due, self._renew_at)
         return due

@@ -25,14 +25,14 @@ from coord.transports.poller import Poller
 
 #: A generator that runs a loop. After each iteration, it yields the seconds that it wants to sleep in its transport's
 #: `poll`, and receives the seconds that it is allowed to sleep.
-Turns = Generator[float, float, None]
+Iterations = Generator[float, float, None]
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class Guest:
     """A client's event loop that has completed its first iteration and now runs on the shared thread."""
 
-    turns: Turns
+    iterations: Iterations
     transport: Dialer
     #: Called on the shared thread: `moved` when it adopts the loop, and `ended` after the last iteration. The argument
     #: of `ended` is whether the thread exits too.
@@ -44,7 +44,7 @@ class Guest:
     due: float = -math.inf
 
 
-class _Shared:
+class _SharedThread:
     def __init__(self) -> None:
         #: Guards `poller` and `arrivals`.
         self.lock = threading.Lock()
@@ -65,7 +65,7 @@ class _Shared:
         with self.lock:
             first = self.poller is None
             poller, fd = self.poller or Poller(), guest.transport.fileno()
-            poller.watch(fd, partial(self._note, guest))
+            poller.watch(fd, partial(self._mark_ready, guest))
             guest.at_end.append(partial(self._forget, poller, fd))
             self.poller = poller
             self.arrivals.append(guest)
@@ -99,7 +99,7 @@ class _Shared:
         while timers and timers[0][0] <= now:
             due, _, guest = heapq.heappop(timers)
             if due == guest.due:
-                self._note(guest)
+                self._mark_ready(guest)
         ready, self._ready = self._ready, {}
         for guest in ready:
             if self._run(poller, guest, 0.0):
@@ -110,14 +110,14 @@ class _Shared:
         if _shared.get(os.getpid()) is self:  # a forked child would end its parent's watch
             poller.forget(fd)
 
-    def _note(self, guest: Guest) -> None:
+    def _mark_ready(self, guest: Guest) -> None:
         if guest in self.guests:
             self._ready[guest] = None
 
     def _run(self, poller: Poller, guest: Guest, seconds: float) -> bool:
         """Let a client's loop sleep for up to `seconds`, then run one iteration. Return False if the loop has ended."""
         with suppress(StopIteration):
-            guest.due = guest.turns.send(seconds) + clock()
+            guest.due = guest.iterations.send(seconds) + clock()
             return True
         del self.guests[guest]
         self._ready.pop(guest, None)
@@ -136,7 +136,7 @@ class _Shared:
 
 
 #: By process, since a forked child has no such thread.
-_shared: dict[int, _Shared] = {}
+_shared: dict[int, _SharedThread] = {}
 
 
 def share(guest: Guest) -> bool:
@@ -147,7 +147,7 @@ def share(guest: Guest) -> bool:
     """
     if guest.transport.fileno() < 0:
         return False
-    shared = _shared.setdefault(os.getpid(), _Shared())
+    shared = _shared.setdefault(os.getpid(), _SharedThread())
     try:
         forks.register(shared)
         with forks.postponed():

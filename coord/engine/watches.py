@@ -36,7 +36,7 @@ class Event:
     revision: int
 
 
-class Change(Protocol):
+class WatchedChange(Protocol):
     """A change in the replicated state."""
 
     @property
@@ -154,7 +154,7 @@ class Watch:
         Call this before the first `put`. `changes` must be thread-safe.
         """
         self._first = changes
-        self._tell()
+        self._wake_readers()
 
     def would_miss(self, before: int) -> bool:
         """Return whether this watch would miss changes if the state skipped ahead from revision `before`."""
@@ -182,11 +182,11 @@ class Watch:
                 break
             else:
                 self._backlog.append(change)
-        self._tell()
+        self._wake_readers()
 
     def end(self, error: CoordError) -> None:
         self._error = self._error or error
-        self._tell()
+        self._wake_readers()
 
     def abort(self, error: CoordError) -> None:
         """End the watch with `error`, and discard any unread events."""
@@ -197,7 +197,7 @@ class Watch:
     def notify_again(self) -> None:
         """Schedule the callback again in a forked child, which does not inherit the pending callback task."""
         self._notified = False
-        self._tell()
+        self._wake_readers()
 
     def _drop_events(self) -> None:
         self._first = iter(())
@@ -230,7 +230,7 @@ class Watch:
         self._notified = True
         return self._decode(change)
 
-    def _tell(self) -> None:
+    def _wake_readers(self) -> None:
         """Wake the readers. Call `notify` only once until the buffer is drained, so that a slow callback never has more
         than one pending task."""
         self._bell.ring()
@@ -243,14 +243,14 @@ class Watch:
     def _wait(self) -> Any:
         change = None
 
-        def has_news() -> bool:
+        def is_ready() -> bool:
             # Take the change immediately. If another reader takes it first, this reader keeps waiting.
             nonlocal change
             if change is None:
                 change = self._next()
             return change is not None or self._closed or self._error is not None
 
-        self._wait_for(self._bell, has_news, self._timeout)
+        self._wait_for(self._bell, is_ready, self._timeout)
         if change is None and self._error is not None and not self._closed:
             raise self._error
         return change

@@ -428,7 +428,7 @@ class Replica(EngineBase):
                     self.send(core.leader, Propose(core.term, *found))
             elif core.accepting:
                 self.outbox.local(partial(core.propose, self.now))
-        if self.reads.gathered and (number := self.reads.start_request(self.now)) is not None:
+        if self.reads.queued and (number := self.reads.start_request(self.now)) is not None:
             core.read(self.now, number)
 
     def _deadline(self) -> float:

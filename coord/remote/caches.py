@@ -20,12 +20,9 @@ from coord.errors import CoordError
 from coord.machine import commands, replies
 from coord.remote.engine import Remote
 from coord.remote.queries import Query
-from coord.remote.subscriptions import BEGINNING
-from coord.remote.subscriptions import KeyMirror
-from coord.remote.subscriptions import KeySubscription
+from coord.remote.subscriptions import BEGINNING, KeyMirror, KeySubscription
 from coord.system.threads import AtomicMax
-from coord.wire.client_messages import OK
-from coord.wire.client_messages import QueryResponse
+from coord.wire.client_messages import OK, QueryResponse
 
 
 class Cache:
@@ -49,8 +46,8 @@ class Cache:
 
     def _changed(self) -> None:
         if self._loaded_at < 0:
-            self._loaded_at = self.mirror.told
-        self.age.advance(self.mirror.told)
+            self._loaded_at = self.mirror.applied_revision
+        self.age.advance(self.mirror.applied_revision)
 
     def _ended(self, error: CoordError) -> None:
         """Exclude this cache from the staleness bound, because its subscription has ended.
@@ -72,19 +69,19 @@ class Caches:
         for cache in self._caches:
             self._index.add(cache.prefix, cache)
         self._post = post
-        self._has_begun = False
+        self._has_started = False
         self._floor = AtomicMax()
         #: The log index of the newest answer that named no revision.
         self._answered_at = AtomicMax()
         #: Answers up to this log index are included in `_floor`.
         self._dated_to = 0
-        self._is_asking = False
+        self._is_querying = False
 
     def begin(self, remote: Remote) -> None:
         """Start keeping the caches up to date. Called once, on the loop thread."""
         if not self._caches:
             return
-        self._remote, self._has_begun = remote, True
+        self._remote, self._has_started = remote, True
         remote.replied, remote.connection.confirmed = self._replied, self._confirmed
         # The new holder of a lock must see what the last holder wrote.
         remote.granted, remote.group_changed = self.doubt, self._forget_revisions
@@ -107,7 +104,7 @@ class Caches:
         for cache in self._index.matching(text):
             mirror = cache.mirror
             # In this order, because the floor rises before a doubt ends.
-            if self._answered_at.value > max(self._dated_to, mirror.told) or cache.is_blank:
+            if self._answered_at.value > max(self._dated_to, mirror.applied_revision) or cache.is_blank:
                 continue
             if mirror.includes(max(revision, self._floor.value)):
                 return mirror
@@ -130,39 +127,39 @@ class Caches:
 
     def doubt(self) -> None:
         """Record that a caller has just seen the state at an unknown revision."""
-        if not self._has_begun:
+        if not self._has_started:
             return  # a copy that starts later includes the answer
         self._answered_at.raise_to(self._remote.seen.value)
         if self._is_in_doubt():
-            self._post(self._ask_revision)
+            self._post(self._query_revision)
 
     def _is_in_doubt(self) -> bool:
         index = self._answered_at.value
-        return index > self._dated_to and any(cache.mirror.told < index for cache in self._caches)
+        return index > self._dated_to and any(cache.mirror.applied_revision < index for cache in self._caches)
 
-    def _ask_revision(self) -> None:
+    def _query_revision(self) -> None:
         """Query the current config revision, so that the caches can be read again.
 
         Only one such query is in flight at a time.
         """
-        if self._is_in_doubt() and not self._is_asking:
-            self._is_asking = True
+        if self._is_in_doubt() and not self._is_querying:
+            self._is_querying = True
             self._remote.queries.add(Query("revision", (), self._on_revision, min_index=self._answered_at.value))
 
     def _on_revision(self, answer: QueryResponse | CoordError) -> None:
-        self._is_asking = False
+        self._is_querying = False
         if isinstance(answer, CoordError) or answer.status != OK:
             return  # the doubt lasts until a change takes the copy past the index
         self._floor.raise_to(answer.value[0])
         self._dated_to = answer.index
         for cache in self._caches:
             self._catch_up(cache, answer.value[0])
-        self._ask_revision()
+        self._query_revision()
 
     def _confirmed(self, revision: int, time: float) -> None:
         """Record that `revision` includes every write that was committed before `time`."""
         for cache in self._caches:
-            cache.age.expect(revision, time, cache.mirror.told)
+            cache.age.expect(revision, time, cache.mirror.applied_revision)
             self._catch_up(cache, revision)
 
     def _may_lag_silently(self, cache: Cache, revision: int) -> bool:
@@ -172,11 +169,11 @@ class Caches:
         """
         subscription = cache.subscription
         is_idle = subscription is not None and subscription.is_answered
-        return is_idle and bool(cache.prefix) and 0 <= cache.mirror.told < revision
+        return is_idle and bool(cache.prefix) and 0 <= cache.mirror.applied_revision < revision
 
     def _catch_up(self, cache: Cache, revision: int) -> None:
         if cache.subscription is not None and self._may_lag_silently(cache, revision):
-            self._remote.subscriptions.ask_again(cache.subscription)
+            self._remote.subscriptions.resend(cache.subscription)
 
     def _replied(self, proposal: Proposal, reply: replies.Reply) -> None:
         status = reply[0]

@@ -12,7 +12,7 @@ from coord.engine.counters import Counters
 from coord.engine.session import OwnSession
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.options import Options
-from coord.remote.member_selector import HELLO_AGAIN, MemberSelector
+from coord.remote.member_selector import HELLO_RETRY_SECONDS, MemberSelector
 from coord.system.logs import Log
 from coord.system.processes import ProcessIdentity
 from coord.system.threads import AtomicMax
@@ -56,7 +56,7 @@ _WHY = {GONE: "nothing is listening at this address", DOWN: "the connection ende
 NEVER = 1 << 62
 
 
-class Owner(Protocol):
+class ConnectionOwner(Protocol):
     """The interface that the client engine provides to its connection."""
 
     now: float
@@ -87,7 +87,7 @@ class MemberConnection:
 
     def __init__(
         self,
-        owner: Owner,
+        owner: ConnectionOwner,
         identity: Identity,
         group: str,
         selector: MemberSelector,
@@ -121,20 +121,20 @@ class MemberConnection:
         self._group_hash = group_hash(group)
         self._send_frame = send
         self._set_peers = set_peers
-        #: The send time of each unanswered ping. `_unheard` counts the pings since the member's last message.
+        #: The send time of each unanswered ping. `_missed_pings` counts the pings since the member's last message.
         self._pings: dict[int, float] = {}
         self._ping_number = PINGS
         self._ping_at = float("inf")
-        self._unheard = 0
+        self._missed_pings = 0
         self._renewals_sent = 0
         #: The number and send time of the last renewal.
         self._last_renewal = 0, owner.now
         #: The last renewal response included the data of a ping response, so the next ping is skipped.
         self._spares_ping = False
         #: The last reported age of the attached member's state, in nanoseconds.
-        self._home_age = 0
+        self._member_age = 0
         #: The newest config revision in a ping response: from the attached member, and from any member.
-        self._home_revision = self._pinged_revision = 0
+        self._member_revision = self._pinged_revision = 0
 
     def age(self, now: float) -> float:
         """Return the maximum staleness, in seconds, of the response to a new query. Any thread may call this method."""
@@ -151,42 +151,42 @@ class MemberConnection:
         """Ping the attached member, and dial other members if none is attached or it is unhealthy."""
         selector, now = self.selector, self._owner.now
         if now >= self._ping_at:
-            self._look_after_home()
-        if selector.look(now):
+            self._check_member()
+        if selector.poll(now):
             self._dial()
         for address, times in selector.dialled.items():
             if now >= times[0]:
-                times[0] = now + HELLO_AGAIN
+                times[0] = now + HELLO_RETRY_SECONDS
                 self._send_to(address, Hello(self._group_hash, CLIENT))
 
     def deadline(self) -> float:
         """Return the time when the next connection timer is due."""
         return min(self.selector.deadline(), self._ping_at)
 
-    def _look_after_home(self) -> None:
+    def _check_member(self) -> None:
         """Check that the attached member still responds and is healthy."""
         now = self._owner.now
-        if self._unheard >= _UNANSWERED_MAX:
-            self._lose_home(f"{self.member_name!r} stopped responding")
+        if self._missed_pings >= _UNANSWERED_MAX:
+            self._detach(f"{self.member_name!r} stopped responding")
             return
-        if self._renewals_sent > _UNANSWERED_MAX or self._home_is_behind():
+        if self._renewals_sent > _UNANSWERED_MAX or self._member_is_lagging():
             # The member responds, but may be partitioned from the group or out of disk space.
-            self.selector.look_further(now)
+            self.selector.start_search(now)
         self._ping(now)
         # A renewal is due as often, so both are sent in one loop iteration.
         self._owner.own.renew_now()
 
-    def _home_is_behind(self) -> bool:
+    def _member_is_lagging(self) -> bool:
         """Return whether the attached member is lagging behind the group.
 
         A lagging member may still renew sessions, but it cannot answer commands.
         """
-        return self._home_age > _TIMEOUTS_BEHIND * self._owner.options.election_timeout[1] * NANOSECONDS
+        return self._member_age > _TIMEOUTS_BEHIND * self._owner.options.election_timeout[1] * NANOSECONDS
 
     def _ping(self, now: float) -> None:
         """Ping the attached member to find out how stale its state is."""
         self._ping_at = now + self._owner.options.keepalive
-        self._unheard += 1
+        self._missed_pings += 1
         if self._spares_ping:
             self._spares_ping = False
             return
@@ -194,11 +194,11 @@ class MemberConnection:
         self._pings[self._ping_number] = now
         if len(self._pings) > _PINGS_MAX:
             del self._pings[next(iter(self._pings))]
-        self.send(QueryRequest(self._ping_number, "revision", min_index=self._home_revision))
+        self.send(QueryRequest(self._ping_number, "revision", min_index=self._member_revision))
 
     def _dial(self) -> None:
-        home = [] if self.selector.attached_address is None else [self.selector.attached_address]
-        self._set_peers({address: address for address in (*home, *self.selector.dialled)})
+        attached = [] if self.selector.attached_address is None else [self.selector.attached_address]
+        self._set_peers({address: address for address in (*attached, *self.selector.dialled)})
 
     def on_up(self, address: str) -> None:
         """Handle a new transport connection."""
@@ -206,7 +206,7 @@ class MemberConnection:
             self.selector.dialled[address][0] = self._owner.now
         elif address == self.selector.attached_address:
             # The transport reconnected, so messages in flight on the old connection are lost.
-            self._lose_home("the connection was re-established", first=address)
+            self._detach("the connection was re-established", first=address)
 
     def on_down(self, event: PeerEvent) -> None:
         """Handle a transport connection that ended or could not be made."""
@@ -214,7 +214,7 @@ class MemberConnection:
         if event.kind == DENIED:
             self.denied.add(address)
         if address == self.selector.attached_address:
-            self._lose_home(why)
+            self._detach(why)
         elif event.kind != DOWN:
             self.selector.failed(address, why, self._owner.now)
 
@@ -222,14 +222,14 @@ class MemberConnection:
         """Switch to the member `name`, if it is reachable."""
         address = self.selector.address_of(name)
         if address is not None and self.selector.attached_address is not None and self.member_name != name:
-            self._lose_home(f"the request must be sent to {name!r}", first=address)
+            self._detach(f"the request must be sent to {name!r}", first=address)
 
-    def _lose_home(self, why: str, *, first: str | None = None) -> None:
+    def _detach(self, why: str, *, first: str | None = None) -> None:
         """Detach from the current member and search for another, starting at the address `first`."""
         _log.info("%s: detached from the member at %s: %s", self.identity.name, self.selector.attached_address, why)
         self.send(Bye())
         self.selector.lost(why, self._owner.now, first=first)
-        self._ping_at, self._pings, self._unheard = float("inf"), {}, 0
+        self._ping_at, self._pings, self._missed_pings = float("inf"), {}, 0
         self.address = None
         self._owner.on_disconnected()
 
@@ -255,12 +255,12 @@ class MemberConnection:
             if type(message) is Busy and message.reason != HELLO:
                 selector.failed(address, f"the member is overloaded: {message.reason}", self._owner.now)
         elif type(message) is not Busy:
-            self._unheard, self.protocol = 0, version_of(frame)
+            self._missed_pings, self.protocol = 0, version_of(frame)
             if not self.identity.group_number:
                 self.identity = self.identity._replace(group_number=sender.group_number)
             return message
         elif message.reason in (HELLO, CLIENTS):
-            self._lose_home("the member dropped this client", first=address if message.reason == HELLO else None)
+            self._detach("the member dropped this client", first=address if message.reason == HELLO else None)
         else:
             return message
         return None
@@ -286,7 +286,7 @@ class MemberConnection:
             *(self.identity.name, sender.name),
         )
         if selector.attached_address is not None:
-            self._lose_home("the member's group was replaced")
+            self._detach("the member's group was replaced")
         self._fresh_at, self._pinged_revision = float("-inf"), 0
         self._owner.on_group_changed(message.index)
         self._on_welcome(address, sender, message)
@@ -295,7 +295,7 @@ class MemberConnection:
     def _on_bad_frame(self, address: str, error: BadFrame) -> None:
         if error.reason == "cluster" and address == self.selector.attached_address and not self.identity.group_number:
             # The member belonged to no group when it accepted this client, and has joined one since.
-            self._lose_home("the member joined a group", first=address)
+            self._detach("the member joined a group", first=address)
             self.identity = self.identity._replace(fingerprint=0)
             return
         if self._owner.counters.dropped(error.reason):
@@ -321,12 +321,12 @@ class MemberConnection:
             if not message.leader:
                 selector.failed(address, f"{sender.name!r} does not know of a leader either", now)
                 return
-            if selector.restless:
+            if selector.member_unhealthy:
                 behind = f"{self.member_name!r} is lagging behind the group"
-                unheard = f"no session renewal sent through {self.member_name!r} was acknowledged"
-                self._lose_home(behind if self._home_is_behind() else unheard)
+                unacknowledged = f"no session renewal sent through {self.member_name!r} was acknowledged"
+                self._detach(behind if self._member_is_lagging() else unacknowledged)
             elif self._owner.may_move(message.index):
-                self._lose_home(f"the preferred member {sender.name!r} is available again")
+                self._detach(f"the preferred member {sender.name!r} is available again")
             else:
                 selector.failed(
                     address, f"{sender.name!r} is behind, or this client has a request that cannot be moved", now
@@ -341,8 +341,8 @@ class MemberConnection:
         self.member_name, self.settings = sender.name, message.settings
         self.learn(message.leader, message.members)
         _log.info("%s: attached to member %s at %s", self.identity.name, self.member_name, address)
-        self._ping_at, self._renewals_sent, self._home_age, self._spares_ping = now, 0, 0, False
-        self._home_revision = 0
+        self._ping_at, self._renewals_sent, self._member_age, self._spares_ping = now, 0, 0, False
+        self._member_revision = 0
         if self.process is not None:
             self.send(Alive(*self.process))
         self._owner.on_connected()
@@ -365,36 +365,36 @@ class MemberConnection:
         """Handle a renewal response, which shows that the attached member can reach the leader."""
         number, sent_at = self._last_renewal
         if isinstance(message, RenewedWithAge) and message.number == number:
-            self._note_age(sent_at, message.age)
+            self._record_age(sent_at, message.age)
             self._spares_ping = True
         self._renewals_sent = 0
-        if not self._home_is_behind():
-            self.selector.stay(self._owner.now)
+        if not self._member_is_lagging():
+            self.selector.stop_search(self._owner.now)
 
     def take_ping_response(self, message: QueryResponse) -> bool:
         """Record the response to a ping. Return False if `message` answers a query instead."""
         sent_at = self._pings.pop(message.number, None)
         if sent_at is not None and message.status == OK:
             revision, age = message.value
-            self._home_revision = max(self._home_revision, revision)
+            self._member_revision = max(self._member_revision, revision)
             self._pinged_revision = max(self._pinged_revision, revision)
-            self._note_age(sent_at, age)
+            self._record_age(sent_at, age)
         return message.number > PINGS
 
-    def _note_age(self, asked_at: float, age: int) -> None:
+    def _record_age(self, sent_at: float, age: int) -> None:
         """Record the staleness that the attached member reported.
 
-        At some time after `asked_at`, the member's state was `age` nanoseconds old, and was not past the revision in
+        At some time after `sent_at`, the member's state was `age` nanoseconds old, and was not past the revision in
         the latest ping response. See `RenewedWithAge`.
         """
-        self._home_age = age
+        self._member_age = age
         if age < NEVER:
-            self.confirm(self._pinged_revision, asked_at - age / NANOSECONDS)
+            self.confirm(self._pinged_revision, sent_at - age / NANOSECONDS)
 
     def send(self, message: Any) -> bool:
         """Send a message to the attached member. Return False if it was dropped."""
-        home = self.selector.attached_address
-        return home is not None and self._send_to(home, message)
+        attached = self.selector.attached_address
+        return attached is not None and self._send_to(attached, message)
 
     def _send_to(self, address: str, message: Any) -> bool:
         self._owner.counters.frames_sent += 1

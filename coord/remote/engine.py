@@ -64,7 +64,7 @@ _SUBMITS = 4
 _FRUITLESS_MAX = 3
 #: An inline call that takes longer than this means that its caller is paused, for example in a signal handler. The loop
 #: then takes over the write, because the session's window would otherwise fill up.
-_SIDE_CALL_SECONDS = 0.25
+_INLINE_CALL_SECONDS = 0.25
 
 
 class Remote(EngineBase):
@@ -107,7 +107,7 @@ class Remote(EngineBase):
         #: Called when this client leaves its group for a recovered or new one.
         self.group_changed: Callable[[], None] | None = None
         #: Writes that callers have sent as inline calls, with their send times.
-        self.side_writes: dict[Proposal, float] = {}
+        self.inline_writes: dict[Proposal, float] = {}
         #: The reason for the member's last rejection, and the time until which no commands are sent.
         self.shed_reason = ""
         self._hold_until = 0.0
@@ -195,7 +195,7 @@ class Remote(EngineBase):
 
     def take_back(self, proposal: Proposal) -> bool:
         """Claim a write that was sent as an inline call. Return whether the calling thread must complete it."""
-        return self.side_writes.pop(proposal, None) is not None
+        return self.inline_writes.pop(proposal, None) is not None
 
     def restart_outbox(self) -> None:
         """Resend all unanswered commands, after a change of member or session."""
@@ -236,12 +236,12 @@ class Remote(EngineBase):
         return self.subscriptions
 
     def _end_parts(self, error: CoordError) -> None:
-        for question in self.queries.end(error):
+        for query in self.queries.end(error):
             unknown = OutcomeUnknown(
                 f"The request was in flight when the client stopped ({error}). "
                 "Check whether it took effect before retrying."
             )
-            self._answers.append((question.done, unknown if question.once and question.sent is not None else error))
+            self._answers.append((query.done, unknown if query.once and query.sent is not None else error))
         self.own.stop(error)
         self.subscriptions.end(error)
         self.connection.send(Bye())
@@ -275,33 +275,33 @@ class Remote(EngineBase):
         if message.session != self.numbering.session:
             return
         known = self.machine
-        known.told(message.index)
+        known.record_update(message.index)
         for sequence, reply in message.replies:
             self._settle(sequence, reply, sure=message.index <= known.complete)
 
-    def _on_news(self, message: LockUpdate) -> None:
+    def _on_lock_update(self, message: LockUpdate) -> None:
         known = self.machine
-        if message.session != known.session or message.index < known.news:
+        if message.session != known.session or message.index < known.updates_index:
             return
-        if message.after > known.news:
+        if message.after > known.updates_index:
             # An earlier update was lost.
             self._attach()
             return
         # Duplicate updates are harmless, because they contain the state of each request and not a delta.
         self.seen.raise_to(message.index)
-        known.news = message.index
-        known.told(message.index)
+        known.updates_index = message.index
+        known.record_update(message.index)
         self._events += known.locks.change(message.locks)
         for request, *_ in message.locks:
             if self.numbering.find(request) is None:
                 known.locks.answered(request)
-        self._tell_of_grants(message.locks)
+        self._report_grants(message.locks)
 
     def _on_outcomes(self, message: CommandResults) -> None:
         for part in message.parts():
             _HANDLERS[type(part)](self, part)
 
-    def _tell_of_grants(self, rows: Sequence[LockRow]) -> None:
+    def _report_grants(self, rows: Sequence[LockRow]) -> None:
         if self.granted is not None and any(row[1] == HELD for row in rows):
             self.granted()
 
@@ -310,22 +310,22 @@ class Remote(EngineBase):
         self.own.answered(message.session, message.number, message.alive)
         # The time may decrease, because a newly started leader continues from the last entry of its log.
         self.cluster_time = message.time
-        if message.session == self.machine.session and (message.last_update > self.machine.news or not message.alive):
+        if message.session == self.machine.session and (message.last_update > self.machine.updates_index or not message.alive):
             self._attach()
 
     def _on_answer(self, message: QueryResponse) -> None:
         if self.connection.take_ping_response(message):
             return
-        question = self.queries.answered(message, self.now)
-        if question is not None:
+        query = self.queries.answered(message, self.now)
+        if query is not None:
             self.seen.raise_to(message.index)
-            self._answers.append((question.done, message))
+            self._answers.append((query.done, message))
 
     def _on_changes(self, message: WatchUpdate) -> None:
         self.subscriptions.on_changes(message)
 
-    def _on_sighted(self, message: HolderUpdate) -> None:
-        self.subscriptions.on_sighted(message, self.defer)
+    def _on_holder_update(self, message: HolderUpdate) -> None:
+        self.subscriptions.on_holder_update(message, self.defer)
 
     # ----------------------------------------------------------------------------------------------------------------
     # Attaching the session to a member.
@@ -392,8 +392,8 @@ class Remote(EngineBase):
             known.opened(index)
             expected = [proposal.sequence for proposal in self.numbering.unanswered()]
             rows = [row for part in parts for row in part.locks]
-            known.told_all(rows, index, expected)
-            self._tell_of_grants(rows)
+            known.replace_locks(rows, index, expected)
+            self._report_grants(rows)
         before = len(self.numbering)
         parked, self._parked = self._parked, {}
         for sequence, reply in [*parked.items(), *(pair for part in parts for pair in part.replies)]:
@@ -497,8 +497,8 @@ class Remote(EngineBase):
                     break
                 self.connection.send(Submit(*found))
         if self.queries:
-            for question in self.queries.to_send(self.now):
-                self.connection.send(question.message(self.now))
+            for query in self.queries.to_send(self.now):
+                self.connection.send(query.message(self.now))
         self.subscriptions.to_send(self.now)
 
     def _confirm(self, read: Read) -> None:
@@ -513,8 +513,8 @@ class Remote(EngineBase):
     def _housekeep(self) -> None:
         """Expire and retry pending requests. Runs once per heartbeat while requests are in flight."""
         self._housekeeping_due = self.now + self.options.heartbeat
-        for proposal, sent_at in self.side_writes.copy().items():
-            if self.now >= sent_at + _SIDE_CALL_SECONDS and self.take_back(proposal) and not proposal.abandoned:
+        for proposal, sent_at in self.inline_writes.copy().items():
+            if self.now >= sent_at + _INLINE_CALL_SECONDS and self.take_back(proposal) and not proposal.abandoned:
                 self.enqueue((proposal,))
         oldest = next((proposal.sequence for proposal in self.numbering.unanswered() if proposal.sent), 0)
         self._expire_proposals()
@@ -551,11 +551,11 @@ _HANDLERS: dict[type[Any], Callable[[Remote, Any], None]] = {
     Taken: Remote._on_taken,
     Replies: Remote._on_replies,
     AttachResponse: Remote._on_attached,
-    LockUpdate: Remote._on_news,
+    LockUpdate: Remote._on_lock_update,
     CommandResults: Remote._on_outcomes,
     Renewed: Remote._on_renewed,
     RenewedWithAge: Remote._on_renewed,
     QueryResponse: Remote._on_answer,
     WatchUpdate: Remote._on_changes,
-    HolderUpdate: Remote._on_sighted,
+    HolderUpdate: Remote._on_holder_update,
 }

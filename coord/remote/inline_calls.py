@@ -35,7 +35,7 @@ _WRITES = frozenset((commands.PUT, commands.DELETE, commands.DELETE_PREFIX, comm
 _READS = frozenset(("get", "count", "range", "revision"))
 
 
-def home_for(remote: Remote, call: Proposal | Query) -> str | None:
+def address_for(remote: Remote, call: Proposal | Query) -> str | None:
     """Return the address of the attached member if `call` can be sent inline now, else None."""
     if remote.failure is not None or remote.own.leaving or not active("inline calls", remote.connection.protocol):
         return None
@@ -52,8 +52,8 @@ def home_for(remote: Remote, call: Proposal | Query) -> str | None:
 def _is_watched(call: Proposal | Query, watched: PrefixIndex[int]) -> bool:
     if isinstance(call, Proposal):
         return watched.is_written_by(call)
-    question, arguments = call.arguments
-    if question == "get":
+    name, arguments = call.arguments
+    if name == "get":
         return bool(watched.matching(arguments[0]))
     return watched.overlaps(arguments[0] if arguments else "")
 
@@ -62,11 +62,18 @@ def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:
     """Return the frame to send for `call`. From this point, a write may take effect."""
     if isinstance(call, Query):
         call.number = next(remote.queries.numbers)
-        ask = call.message(now)
-        asked = ask.number, ask.name, ask.arguments, ask.linearizable, ask.min_index, ask.timeout_ms
-        return encode(remote.identity, "", InlineQueryRequest(*asked, remote.numbering.session))
+        request = call.message(now)
+        fields = (
+            request.number,
+            request.name,
+            request.arguments,
+            request.linearizable,
+            request.min_index,
+            request.timeout_ms,
+        )
+        return encode(remote.identity, "", InlineQueryRequest(*fields, remote.numbering.session))
     call.may_be_sent()
-    remote.side_writes[call] = now
+    remote.inline_writes[call] = now
     return encode(remote.identity, "", InlineSubmit(call.session, call.entry))
 
 

@@ -23,14 +23,14 @@ from coord.member.seeds import DnsAnswer
 from coord.wire.client_messages import Declined
 
 #: Seconds after which the next address is dialled too, and how long each may take to answer with Welcome.
-STAGGER, PATIENCE = 0.15, 1.5
+STAGGER, WELCOME_TIMEOUT = 0.15, 1.5
 #: Seconds after which Hello is sent again.
-HELLO_AGAIN = 0.5
+HELLO_RETRY_SECONDS = 0.5
 #: The initial and maximum backoff after a failed round, in seconds.
-REST_MIN, REST_MAX = 0.1, 2.0
+BACKOFF_MIN, BACKOFF_MAX = 0.1, 2.0
 #: The initial and maximum delay between attempts to return to the preferred address, in seconds. The delay doubles with
 #: each attempt and is never reset, so that clients do not keep returning to a flapping member.
-BACK_MIN, BACK_MAX = 20.0, 320.0
+FAILBACK_MIN, FAILBACK_MAX = 20.0, 320.0
 
 NO_ANSWER = "no answer"
 #: With a DNS name, an error message names at most this many addresses.
@@ -40,8 +40,8 @@ _REPORTED_MAX = 10
 class MemberSelector:
     """Chooses which addresses a client dials. Nothing is dialled while it is attached to a healthy preferred member."""
 
-    #: The delay range for returning to the preferred address. See BACK_MIN and BACK_MAX.
-    back = BACK_MIN, BACK_MAX
+    #: The delay range for returning to the preferred address. See FAILBACK_MIN and FAILBACK_MAX.
+    failback_delays = FAILBACK_MIN, FAILBACK_MAX
     #: This is a worker of an elastic group's host, and has never been attached: the group may not exist yet.
     awaits_group = False
 
@@ -63,7 +63,7 @@ class MemberSelector:
         self._prefer_leader = prefer_leader
         near = [address for address in self._given if address.startswith("ipc:")]
         #: The preferred address, or None if the client prefers the leader or has only a DNS name.
-        self._own = None if prefer_leader or not self._given else rng.choice(near or self._given)
+        self._preferred = None if prefer_leader or not self._given else rng.choice(near or self._given)
         #: The last reported member addresses by name, and the leader's name.
         self._members: dict[str, str] = {}
         self._leader = ""
@@ -72,7 +72,7 @@ class MemberSelector:
         #: The address of the attached member, or None.
         self.attached_address: str | None = None
         #: The attached member is unhealthy. The client stays attached until it finds another member.
-        self.restless = False
+        self.member_unhealthy = False
         #: The reason for the last failed attempt or disconnection, by address.
         self.why: dict[str, str] = {}
         #: Addresses being dialled: when to send Hello next, and when to give up.
@@ -81,9 +81,9 @@ class MemberSelector:
         self.round_failed = False
         self._round: deque[str] | None = None
         self._next_at = 0.0
-        self._rest = self._back = 0.0
-        #: The addresses that were being dialled at the end of the last `look`.
-        self._looked_at: set[str] = set()
+        self._backoff = self._failback_delay = 0.0
+        #: The addresses that were being dialled at the end of the last `poll`.
+        self._last_dialled: set[str] = set()
         #: The address to try last, because the client has just left it or was rejected by it.
         self._last: str | None = None
 
@@ -96,27 +96,27 @@ class MemberSelector:
         """Return all known addresses, with the configured addresses first."""
         return list(dict.fromkeys((*self._given, *self._members.values(), *self._referred, *self._listed)))
 
-    def look(self, now: float) -> bool:
+    def poll(self, now: float) -> bool:
         """Start any connection attempts that are due. Return whether the set of dialled addresses has changed."""
-        if self.settled and not self._looked_at:
+        if self.settled and not self._last_dialled:
             return False
         late = [address for address, (_, until) in self.dialled.items() if now >= until]
         for address in late:
             self.failed(address, self.why.get(address, NO_ANSWER), now)
         if not self.settled and now >= self._next_at:
             self._dial_next(now)
-        before, self._looked_at = self._looked_at, set(self.dialled)
-        return before != self._looked_at
+        before, self._last_dialled = self._last_dialled, set(self.dialled)
+        return before != self._last_dialled
 
     def _dial_next(self, now: float) -> None:
-        if self._dns is not None and (self.attached_address is None or self.restless):
+        if self._dns is not None and (self.attached_address is None or self.member_unhealthy):
             self._follow(self._dns(True))
         if self._round is None:
             # Members come and go, so forget the addresses that are no longer known.
             self.why = {address: self.why[address] for address in self.addresses() if address in self.why}
             self._round = deque(self._ordered())
         if self._round:
-            self.dialled[self._round.popleft()] = [now, now + PATIENCE]
+            self.dialled[self._round.popleft()] = [now, now + WELCOME_TIMEOUT]
             self._next_at = now + STAGGER
         elif self._dns is not None and not self.dialled:
             self._wait(now)
@@ -152,7 +152,7 @@ class MemberSelector:
         if address in self.dialled and message.addresses:
             new = [other for other in message.addresses if other not in self.addresses()]
             self._referred = tuple(message.addresses)
-            if self._round is not None and (self.attached_address is None or self.restless):
+            if self._round is not None and (self.attached_address is None or self.member_unhealthy):
                 self._rng.shuffle(new)
                 self._round.extendleft(new)
         self.failed(address, message.reason, now)
@@ -171,17 +171,17 @@ class MemberSelector:
 
     def _wait(self, now: float) -> None:
         """Schedule the next round of connection attempts, with exponential backoff and jitter."""
-        if self.away and not self.restless:
-            shortest, longest = self.back
-            wait = self._back = min(longest, 2 * self._back or shortest)
+        if self.on_fallback and not self.member_unhealthy:
+            shortest, longest = self.failback_delays
+            wait = self._failback_delay = min(longest, 2 * self._failback_delay or shortest)
         else:
-            wait = self._rest = min(REST_MAX, 2 * self._rest or REST_MIN)
+            wait = self._backoff = min(BACKOFF_MAX, 2 * self._backoff or BACKOFF_MIN)
         self._round, self._next_at = None, now + wait * self._rng.uniform(0.5, 1.0)
 
     def found(self, address: str, now: float) -> list[str]:
         """Record that the client has attached to `address`. Return the other addresses that were being dialled."""
         others = [other for other in self.dialled if other != address]
-        self.attached_address, self._rest, self.round_failed = address, 0.0, False
+        self.attached_address, self._backoff, self.round_failed = address, 0.0, False
         self.why.pop(address, None)
         self._settle(now)
         return others
@@ -189,7 +189,7 @@ class MemberSelector:
     def lost(self, why: str, now: float, *, first: str | None = None) -> None:
         """Record the loss of the attached member and start a search, beginning with the address `first` if given."""
         assert self.attached_address is not None, "no member is attached"
-        address, self.attached_address, self.restless = self.attached_address, None, False
+        address, self.attached_address, self.member_unhealthy = self.attached_address, None, False
         self.why[address] = why
         self._last = None if first == address else address
         self._round, self._next_at = None, now
@@ -197,29 +197,33 @@ class MemberSelector:
             self._round = deque([first, *(other for other in self._ordered() if other != first)])
 
     @property
-    def away(self) -> bool:
+    def on_fallback(self) -> bool:
         """Whether the client is attached to a member other than its preferred member."""
-        return self.attached_address is not None and self._own not in (None, self.attached_address)
+        return self.attached_address is not None and self._preferred not in (None, self.attached_address)
 
     @property
     def settled(self) -> bool:
         """Whether the client is attached and has no reason to search for another member."""
-        return self.attached_address is not None and not self.restless and self._own in (None, self.attached_address)
+        return (
+            self.attached_address is not None
+            and not self.member_unhealthy
+            and self._preferred in (None, self.attached_address)
+        )
 
-    def look_further(self, now: float) -> None:
+    def start_search(self, now: float) -> None:
         """Start searching for another member, because the attached member is unhealthy."""
-        if not self.restless:
-            self.restless, self._round, self._next_at = True, None, now
+        if not self.member_unhealthy:
+            self.member_unhealthy, self._round, self._next_at = True, None, now
 
-    def stay(self, now: float) -> None:
+    def stop_search(self, now: float) -> None:
         """Stop searching, because the attached member is healthy again."""
-        if self.restless:
+        if self.member_unhealthy:
             self._settle(now)
 
     def _settle(self, now: float) -> None:
-        self.restless, self._round = False, None
+        self.member_unhealthy, self._round = False, None
         self.dialled.clear()
-        if self.away:
+        if self.on_fallback:
             self._wait(now)
 
     def address_of(self, name: str) -> str | None:
@@ -241,8 +245,8 @@ class MemberSelector:
         return "; ".join(filter(None, (self._dns_error, *parts)))
 
     def _ordered(self) -> list[str]:
-        if self._own is not None and self.away and not self.restless:
-            return [self._own]
+        if self._preferred is not None and self.on_fallback and not self.member_unhealthy:
+            return [self._preferred]
         addresses = [address for address in self.addresses() if address != self.attached_address]
         self._rng.shuffle(addresses)
         leader = self._members.get(self._leader) if self._prefer_leader else None
@@ -252,6 +256,6 @@ class MemberSelector:
 
         def rank(address: str) -> tuple[bool, ...]:
             remote = not address.startswith("ipc:")
-            return address == self._last, address != leader, remote, address != self._own, address not in known
+            return address == self._last, address != leader, remote, address != self._preferred, address not in known
 
         return sorted(addresses, key=rank)

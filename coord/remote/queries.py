@@ -26,7 +26,7 @@ class Query:
 
     def __init__(
         self,
-        question: str,
+        name: str,
         arguments: tuple[Any, ...],
         done: Callable[[Any], None],
         *,
@@ -38,7 +38,7 @@ class Query:
         """Create a query. `done` is called once, on the loop thread, with a `QueryResponse` or an exception. If `once`
         is set, the query is never retried."""
         self.number = 0
-        self.arguments = (question, arguments)
+        self.arguments = (name, arguments)
         self.done = done
         self.linearizable = linearizable
         self.min_index = min_index
@@ -49,14 +49,14 @@ class Query:
         self.abandoned = False
 
     def message(self, now: float) -> QueryRequest:
-        question, arguments = self.arguments
-        patience = min(QUERY_TIMEOUT_MS_MAX, max(1, int(1000 * min(self.expires_at - now, QUERY_TIMEOUT_MS_MAX))))
+        name, arguments = self.arguments
+        timeout_ms = min(QUERY_TIMEOUT_MS_MAX, max(1, int(1000 * min(self.expires_at - now, QUERY_TIMEOUT_MS_MAX))))
         kind = (
             LongQueryRequest
             if any(type(one) is bytes and len(one) > ARGUMENT_BYTES_MAX for one in arguments)
             else QueryRequest
         )
-        return kind(self.number, question, arguments, self.linearizable, self.min_index, patience)
+        return kind(self.number, name, arguments, self.linearizable, self.min_index, timeout_ms)
 
 
 class Queries:
@@ -68,19 +68,19 @@ class Queries:
         #: Query numbers. Any thread may allocate one.
         self.numbers = count(1)
         self._waiting: deque[Query] = deque()
-        self._asked: dict[int, Query] = {}
+        self._in_flight: dict[int, Query] = {}
         self._not_before = 0.0
         self._error: CoordError | None = None
 
     def __len__(self) -> int:
-        return len(self._waiting) + len(self._asked)
+        return len(self._waiting) + len(self._in_flight)
 
-    def add(self, question: Query) -> None:
+    def add(self, query: Query) -> None:
         if self._error is not None:
-            question.done(self._error)
+            query.done(self._error)
             return
-        question.number = next(self.numbers)
-        self._waiting.append(question)
+        query.number = next(self.numbers)
+        self._waiting.append(query)
 
     @property
     def full(self) -> bool:
@@ -90,93 +90,97 @@ class Queries:
     @property
     def cannot_move(self) -> bool:
         """Whether any in-flight query cannot safely be retried on another member."""
-        return any(question.once for question in self._asked.values())
+        return any(query.once for query in self._in_flight.values())
 
     def to_send(self, now: float) -> list[Query]:
         """Return the queries to send to the attached member now."""
         if now < self._not_before:
             return []
         found = [
-            question
-            for question in self._asked.values()
-            if question.sent is not None and now >= question.sent + self._retry_after and not question.once
+            query
+            for query in self._in_flight.values()
+            if query.sent is not None and now >= query.sent + self._retry_after and not query.once
         ]
-        while self._waiting and len(self._asked) < WINDOW:
-            question = self._waiting.popleft()
+        while self._waiting and len(self._in_flight) < WINDOW:
+            query = self._waiting.popleft()
             # Set `sent` first, because a caller that gives up sets `abandoned` and then reads `sent`.
-            question.sent = now
-            if question.abandoned:
-                question.sent = None
+            query.sent = now
+            if query.abandoned:
+                query.sent = None
                 continue
-            self._asked[question.number] = question
-            found.append(question)
-        for question in found:
-            question.sent = now
+            self._in_flight[query.number] = query
+            found.append(query)
+        for query in found:
+            query.sent = now
         return found
 
     def answered(self, answer: QueryResponse, now: float) -> Query | None:
         """Return the query that `answer` belongs to, or None if the query was abandoned or will be retried."""
-        question = self._asked.get(answer.number)
-        if question is None:
+        query = self._in_flight.get(answer.number)
+        if query is None:
             return None
-        if answer.status == LATE and not question.abandoned and now < question.expires_at and not question.once:
-            self._again(question)
+        if answer.status == LATE and not query.abandoned and now < query.expires_at and not query.once:
+            self._again(query)
             return None
-        del self._asked[answer.number]
-        return None if question.abandoned else question
+        del self._in_flight[answer.number]
+        return None if query.abandoned else query
 
     def shed(self, number: int, until: float) -> None:
         """Requeue a query that the member rejected, and send no queries before `until`."""
         self._not_before = until
-        question = self._asked.get(number)
-        if question is not None:
-            self._again(question)
+        query = self._in_flight.get(number)
+        if query is not None:
+            self._again(query)
 
     def member_lost(self) -> None:
         """Requeue in-flight queries for the next member. Queries that cannot be retried fail with OutcomeUnknown."""
         self._not_before = 0.0
-        asked, self._asked = self._asked, {}
-        for question in reversed(asked.values()):
-            if question.once:
-                if not question.abandoned:
-                    question.done(
+        in_flight, self._in_flight = self._in_flight, {}
+        for query in reversed(in_flight.values()):
+            if query.once:
+                if not query.abandoned:
+                    query.done(
                         OutcomeUnknown(
                             "The connection to the member was lost. "
                             "Check whether the request took effect before retrying."
                         )
                     )
             else:
-                self._waiting.appendleft(question)
+                self._waiting.appendleft(query)
 
     def forget_indexes(self) -> None:
         """Clear the minimum log index of queued queries after a change of group. Call this after `member_lost`."""
-        for question in self._waiting:
-            question.min_index = 0
+        for query in self._waiting:
+            query.min_index = 0
 
     def expire(self, now: float) -> None:
         """Discard abandoned and expired queries. Called periodically."""
         self._waiting = deque(each for each in self._waiting if not each.abandoned and now < each.expires_at)
-        for number in [each.number for each in self._asked.values() if each.abandoned or now >= each.expires_at]:
-            del self._asked[number]
+        for number in [each.number for each in self._in_flight.values() if each.abandoned or now >= each.expires_at]:
+            del self._in_flight[number]
 
     def end(self, error: CoordError) -> list[Query]:
         """Reject further queries, and return all unanswered queries."""
         self._error = error
-        left = [*self._asked.values(), *self._waiting]
-        self._asked.clear()
+        left = [*self._in_flight.values(), *self._waiting]
+        self._in_flight.clear()
         self._waiting.clear()
-        return [question for question in left if not question.abandoned]
+        return [query for query in left if not query.abandoned]
 
     def deadline(self) -> float:
         """Return when the next query is due to be sent or retried."""
         due = min(
-            (each.sent + self._retry_after for each in self._asked.values() if each.sent is not None and not each.once),
+            (
+                each.sent + self._retry_after
+                for each in self._in_flight.values()
+                if each.sent is not None and not each.once
+            ),
             default=float("inf"),
         )
-        if self._waiting and len(self._asked) < WINDOW:
+        if self._waiting and len(self._in_flight) < WINDOW:
             due = 0.0
         return max(due, self._not_before)
 
-    def _again(self, question: Query) -> None:
-        del self._asked[question.number]
-        self._waiting.appendleft(question)
+    def _again(self, query: Query) -> None:
+        del self._in_flight[query.number]
+        self._waiting.appendleft(query)

@@ -25,7 +25,7 @@ class Holding(NamedTuple):
     shared: bool
 
 
-class Locks:
+class ClientLocks:
     """This client's held and awaited locks, a subset of `coord.machine.lock_table.LockTable`."""
 
     def __init__(self) -> None:
@@ -85,11 +85,11 @@ class SessionState:
     """The client's session. `opened_at` is the log index that opened it, or 0 if it is not known to be open."""
 
     def __init__(self) -> None:
-        self.locks = Locks()
+        self.locks = ClientLocks()
         self.session = 0
         self.opened_at = 0
         #: Lock updates are complete up to this log index. Only replies report that a request is waiting.
-        self.news = 0
+        self.updates_index = 0
         #: The log indexes of the last full list of holds and waiters (`complete`) and of the latest update (`newest`).
         self.complete = self.newest = 0
         self._events: list[tuple[int, str]] = []
@@ -99,15 +99,15 @@ class SessionState:
         self.session, self.opened_at = session, 0
         self.locks.begin(session)
 
-    def told(self, index: int) -> None:
+    def record_update(self, index: int) -> None:
         """Record that the member sent a lock update as of log index `index`."""
         self.newest = max(self.newest, index)
 
-    def told_all(self, rows: Sequence[LockRow], index: int, open_sequences: Iterable[int]) -> bool:
+    def replace_locks(self, rows: Sequence[LockRow], index: int, open_sequences: Iterable[int]) -> bool:
         """Apply a full list of held and awaited locks. Return False and ignore it if a newer update has arrived."""
         if index < self.newest:
             return False
-        self.news = self.complete = self.newest = index
+        self.updates_index = self.complete = self.newest = index
         self.locks.become(rows, open_sequences)
         return True
 

@@ -85,7 +85,7 @@ class KeySubscription:
         self.sink = sink
         self.ready = False
         #: When the subscription was last sent to the member. None if not sent yet, and infinite once it is answered.
-        self.asked_at: float | None = None
+        self.sent_at: float | None = None
         self.known: dict[str, int] | None = {} if place[2] else None
         #: The rows received so far while the member is sending all current keys.
         self._found: dict[str, KeyRow] = {}
@@ -93,7 +93,7 @@ class KeySubscription:
     @property
     def is_answered(self) -> bool:
         """Whether the attached member has answered the last request for this subscription."""
-        return self.asked_at == float("inf")
+        return self.sent_at == float("inf")
 
     def continue_from(self, previous: KeySubscription) -> None:
         """Take over the state of an earlier subscription.
@@ -164,7 +164,7 @@ class WatchSink:
     """Delivers changes to a `Watch`. A watch with no callback is weakly referenced, so it can be garbage collected."""
 
     def __init__(
-        self, watch: Watch, initial: bool, conflates: bool, begun: Callable[[Any], None] | None, lost: Any
+        self, watch: Watch, initial: bool, conflates: bool, on_started: Callable[[Any], None] | None, lost: Any
     ) -> None:
         """Create the sink.
 
@@ -177,7 +177,7 @@ class WatchSink:
         )
         self._initial = initial
         self._conflates = conflates
-        self._begun = begun
+        self._on_started = on_started
 
     @property
     def wanted(self) -> bool:
@@ -188,7 +188,7 @@ class WatchSink:
         watch = self._find()
         if watch is not None and self._initial:
             watch.put(changes, bounded=False)
-        self._tell(None)
+        self._report_start(None)
 
     def changed(self, changes: list[KeyChange], revision: int | None) -> None:
         watch = self._find()
@@ -203,15 +203,15 @@ class WatchSink:
 
     def end(self, error: CoordError) -> None:
         watch = self._find()
-        if self._begun is not None:
-            self._tell(error)
+        if self._on_started is not None:
+            self._report_start(error)
         elif watch is not None:
             watch.end(error)
 
-    def _tell(self, result: Any) -> None:
-        begun, self._begun = self._begun, None
-        if begun is not None:
-            begun(result)
+    def _report_start(self, result: Any) -> None:
+        on_started, self._on_started = self._on_started, None
+        if on_started is not None:
+            on_started(result)
 
 
 class KeyMirror:
@@ -221,7 +221,7 @@ class KeyMirror:
         """Create an empty copy. `changed` is called on the loop thread after the initial load and after each change."""
         self.copy = ConfigStore()
         #: `copy` includes everything up to this revision; below 0: it is not complete, or no longer kept up to date.
-        self.told = -1
+        self.applied_revision = -1
         #: A read of `copy` shows nothing newer than this revision. It rises before `copy` changes.
         self.changed_at = 0
         self.wanted = True
@@ -247,33 +247,33 @@ class KeyMirror:
         return True
 
     def end(self, error: CoordError) -> None:
-        self.told = -1
+        self.applied_revision = -1
         self._ended(error)
 
     def renewed(self, key: str, revision: int, expires_at: int) -> None:
         """Record this client's renewal of `key` at `revision`. The member does not report renewals as changes."""
         self._renewed[key] = revision, expires_at
-        self._renew(self.told)
+        self._renew(self.applied_revision)
 
-    def _renew(self, told: int) -> None:
+    def _renew(self, applied_revision: int) -> None:
         for key, (revision, expires_at) in list(self._renewed.items()):
-            if revision <= told:
+            if revision <= applied_revision:
                 del self._renewed[key]
                 if (row := self.copy.row(key)) is not None and row[1] == revision:
                     self.copy.renew(key, row, expires_at)
 
     def includes(self, revision: int) -> bool:
-        return self.told >= max(0, revision)
+        return self.applied_revision >= max(0, revision)
 
     @property
     def store(self) -> ConfigStore | None:
-        return self.copy if self.told >= 0 else None
+        return self.copy if self.applied_revision >= 0 else None
 
-    def _commit(self, told: int) -> None:
+    def _commit(self, applied_revision: int) -> None:
         """Apply the pending changes of complete revisions to the copy, atomically for all readers."""
         pending, self._pending = self._pending, {}
-        if pending or self.told < 0:
-            self.changed_at = told
+        if pending or self.applied_revision < 0:
+            self.changed_at = applied_revision
         writes: list[tuple[str, Row | None, Row | None]] = []
         revision = self.copy.revision
         for key, change in pending.items():
@@ -283,9 +283,9 @@ class KeyMirror:
                 writes.append((key, before, after))  # type: ignore[arg-type]
             revision = max(revision, change.revision)
         if writes:
-            self.copy.commit(min(revision, told), writes, self.copy.sizes_after(writes)[0])
-        self._renew(told)
-        self.told = told
+            self.copy.commit(min(revision, applied_revision), writes, self.copy.sizes_after(writes)[0])
+        self._renew(applied_revision)
+        self.applied_revision = applied_revision
         self._changed()
 
 
@@ -293,27 +293,32 @@ class Observed:
     """A subscription to the leader of one election."""
 
     def __init__(
-        self, number: int, name: str, news: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
+        self,
+        number: int,
+        name: str,
+        on_change: Callable[[LeaderInfo | None], None],
+        ended: Callable[[CoordError], None],
     ) -> None:
         self.number = number
         self.name = name
-        self.news = news
+        self.on_change = on_change
         self.ended = ended
         self.index = 0
         self.ready = False
-        self.asked_at: float | None = None
+        self.sent_at: float | None = None
 
 
 class Subscriptions:
     """All subscriptions of one client."""
 
-    def __init__(self, say: Callable[[Any], bool], note: Callable[[int], None], retry_after: float) -> None:
+    def __init__(self, send: Callable[[Any], bool], record_index: Callable[[int], None], retry_after: float) -> None:
         """Start with no subscriptions.
 
-        `say` sends a message to the attached member. `note` is called with each log index that the member reports.
+        `send` sends a message to the attached member. `record_index` is called with each log index that the
+        member reports.
         """
-        self._say = say
-        self._note = note
+        self._send = send
+        self._record_index = record_index
         self._retry_after = retry_after
         self._numbers = count(1)
         self._streams: dict[int, KeySubscription] = {}
@@ -342,19 +347,19 @@ class Subscriptions:
         return stream
 
     def observe(
-        self, name: str, news: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
+        self, name: str, on_change: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:
         if self._error is not None:
             ended(self._error)
             return lambda: None
-        observed = Observed(next(self._numbers), name, news, ended)
+        observed = Observed(next(self._numbers), name, on_change, ended)
         self._observed[observed.number] = self._unanswered[observed.number] = observed
         return lambda: self.drop(observed.number)
 
     def drop(self, number: int) -> None:
         """End a subscription. Idempotent."""
         if self._remove(number):
-            self._say(Unwatch(number))
+            self._send(Unwatch(number))
 
     def detach(self, number: int) -> KeySubscription | None:
         """Remove and return a key subscription, without notifying the member or the sink."""
@@ -369,18 +374,18 @@ class Subscriptions:
             return True
         return self._observed.pop(number, None) is not None
 
-    def ask_again(self, each: KeySubscription | Observed) -> None:
+    def resend(self, each: KeySubscription | Observed) -> None:
         """Send the subscription again. The member answers immediately, even if only other keys have changed."""
-        each.asked_at, self._unanswered[each.number] = None, each
+        each.sent_at, self._unanswered[each.number] = None, each
 
     # -- messages from the attached member
 
     def member_lost(self) -> None:
         """Mark every subscription to be resent to the next member."""
         for stream in self._streams.values():
-            self.ask_again(stream)
+            self.resend(stream)
         for observed in self._observed.values():
-            self.ask_again(observed)
+            self.resend(observed)
 
     def start_over(self, goes_back: bool) -> None:
         """Resume all subscriptions in another group. Call this after `member_lost`.
@@ -390,7 +395,7 @@ class Subscriptions:
         """
         for stream in list(self._streams.values()):
             if isinstance(stream.sink, KeyMirror):
-                stream.sink.told = -1
+                stream.sink.applied_revision = -1
             elif goes_back and stream.ready:
                 self._remove(stream.number)
                 stream.sink.end(IdentityError("The group was recreated, so its revisions restarted. Open a new watch."))
@@ -401,51 +406,53 @@ class Subscriptions:
     def to_send(self, now: float) -> None:
         """Send the subscriptions that the attached member has not received or answered."""
         for each in self._unanswered.values():
-            if each.asked_at is None or now >= each.asked_at + self._retry_after:
-                each.asked_at = now
+            if each.sent_at is None or now >= each.sent_at + self._retry_after:
+                each.sent_at = now
                 if isinstance(each, KeySubscription):
-                    self._say(WatchRequest(each.number, each.prefix, each.place))
+                    self._send(WatchRequest(each.number, each.prefix, each.place))
                 else:
-                    self._say(Observe(each.number, each.name))
+                    self._send(Observe(each.number, each.name))
 
     def _answered(self, each: KeySubscription | Observed) -> None:
-        each.asked_at = float("inf")
+        each.sent_at = float("inf")
         self._unanswered.pop(each.number, None)
 
     def on_changes(self, message: WatchUpdate) -> None:
         stream = self._streams.get(message.number)
         if stream is None:
-            self._say(Unwatch(message.number))
+            self._send(Unwatch(message.number))
             return
         self._answered(stream)
         # Not if the subscription merely began there: the group may not have reached that revision yet.
         if message.rows or message.upto[0] > stream.place[0]:
-            self._note(message.upto[0])  # before another thread can read the changes, and then query an older state
+            self._record_index(
+                message.upto[0]
+            )  # before another thread can read the changes, and then query an older state
         if not stream.sink.wanted or not stream.take(message):
             self.drop(stream.number)
             return
-        self._say(WatchAck(stream.number, stream.place))
+        self._send(WatchAck(stream.number, stream.place))
 
-    def on_sighted(self, message: HolderUpdate, defer: Callable[..., None]) -> None:
+    def on_holder_update(self, message: HolderUpdate, defer: Callable[..., None]) -> None:
         observed = self._observed.get(message.number)
         if observed is None:
-            self._say(Unwatch(message.number))
+            self._send(Unwatch(message.number))
             return
         self._answered(observed)
-        self._say(WatchAck(message.number, (max(message.index, observed.index), "", False)))
+        self._send(WatchAck(message.number, (max(message.index, observed.index), "", False)))
         if observed.ready and message.index <= observed.index:
             return
         observed.ready, observed.index = True, message.index
-        self._note(message.index)
+        self._record_index(message.index)
         # Notify the granted callers first, so that this process is already leading when an observer sees it elected.
-        defer(observed.news, leader_info_of(message.holder))
+        defer(observed.on_change, leader_info_of(message.holder))
 
     def shed(self, message: Busy, now: float) -> None:
         """Handle a subscription that the member rejected, because it is forbidden or exceeds the client's limit."""
         each = self._streams.get(message.number) or self._observed.get(message.number)
         if each is None:
             return
-        each.asked_at, self._unanswered[each.number] = now, each
+        each.sent_at, self._unanswered[each.number] = now, each
         error: CoordError | None = None
         if message.reason == FORBIDDEN:
             what = f"watch {each.prefix!r}" if isinstance(each, KeySubscription) else f"observe {each.name!r}"
@@ -463,7 +470,7 @@ class Subscriptions:
         """Return when the next subscription is due to be sent or resent."""
         due = float("inf")
         for each in self._unanswered.values():
-            due = min(due, 0.0 if each.asked_at is None else each.asked_at + self._retry_after)
+            due = min(due, 0.0 if each.sent_at is None else each.sent_at + self._retry_after)
         return due
 
     def end(self, error: CoordError) -> None:

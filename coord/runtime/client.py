@@ -80,7 +80,7 @@ class ClientBackend:
         self._keys = check_keys(keys, None)
         if home not in ("any", "leader"):
             raise ConfigurationError(f'home={home!r}: expected "any" or "leader"')
-        self._addresses, self._cache, self._preferred_home = tuple(addresses), _check_cache(cache), home
+        self._addresses, self._cache, self._member_choice = tuple(addresses), _check_cache(cache), home
         self._registry, self._site = registry, parse_metrics_address(metrics)
 
     def _take_name(self, name: str | None) -> None:
@@ -222,7 +222,7 @@ class ClientBackend:
         selector = MemberSelector(
             self._addresses if dns is None else (),
             rng,
-            prefer_leader=self._preferred_home == "leader",
+            prefer_leader=self._member_choice == "leader",
             dns=None if dns is None else DnsResolver(dns),
         )
         remote = Remote(

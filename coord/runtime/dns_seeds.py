@@ -23,7 +23,7 @@ _log = Log("coord.net")
 
 #: Seconds between two lookups while the caller waits for a change, and when idle. A lookup may take two queries (A and
 #: AAAA), so the second value keeps a process at one query per 5 s.
-URGENT_SECONDS, REST_SECONDS = 1.0, 10.0
+URGENT_SECONDS, IDLE_SECONDS = 1.0, 10.0
 #: A larger answer counts as a failed lookup. It is not truncated, because a partial list could allow a second group.
 ADDRESSES_MAX = 4096
 
@@ -119,7 +119,7 @@ class DnsResolver:
         """Return the latest DNS result, and start a lookup if one is due. This never waits for a name server."""
         idle = self._thread is None or not self._thread.is_alive()
         answer = self._answer
-        if idle and clock() >= answer.resolved_at + (URGENT_SECONDS if urgent else REST_SECONDS):
+        if idle and clock() >= answer.resolved_at + (URGENT_SECONDS if urgent else IDLE_SECONDS):
             thread = threading.Thread(target=self._refresh, name="coord-dns", daemon=True)
             try:
                 thread.start()

@@ -91,10 +91,10 @@ class ElasticHost(Host):
         """Leave the group from a helper process. Return False if another process started the member first."""
         helper = Helper(self._wanted.name, self._attach, self._wanted.config)
         try:
-            if not self._tell_if_lost():
+            if not self._check_directory_lost():
                 helper.start_and_stop(deadline - clock())
         except (CoordError, SpawnError) as error:
-            if isinstance(error, CoordError) and self._will_pass(error):
+            if isinstance(error, CoordError) and self._is_transient(error):
                 return False
             _log.warning(
                 "%s: cannot start the member to leave its group: %s. The group will replace the member after a "
@@ -141,23 +141,23 @@ class ElasticSelector(HostSelector):
 
     def declined(self, address: str, message: Declined, now: float) -> None:
         super().declined(address, message, now)
-        if address == self._own:
+        if address == self._preferred:
             self.refusal = message
             self._host.attached(True)  # the member process is alive, so this process need not poll its lock
 
     def failed(self, address: str, why: str, now: float) -> None:
         super().failed(address, why, now)
-        if address == self._own:
+        if address == self._preferred:
             self._host.attached(False)
 
     def found(self, address: str, now: float) -> list[str]:
         self.awaits_group = False
-        if address == self._own:
+        if address == self._preferred:
             self.refusal = None
         return super().found(address, now)
 
     def may_change_group(self, address: str, number: int) -> bool:
-        return address == self._own or (self.refusal is not None and self.refusal.group_number == number)
+        return address == self._preferred or (self.refusal is not None and self.refusal.group_number == number)
 
     def why_not_ready(self) -> str:
         # A roll-out must wait for a joining member, even if its workers can already use the other members.

@@ -39,7 +39,7 @@ from coord.system.threads import ReentrantEvent, start_thread
 #: Seconds that the process may take to stop beyond the timeout it was given.
 _SLACK = 2.0
 #: Seconds for which `status` waits.
-_PATIENCE = 1.0
+_STATUS_SECONDS = 1.0
 #: Seconds that `stop` waits for the log handlers.
 _FLUSH_SECONDS = 0.5
 #: Kinds of the messages to the process, and from it: (kind, ...).
@@ -114,7 +114,7 @@ class Helper:
         self._writing = threading.Lock()
         #: Answers to REPORT. At most one is outstanding, so requests to a paused helper cannot fill the socket.
         self._reports: SimpleQueue[list[Any]] = SimpleQueue()
-        self._asking, self._asked = threading.Lock(), False
+        self._status_lock, self._status_pending = threading.Lock(), False
 
     def load(self, timeout: float, *, detached: bool = False) -> None:
         """Start the process and wait until it has imported coord. Raises SpawnError if it cannot run, and Unavailable
@@ -137,7 +137,7 @@ class Helper:
     def start(self, timeout: float) -> None:
         """Start the member, after `load`. Raises the errors of `coord.Node.start`."""
         try:
-            self._tell(START, tuple(this_process() or ()), timeout, self._row)
+            self._send(START, tuple(this_process() or ()), timeout, self._row)
             if not self._answered.wait(timeout):
                 raise Unavailable(f"the helper process for member {self.name!r} was not ready within {timeout:g} s")
             if self._error is not None:
@@ -163,31 +163,31 @@ class Helper:
         try:
             with suppress(TimeoutError):
                 process.wait_imported(deadline - clock())
-                self._tell(START, tuple(this_process() or ()), max(0.0, deadline - clock()), self._row)
+                self._send(START, tuple(this_process() or ()), max(0.0, deadline - clock()), self._row)
                 for kind, *rest in receive(read):
                     if kind == FAILED:
                         raise rebuild(*rest)
                     if kind == READY:
-                        self._tell(STOP, max(0.0, deadline - clock()))
+                        self._send(STOP, max(0.0, deadline - clock()))
         finally:
             process.close(kill=True)
 
     def status(self) -> Status:
         """Return the member's status without the state hash. Raises Unavailable if there is no answer in time."""
-        with self._asking:
+        with self._status_lock:
             if not self._reports.empty():
                 self._reports.get()  # it came too late for an earlier call
-                self._asked = False
-            if not self._asked:
-                self._tell(REPORT)
-                self._asked = True
+                self._status_pending = False
+            if not self._status_pending:
+                self._send(REPORT)
+                self._status_pending = True
             try:
-                answer = self._reports.get(timeout=_PATIENCE)
+                answer = self._reports.get(timeout=_STATUS_SECONDS)
             except Empty:
                 raise Unavailable(
-                    f"the helper process for member {self.name!r} did not respond within {_PATIENCE:g} s"
+                    f"the helper process for member {self.name!r} did not respond within {_STATUS_SECONDS:g} s"
                 ) from None
-            self._asked = False
+            self._status_pending = False
             if not answer:
                 raise Unavailable(
                     f"member {self.name!r} did not report its status, because it is overloaded or stopping"
@@ -201,7 +201,7 @@ class Helper:
         if self._unexpose is not None:
             self._unexpose()
         self._error = self._error or ClosedError(f"member {self.name!r} has been stopped")
-        self._tell(STOP, timeout)
+        self._send(STOP, timeout)
         self._process.close(kill=not self._over.wait(timeout + _SLACK))
         logs.flush(_FLUSH_SECONDS)
 
@@ -210,7 +210,7 @@ class Helper:
         self._over.wait()
         raise self._error or CoordError(f"the helper process for member {self.name!r} has died")
 
-    def _tell(self, *message: Any) -> None:
+    def _send(self, *message: Any) -> None:
         assert self._process is not None, "load() must be called first"
         with self._writing, suppress(OSError):  # the process is gone, which `_listen` notices too
             self._process.write(msgpack.packb(message))

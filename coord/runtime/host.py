@@ -22,7 +22,7 @@ from coord.member.replica import Replica
 from coord.member.worker_versions import WorkerVersions
 from coord.metrics.export import expose, has_application_metrics, load
 from coord.metrics.shared import Publisher, SharedSource
-from coord.remote.member_selector import REST_MAX, REST_MIN, MemberSelector
+from coord.remote.member_selector import BACKOFF_MAX, BACKOFF_MIN, MemberSelector
 from coord.runtime import elastic_member
 from coord.runtime.helper import Helper
 from coord.runtime.member import MemberBackend
@@ -64,10 +64,10 @@ _STOPPED_SECONDS = 10.0
 #: A dying process releases its lock before its addresses, so "address in use" is retried for this many seconds.
 _DYING_SECONDS = 2.0
 #: The initial and maximum backoff, in seconds, after the member failed to start here or stopped unexpectedly.
-_REST_MIN, _REST_MAX = 1.0, 30.0
-#: While the member runs on a thread, its process is checked for CPU-bound threads every `_LOOK_SECONDS`. When busy
-#: checks outnumber idle checks by `_BUSY_LOOKS`, the member moves to a helper process.
-_LOOK_SECONDS, _BUSY_LOOKS = 2.0, 5
+_RESTART_BACKOFF_MIN, _RESTART_BACKOFF_MAX = 1.0, 30.0
+#: While the member runs on a thread, its process is checked for CPU-bound threads every `_CHECK_SECONDS`. When busy
+#: checks outnumber idle checks by `_BUSY_CHECKS`, the member moves to a helper process.
+_CHECK_SECONDS, _BUSY_CHECKS = 2.0, 5
 #: Seconds that the member may take to hand its leadership over and to stop, when it moves.
 _MOVE_SECONDS = 2.0
 #: Seconds within which a member has to be ready after a takeover.
@@ -126,7 +126,7 @@ class HostMember(MemberBackend):
         return load(self.config.registry, self._site)
 
     @property
-    def begun(self) -> bool:
+    def started(self) -> bool:
         """Whether the member has been started. It may already be serving clients."""
         return self._caller.loop is not None
 
@@ -186,7 +186,7 @@ class Host:
         attach: str,
         wanted: HostMember,
         lost: Callable[[CoordError], None],
-        apart: Callable[[], Helper] | None = None,
+        make_helper: Callable[[], Helper] | None = None,
     ) -> None:
         """Create the host without starting it.
 
@@ -198,7 +198,7 @@ class Host:
         apart: returns an unstarted helper process, to which the member moves if this process is CPU-bound. If None,
             the member never moves.
         """
-        self._make, self._apart, self._wanted, self._lost = make, apart, wanted, lost
+        self._make, self._make_helper, self._wanted, self._lost = make, make_helper, wanted, lost
         #: The incarnation that owned the directory when this process started, or 0 if unknown.
         self._incarnation = 0
         self._path, self._attach = path, attach
@@ -260,7 +260,7 @@ class Host:
         The member may serve clients before it is ready.
         """
         member = self.member or self._candidate
-        return member if isinstance(member, HostMember) and member.begun else None
+        return member if isinstance(member, HostMember) and member.started else None
 
     @property
     def expects_member(self) -> bool:
@@ -320,44 +320,44 @@ class Host:
         while not self._leaving.is_set():
             member = self.member
             if member is not None:
-                self._mind(member)
+                self._supervise(member)
             elif self._attached:
                 self._wake.wait()
                 self._wake.clear()
             else:
-                rest = self._not_before - clock()
-                if rest <= 0:
+                delay = self._not_before - clock()
+                if delay <= 0:
                     self._try()
-                    rest = self._pause()
+                    delay = self._pause()
                 if self.member is None:
-                    self._wake.wait(rest)
+                    self._wake.wait(delay)
                     self._wake.clear()
 
-    def _mind(self, member: HostMember | Helper) -> None:
+    def _supervise(self, member: HostMember | Helper) -> None:
         """Supervise the member until it fails or this process stops. Move it to a helper process if necessary."""
         try:
-            busy, rivals = 0, ContentionDetector()
-            while self._apart is not None and isinstance(member, HostMember) and busy < _BUSY_LOOKS:
-                member.wait_stopped(_LOOK_SECONDS)
-                busy = busy + 1 if rivals.is_contended() else max(0, busy - 1)
-            if self._apart is None or isinstance(member, Helper):
+            busy, detector = 0, ContentionDetector()
+            while self._make_helper is not None and isinstance(member, HostMember) and busy < _BUSY_CHECKS:
+                member.wait_stopped(_CHECK_SECONDS)
+                busy = busy + 1 if detector.is_contended() else max(0, busy - 1)
+            if self._make_helper is None or isinstance(member, Helper):
                 member.wait_stopped()
             else:
-                self._move(member, self._apart)
+                self._move(member, self._make_helper)
         except CoordError as error:
             if self._leaving.is_set():
                 return
             member.stop(0.0)
             with self._changing:
                 self.member = None
-            self._tell_if_lost()
+            self._check_directory_lost()
             self._ended(error)
 
     def _ended(self, error: CoordError) -> None:
         """Handle a member that stopped unexpectedly."""
         self._failed(error, "stopped unexpectedly")
 
-    def _move(self, member: HostMember, apart: Callable[[], Helper]) -> None:
+    def _move(self, member: HostMember, make_helper: Callable[[], Helper]) -> None:
         """Move the member to a helper process, unless the extra process could interfere with the application.
 
         Attached processes see an ordinary takeover and lose nothing. If the helper ends, the member starts on a thread
@@ -366,12 +366,12 @@ class Host:
         if obstacle := member.obstacle_to_move():
             self._stay(member, obstacle)
             return
-        helper = apart()
+        helper = make_helper()
         try:
             helper.load(_START_SECONDS, detached=True)  # the member serves meanwhile
         except (SpawnError, Unavailable) as error:
             if not isinstance(error, Noticeable):  # a Noticeable error may be transient, so try again later
-                self._apart = None
+                self._make_helper = None
             self._stay(member, str(error))
             return
         if obstacle := member.obstacle_to_move():  # loading takes seconds in a busy process
@@ -415,7 +415,7 @@ class Host:
         False means that another process holds the directory lock or is just releasing it. `made` is an already loaded
         helper process to use, if any.
         """
-        if self._tell_if_lost():
+        if self._check_directory_lost():
             # Starting from an empty directory would create a different member, possibly of another group.
             raise directory_lost(self._path)
         if is_locked(self._path):
@@ -427,7 +427,7 @@ class Host:
             member.start(max(0.0, deadline - clock()))
         except (IdentityError, ConfigurationError) as error:
             self._candidate = None
-            if not self._will_pass(error):
+            if not self._is_transient(error):
                 raise
             return False
         except BaseException:
@@ -440,7 +440,7 @@ class Host:
             if not self._leaving.is_set():
                 self.member, self.problem = member, None
                 return True
-        member.stop(_REST_MIN)
+        member.stop(_RESTART_BACKOFF_MIN)
         return False
 
     def _new_member(self, timeout: float) -> HostMember | Helper:
@@ -458,11 +458,11 @@ class Host:
                 "CPU-bound threads or greenlets can delay it.",
                 *(member.name, error),
             )
-            self._apart = None
+            self._make_helper = None
             return HostMember(self._attach, self._wanted.config)
         return member
 
-    def _tell_if_lost(self) -> bool:
+    def _check_directory_lost(self) -> bool:
         """Return whether the data directory has definitely been deleted or replaced, and report the loss if so."""
         lost = self._incarnation != 0 and no_longer_belongs_to(
             self._path, None if self._disposable else self._incarnation
@@ -471,7 +471,7 @@ class Host:
             self._lost(directory_lost(self._path))
         return lost
 
-    def _will_pass(self, error: CoordError) -> bool:
+    def _is_transient(self, error: CoordError) -> bool:
         cause = error.__cause__
         if isinstance(error, IdentityError):
             # The lock is taken.
@@ -489,10 +489,10 @@ class Host:
     def _failed(self, error: Exception, what: str) -> None:
         self.problem = error
         now = clock()
-        self._failures = self._failures + 1 if now < self._not_before + 2 * _REST_MAX else 1
-        rest = min(_REST_MAX, _REST_MIN * (1 << min(self._failures - 1, 10))) * _jitter()
-        self._not_before = now + rest
-        _log.warning("the member for data_dir %s %s: %s. Retrying in %.1f s.", self._path, what, error, rest)
+        self._failures = self._failures + 1 if now < self._not_before + 2 * _RESTART_BACKOFF_MAX else 1
+        delay = min(_RESTART_BACKOFF_MAX, _RESTART_BACKOFF_MIN * (1 << min(self._failures - 1, 10))) * _jitter()
+        self._not_before = now + delay
+        _log.warning("the member for data_dir %s %s: %s. Retrying in %.1f s.", self._path, what, error, delay)
 
     def _pause(self) -> float:
         """Return the seconds to wait before the next attempt to take the lock."""
@@ -518,7 +518,7 @@ class HostSelector(MemberSelector):
     """Selects the member for a `coord.open` client. It prefers this machine's member, and uses another member of the
     group only while that member is unavailable."""
 
-    back = REST_MIN, REST_MAX
+    failback_delays = BACKOFF_MIN, BACKOFF_MAX
 
     def __init__(self, attach: str, rng: random.Random, host: Host) -> None:
         super().__init__((attach,), rng)
@@ -526,7 +526,7 @@ class HostSelector(MemberSelector):
 
     def found(self, address: str, now: float) -> list[str]:
         others = super().found(address, now)
-        self._host.attached(not self.away)
+        self._host.attached(not self.on_fallback)
         return others
 
     def lost(self, why: str, now: float, *, first: str | None = None) -> None:

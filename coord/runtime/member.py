@@ -42,8 +42,8 @@ from coord.runtime.member_config import (
     check_members,
     check_seeding,
     sort_peers,
-    warn_of_even,
-    warn_of_place,
+    warn_about_even_size,
+    warn_about_listener,
 )
 from coord.runtime.metric_readers import MemberReader
 from coord.storage.base import Storage
@@ -95,7 +95,7 @@ class MemberBackend:
         self._unexpose: Callable[[], None] | None = None
         self._release_storage: Callable[[], None] | None = None
         #: The liveness lock. It is held while this process may still run work that its member started.
-        self._life: LivenessLock | None = None
+        self._liveness: LivenessLock | None = None
 
     def start(self, timeout: float) -> None:
         if self._caller.loop is not None:
@@ -109,7 +109,7 @@ class MemberBackend:
         self._locate(timeout)
         if self.config.bind is not None:
             dialled = self._addresses[self.name] if self.config.advertise is None else self.config.bind
-            warn_of_place(self.name, self.config.bind, dialled, self.options.max_clients, insecure=self._exposed)
+            warn_about_listener(self.name, self.config.bind, dialled, self.options.max_clients, insecure=self._exposed)
         directory = self._open_directory()
         loop = self._make_loop(directory)
         # Create this before starting the loop, because a signal handler may call `stop` during the start.
@@ -153,7 +153,9 @@ class MemberBackend:
             loop.keep_alive = self
         else:
             unreferenced.keep(
-                self, self._place(), partial(_stop_forgotten, loop, self._control, self._unexpose, self._life)
+                self,
+                self._real_data_dir(),
+                partial(_stop_forgotten, loop, self._control, self._unexpose, self._liveness),
             )
 
     def stop(self, timeout: float = 5.0) -> None:
@@ -167,19 +169,19 @@ class MemberBackend:
             self._unexpose()
         # Work that is still running keeps its lock until the session expires, so that no other process starts it.
         if not stopped:
-            _left_at_work.add(self._place())
+            _stopped_with_running_work.add(self._real_data_dir())
         # The same applies to programs of `coord lock run`. Wait for them, but leave time to transfer leadership.
         left = deadline - min(1.0, timeout / 5) - loop.clock()
         stopped = self._control.wait_for_programs(left) and stopped
         self._leave(loop, deadline - loop.clock(), stopped)
         loop.stop(max(0.0, deadline - loop.clock()), end_session=stopped)
-        if stopped and self._life is not None:
-            self._life.release()
+        if stopped and self._liveness is not None:
+            self._liveness.release()
         self._control.close(max(0.0, deadline - loop.clock()))
         forks.unregister(self._caller)
         forks.unregister(self)
         shutdown.unregister(self)
-        unreferenced.release(self, self._place())
+        unreferenced.release(self, self._real_data_dir())
 
     def _leave(self, loop: Loop, timeout: float, end_session: bool) -> None:
         """Apply any membership change that the settings require before stopping, within `timeout` seconds."""
@@ -263,7 +265,9 @@ class MemberBackend:
         try:
             directory = lock()
         except IdentityError as error:
-            if not isinstance(error.__cause__, BlockingIOError) or not unreferenced.stop_if_unreferenced(self._place()):
+            if not isinstance(error.__cause__, BlockingIOError) or not unreferenced.stop_if_unreferenced(
+                self._real_data_dir()
+            ):
                 raise
             directory = lock()
         try:
@@ -291,8 +295,8 @@ class MemberBackend:
 
     def _give_back(self, directory: DataDirectory | None) -> None:
         """Release the liveness lock and the data directory after a failed start."""
-        if self._life is not None:
-            self._life.release()
+        if self._liveness is not None:
+            self._liveness.release()
         if directory is not None:
             directory.close()
 
@@ -323,7 +327,7 @@ class MemberBackend:
             storage.on_progress(loop.disk_progressed)
             known = directory.identity
             if not known.group_number and not self.config.join and len(self._addresses) % 2 == 0:
-                warn_of_even(self.name, len(self._addresses))
+                warn_about_even_size(self.name, len(self._addresses))
             identity = Identity(self.name, known.incarnation, known.fingerprint, known.group_number)
             keep = directory.set_group_number
         try:
@@ -389,13 +393,13 @@ class MemberBackend:
                 f"data_dir {directory.path!r} cannot be written ({error}). Nothing was started. Check its mount "
                 "and free space."
             ) from error
-        lives_on = self._place() in _left_at_work
+        still_running = self._real_data_dir() in _stopped_with_running_work
         if isinstance(directory.files, OsFiles):
-            self._life, another = acquire_member_lock(directory.path)
-            lives_on = lives_on or another
-        return same_machine and not lives_on and not read_leases(directory.path).until
+            self._liveness, another = acquire_member_lock(directory.path)
+            still_running = still_running or another
+        return same_machine and not still_running and not read_leases(directory.path).until
 
-    def _place(self) -> str:
+    def _real_data_dir(self) -> str:
         return os.path.realpath(self._data_dir) if self._data_dir is not None else ""
 
 
@@ -408,7 +412,7 @@ def take_commands_at(node: Coordinator, address: Address) -> None:
 
 
 #: Data directories of nodes that were stopped in this process while a leader's work still ran.
-_left_at_work: set[str] = set()
+_stopped_with_running_work: set[str] = set()
 
 
 def _is_exposed(config: MemberConfig) -> bool:
@@ -434,7 +438,7 @@ def _give_up_vote(loop: Loop, timeout: float) -> None:
 
 
 def _stop_forgotten(
-    loop: Loop, control: Control, unexpose: Callable[[], None] | None, life: LivenessLock | None
+    loop: Loop, control: Control, unexpose: Callable[[], None] | None, liveness_lock: LivenessLock | None
 ) -> None:
     """Stop a node that was garbage collected. No leader-only tasks can still be running at this point."""
     control.begin_shutdown()
@@ -442,8 +446,8 @@ def _stop_forgotten(
         unexpose()
     loop.stop(5.0, end_session=control.wait_for_programs(5.0))
     control.close(0.0)
-    if life is not None:
-        life.release()
+    if liveness_lock is not None:
+        liveness_lock.release()
 
 
 def _check_files(replica: Replica, directory: DataDirectory | None, transport: Transport) -> None:

@@ -271,7 +271,7 @@ def check_seeds(seeds: Sequence[str] | str, own: str, expect: int | None, join: 
     return Seeds(addresses, 0 if join else expect or len(addresses))
 
 
-def warn_of_place(name: str, bind: str, dialled: str, clients: int, *, insecure: bool) -> None:
+def warn_about_listener(name: str, bind: str, dialled: str, clients: int, *, insecure: bool) -> None:
     """Log warnings about the member's listening address and file descriptor limit. `dialled` is the address that other
     members dial, and `clients` is the maximum number of clients."""
     if insecure:  # logged at every start, and shown by a gauge
@@ -287,7 +287,7 @@ def warn_of_place(name: str, bind: str, dialled: str, clients: int, *, insecure:
         )
 
 
-def warn_of_even(name: str, members: int) -> None:
+def warn_about_even_size(name: str, members: int) -> None:
     """Warn that a group is about to be bootstrapped with an even number of members."""
     _log.warning(
         "%s: a group of %d members tolerates no more failures than a group of %d. Use an odd number.",

@@ -76,8 +76,8 @@ class WorkerReader:
         """Refresh the polled fields, and return the counters."""
         engine = self._loop.engine
         engine.counters.proposals_given_up = engine.numbering.given_up
-        figures = {"pending": engine.unanswered, "locks_held": engine.requests.held, "watches": len(engine.watches)}
-        engine.counters.metric_values = figures
+        values = {"pending": engine.unanswered, "locks_held": engine.requests.held, "watches": len(engine.watches)}
+        engine.counters.metric_values = values
         return engine.counters
 
 

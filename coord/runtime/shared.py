@@ -82,7 +82,7 @@ class SharedBackend(ClientBackend):
             self._host_class, self.stop_seconds = ElasticHost, shutdown.LEAVE_SECONDS
         self._host: Host | None = None
         #: The liveness lock. It shows the member when this process has exited, even if its PID is reused.
-        self._life: LivenessLock | None = None
+        self._liveness: LivenessLock | None = None
         self._has_metrics = False
         self._publisher: Publisher | None = None
         if healthcheck is not None:
@@ -94,13 +94,13 @@ class SharedBackend(ClientBackend):
         made = self._wanted = HostMember(attach, config)
         self.config, self._member_name = config, made.name
 
-        def make_apart() -> Helper:
+        def make_helper() -> Helper:
             return Helper(made.name, attach, config)
 
         def make_member() -> HostMember | Helper:
-            return make_apart() if mode == "process" or is_gevent_patched() else HostMember(attach, config)
+            return make_helper() if mode == "process" or is_gevent_patched() else HostMember(attach, config)
 
-        self._make_member, self._make_apart = make_member, make_apart if mode == "auto" else None
+        self._make_member, self._make_helper = make_member, make_helper if mode == "auto" else None
 
     def take_name_of_member(self) -> None:
         """Give the client the member's name. Use this only if no other process shares the data directory."""
@@ -125,9 +125,9 @@ class SharedBackend(ClientBackend):
             except CoordError as error:
                 # The member has just ended; the status of another one will do.
                 _log.info("%s: the local member did not respond: %s", self._caller.name, error)
-        apart = self._host.member
+        helper = self._host.member
         status = super().status()
-        return replace(status, role=apart.status().role) if isinstance(apart, Helper) else status
+        return replace(status, role=helper.status().role) if isinstance(helper, Helper) else status
 
     def health(self) -> Health:
         if not self.config.voters:
@@ -144,10 +144,10 @@ class SharedBackend(ClientBackend):
                 self.take_name_of_member()
         self._has_metrics = self._wanted.prepare()
         places = self._data_dir, self._attach
-        self._host = self._host_class(self._make_member, *places, self._wanted, self._lost, self._make_apart)
+        self._host = self._host_class(self._make_member, *places, self._wanted, self._lost, self._make_helper)
         try:
             self._host.start(timeout)
-            self._life = LivenessLock(self._data_dir, self._caller.owner.rpartition("~")[2], NEWEST)
+            self._liveness = LivenessLock(self._data_dir, self._caller.owner.rpartition("~")[2], NEWEST)
             super().begin_run(max(0.0, deadline - clock()))
         except BaseException:
             self.end_run(GIVE_UP_SECONDS)
@@ -178,11 +178,11 @@ class SharedBackend(ClientBackend):
             super().end_run(max(0.0, deadline - reserve - clock()))
         finally:
             host.stop(max(0.0, deadline - clock()))
-            if self._life is not None and self._work_over:
-                self._life.release()
+            if self._liveness is not None and self._work_over:
+                self._liveness.release()
 
     def forget_run(self, forked: bool) -> None:
-        self._host = self._life = self._publisher = None
+        self._host = self._liveness = self._publisher = None
         self._take_name(_client_name(self._stem) if forked else self._caller.name)
 
     def _start_metrics(self, loop: Loop) -> None:

@@ -24,16 +24,16 @@ class ThreadsafeFuture(Generic[T]):
         self.future: asyncio.Future[T] = self._loop.create_future()
 
     def set_result(self, result: T) -> None:
-        self._land(self.future.set_result, result)
+        self._complete(self.future.set_result, result)
 
     def set_exception(self, exception: BaseException) -> None:
         if isinstance(exception, StopIteration):
             # A future rejects StopIteration and would never complete. Coroutines convert it in the same way.
             cause, exception = exception, RuntimeError("A function on a thread raised StopIteration.")
             exception.__cause__ = cause
-        self._land(self.future.set_exception, exception)
+        self._complete(self.future.set_exception, exception)
 
-    def _land(self, settle: Callable[[Any], object], value: Any) -> None:
+    def _complete(self, settle: Callable[[Any], object], value: Any) -> None:
         schedule_on_loop(self._loop, lambda: None if self.future.done() else settle(value))
 
 
@@ -78,15 +78,15 @@ class TaskWaiter:
 
 def outcome_of(work: Future[T]) -> asyncio.Future[T]:
     """Wrap the concurrent future `work` in an asyncio future. Cancelling the wrapper does not cancel `work`."""
-    landing = ThreadsafeFuture[T]()
+    wrapper = ThreadsafeFuture[T]()
 
-    def land(work: Future[T]) -> None:
+    def complete(work: Future[T]) -> None:
         if not work.cancelled():
             error = work.exception()
-            landing.set_result(work.result()) if error is None else landing.set_exception(error)
+            wrapper.set_result(work.result()) if error is None else wrapper.set_exception(error)
 
-    work.add_done_callback(land)
-    return landing.future
+    work.add_done_callback(complete)
+    return wrapper.future
 
 
 def running_event_loop() -> asyncio.AbstractEventLoop | None:
@@ -134,7 +134,7 @@ class Interruption:
         self._task = weakref.ref(task)
         # A timer is the one reference that a loop keeps until it closes.
         self._anchor = weakref.ref(self.loop.call_later(_NEVER_SECONDS, id, task))
-        self._over = self.came = False
+        self._over = self.interrupted = False
         self._unsubscribe = None if event is None else when_set(event, self.interrupt)
 
     @property
@@ -151,7 +151,7 @@ class Interruption:
 
     def _cancel(self) -> None:
         if not self._over and (task := self._task()) is not None:
-            self._over = self.came = True
+            self._over = self.interrupted = True
             task.cancel()
 
     def end(self, error: BaseException | None) -> bool:
@@ -162,7 +162,7 @@ class Interruption:
             anchor.cancel()
         if self._unsubscribe is not None:
             self._unsubscribe()
-        if not self.came:
+        if not self.interrupted:
             return False
         # Before Python 3.11, a task cannot tell whether others have cancelled it, too.
         others = task.uncancel() if task is not None and hasattr(task, "uncancel") else 0

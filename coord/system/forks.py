@@ -23,12 +23,12 @@ from coord.system import gil, green_threads
 T = TypeVar("T")
 
 #: Maximum time in seconds that a fork waits for each lock. The thread that holds the lock may be stuck in disk I/O.
-_PATIENCE = 1.0
+_LOCK_WAIT_SECONDS = 1.0
 #: Seconds that `postponed` waits for another thread, which may hang on a disk or be interrupted by a signal handler.
 _POSTPONING_SECONDS = 0.25
 
 
-class Lets(Protocol):
+class ForkAware(Protocol):
     """An object with resources that a forked child must release."""
 
     def _release_in_child(self) -> None: ...
@@ -40,27 +40,27 @@ class WeakOrderedSet(Generic[T]):
     def __init__(self) -> None:
         self._references: dict[weakref.ref[T], None] = {}
 
-    def add(self, one: T) -> None:
+    def add(self, obj: T) -> None:
         references = self._references
-        references[weakref.ref(one, lambda gone: references.pop(gone, None))] = None
+        references[weakref.ref(obj, lambda gone: references.pop(gone, None))] = None
 
-    def discard(self, one: T) -> None:
-        self._references.pop(weakref.ref(one), None)
+    def discard(self, obj: T) -> None:
+        self._references.pop(weakref.ref(obj), None)
 
     def clear(self) -> None:
         self._references.clear()
 
     def all(self) -> list[T]:
         # No other thread runs while the keys are copied.
-        return [one for reference in list(self._references) if (one := reference()) is not None]
+        return [obj for reference in list(self._references) if (obj := reference()) is not None]
 
 
 #: Objects that were started in this process and not stopped.
-_started: WeakOrderedSet[Lets] = WeakOrderedSet()
+_started: WeakOrderedSet[ForkAware] = WeakOrderedSet()
 #: The locks that no other thread may hold during a fork, and the locks that each forking thread has acquired.
 _guarded: WeakOrderedSet[ForkGuard] = WeakOrderedSet()
 _taken: dict[int, list[Any]] = {}
-_minding = False
+_hooks_installed = False
 #: The process that registered the objects in `_started`.
 _pid = 0
 #: This process is a child of `subprocess`, between its fork and its exec.
@@ -92,24 +92,26 @@ def postponed() -> Iterator[None]:
             lock.release()
 
 
-def register(one: Lets) -> None:
+def register(obj: ForkAware) -> None:
     """Register an object whose resources must be released in every forked child."""
     install_hooks()
-    _started.add(one)
+    _started.add(obj)
 
 
 def install_hooks() -> None:
     """Install the fork hooks that wait for guarded locks. This is deferred so that importing has no side effects."""
-    global _minding, _pid
+    global _hooks_installed, _pid
     run_missed_hooks()
     _pid = os.getpid()
-    if not _minding and hasattr(os, "register_at_fork"):
+    if not _hooks_installed and hasattr(os, "register_at_fork"):
         # Pre-fork hooks run in reverse order of registration. The hook of `logging` takes a lock that the threads we
         # wait for may need, so it must run after ours, and must therefore be registered first.
         import logging  # noqa: F401
 
-        _minding = True
-        os.register_at_fork(before=_hold_still, after_in_parent=_go_on, after_in_child=_let_go)
+        _hooks_installed = True
+        os.register_at_fork(
+            before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child
+        )
 
 
 def run_missed_hooks() -> None:
@@ -117,14 +119,14 @@ def run_missed_hooks() -> None:
 
     Such a child cannot start threads until the handling has run. In any other process, this function does nothing.
     """
-    if _minding and _pid != os.getpid():
+    if _hooks_installed and _pid != os.getpid():
         import ctypes
 
         ctypes.pythonapi.PyOS_AfterFork_Child()
 
 
-def unregister(one: Lets) -> None:
-    _started.discard(one)
+def unregister(obj: ForkAware) -> None:
+    _started.discard(obj)
 
 
 def call_later_in_child(seconds: float, function: Callable[[], None]) -> None:
@@ -152,20 +154,20 @@ def is_multiprocessing_child() -> bool:
     return parent is not None and parent.pid == os.getppid()
 
 
-def _hold_still() -> None:
+def _before_fork() -> None:
     taken = _taken[threading.get_ident()] = []
     for guard in sorted(_guarded.all(), key=lambda guard: guard is _innermost):
         lock = guard.lock
-        if lock.acquire(timeout=_PATIENCE):
+        if lock.acquire(timeout=_LOCK_WAIT_SECONDS):
             taken.append(lock)
 
 
-def _go_on() -> None:
+def _after_fork_in_parent() -> None:
     for lock in _taken.pop(threading.get_ident(), ()):
         lock.release()
 
 
-def _let_go() -> None:
+def _after_fork_in_child() -> None:
     global _pid, _execs
     _pid = os.getpid()
     # The hook gets no arguments, so inspect its caller to see what forked. There is no caller if C code forked.
@@ -178,9 +180,9 @@ def _let_go() -> None:
     started = _started.all()
     _started.clear()
     errors = []
-    for one in started:
+    for obj in started:
         try:
-            one._release_in_child()
+            obj._release_in_child()
         except Exception as error:
             errors.append(error)  # the other objects must still release their locks
     if errors:

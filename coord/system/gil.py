@@ -14,17 +14,17 @@ import sys
 import time
 
 #: Python's default switch interval, in seconds.
-_USUAL = 0.005
+_DEFAULT_INTERVAL = 0.005
 #: The lowered interval. The odd value identifies it as coord's, even if the application saves it and sets it again
 #: later, so an application's own 0.0005 is never reset. It survives Python's truncation to microseconds; 501 does not.
-_SHORT = 0.000499
+_LOW_INTERVAL = 0.000499
 #: Seconds that long-running work sleeps, about a thousand times a second. This lets a waiting thread take the GIL.
-_BREATH = 50e-6
+_YIELD_SECONDS = 50e-6
 #: Seconds that a probe for CPU-bound threads sleeps. On a busy machine, such a thread needs several milliseconds to be
 #: scheduled before it can take the GIL.
 _PAUSE = 0.005
 #: Seconds by which a probe must oversleep to count as late, and the number of probes.
-_LATE, _PAUSES = _SHORT * 0.8, 9
+_LATE, _PAUSES = _LOW_INTERVAL * 0.8, 9
 #: The minimum share of a core that a CPU-bound thread is assumed to get, even when several threads compete for it.
 _SHARE = 0.25
 #: With more waiters than this, they compete with each other and a lower interval costs more than it gains.
@@ -38,26 +38,26 @@ def lower_switch_interval(who: object) -> None:
     """Lower the GIL switch interval while `who` is waiting, unless many others are waiting too. Idempotent."""
     if who not in _waiters:
         _waiters.add(who)
-        _settle()
+        _update_interval()
 
 
 def restore_switch_interval(who: object) -> None:
     """Record that `who` has stopped waiting, and restore the GIL switch interval if no waiters remain. Idempotent."""
     _waiters.discard(who)
-    _settle()
+    _update_interval()
 
 
 def yield_gil() -> None:
     """Yield the GIL briefly during long-running work. This has to sleep, because a thread that is waiting for the GIL
     cannot signal an event."""
-    time.sleep(_BREATH)
+    time.sleep(_YIELD_SECONDS)
 
 
 class ContentionDetector:
     """Detects CPU-bound threads in this process that hold the GIL."""
 
     def __init__(self) -> None:
-        self._looked_at, self._used = time.perf_counter(), time.process_time()
+        self._checked_at, self._used = time.perf_counter(), time.process_time()
 
     def is_contended(self) -> bool:
         """Return whether other threads have been CPU-bound since the last call and still are.
@@ -66,29 +66,29 @@ class ContentionDetector:
         Neither sign is enough alone, because C code may release the GIL, and all sleeps run late on a busy machine.
         """
         now, used = time.perf_counter(), time.process_time()
-        share = (used - self._used) / max(now - self._looked_at, 1e-9)
-        self._looked_at, self._used = now, used
+        share = (used - self._used) / max(now - self._checked_at, 1e-9)
+        self._checked_at, self._used = now, used
         return share > _SHARE and sum(_lateness() > _LATE for _ in range(_PAUSES)) > _PAUSES / 2
 
 
 def _lateness() -> float:
     """Sleep briefly, and return how many seconds late the sleep ended."""
-    began = time.perf_counter()
+    started = time.perf_counter()
     time.sleep(_PAUSE)
-    return time.perf_counter() - began - _PAUSE
+    return time.perf_counter() - started - _PAUSE
 
 
 def forget_all() -> None:
     """Clear all waiters. Called in a forked child, where the waiting threads do not exist."""
     _waiters.clear()
-    _settle()
+    _update_interval()
 
 
-def _settle() -> None:
+def _update_interval() -> None:
     while True:
-        wanted = _SHORT if 0 < len(_waiters) <= FEW_WAITERS else _USUAL
+        wanted = _LOW_INTERVAL if 0 < len(_waiters) <= FEW_WAITERS else _DEFAULT_INTERVAL
         present = sys.getswitchinterval()
-        if present == wanted or present not in (_USUAL, _SHORT):
+        if present == wanted or present not in (_DEFAULT_INTERVAL, _LOW_INTERVAL):
             return
         # Check again afterwards, because another thread may have been added or removed in the meantime.
         sys.setswitchinterval(wanted)

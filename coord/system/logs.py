@@ -42,19 +42,19 @@ class Log:
         self._logger = blocking_logger(name)
 
     def info(self, message: str, *args: object, **fields: object) -> None:
-        self._say(logging.INFO, message, args, fields)
+        self._emit(logging.INFO, message, args, fields)
 
     def warning(self, message: str, *args: object, **fields: object) -> None:
-        self._say(logging.WARNING, message, args, fields)
+        self._emit(logging.WARNING, message, args, fields)
 
     def error(self, message: str, *args: object, **fields: object) -> None:
-        self._say(logging.ERROR, message, args, fields)
+        self._emit(logging.ERROR, message, args, fields)
 
     def exception(self, message: str, *args: object, **fields: object) -> None:
         """Log an error with the traceback of the exception being handled."""
-        self._say(logging.ERROR, message, args, fields, with_exception=True)
+        self._emit(logging.ERROR, message, args, fields, with_exception=True)
 
-    def _say(
+    def _emit(
         self,
         level: int,
         message: str,
@@ -111,7 +111,7 @@ class _Writer:
         self._waiting: deque[tuple[logging.Logger, logging.LogRecord]] = deque()
         self._dropped = 0
         #: The start of each message's rate limit window, and its count. Only the writer thread uses this.
-        self._said: dict[tuple[str, str], tuple[float, int]] = {}
+        self._repeats: dict[tuple[str, str], tuple[float, int]] = {}
 
     def take(self, logger: logging.Logger, record: logging.LogRecord) -> None:
         if self._pid != os.getpid():
@@ -152,7 +152,7 @@ class _Writer:
                         logging.getLogger("coord").warning(_DROPPED, dropped)
                 if self._waiting:
                     logger, record = self._waiting.popleft()
-                    if self._is_news(record):
+                    if self._should_write(record):
                         with self._handling.lock:
                             logger.handle(record)
         finally:
@@ -160,9 +160,9 @@ class _Writer:
             writing.release()
             self._begin()
 
-    def _is_news(self, record: logging.LogRecord) -> bool:
-        key = _gist(record)
-        since, times = self._said.get(key, (record.created, 0))
+    def _should_write(self, record: logging.LogRecord) -> bool:
+        key = _repeat_key(record)
+        since, times = self._repeats.get(key, (record.created, 0))
         if record.created - since >= REPEAT_SECONDS:
             if times > REPEATS_MAX:
                 record.msg, record.args = (
@@ -170,9 +170,9 @@ class _Writer:
                     (),
                 )
             since, times = record.created, 0
-        if len(self._said) >= _REMEMBERED_MAX:
-            self._said.clear()
-        self._said[key] = (since, times + 1)
+        if len(self._repeats) >= _REMEMBERED_MAX:
+            self._repeats.clear()
+        self._repeats[key] = (since, times + 1)
         return times < REPEATS_MAX
 
 
@@ -192,7 +192,7 @@ def _escape(record: logging.LogRecord) -> bool:
     return True
 
 
-def _gist(record: logging.LogRecord) -> tuple[str, str]:
+def _repeat_key(record: logging.LogRecord) -> tuple[str, str]:
     """Return a key that is equal for repeats of the same message."""
     args = record.args if isinstance(record.args, tuple) else ()
     raised = record.exc_info[1] if record.exc_info else None

@@ -19,9 +19,9 @@ _log = Log("coord.session")
 
 #: Maximum number of processes that one member watches. Each uses a file descriptor in the member's process.
 WATCHED_MAX = 256
-#: The number of stale rows that triggers a rewrite of a `ProcessRegistry` file, and the maximum number of bytes read from it.
+#: The number of stale rows that triggers a rewrite of the registry file, and the maximum number of bytes read from it.
 _ROWS_MORE = 256
-_BOOK_BYTES_MAX = 1 << 20
+_FILE_BYTES_MAX = 1 << 20
 #: The index of the start time (clock ticks since boot) in /proc/PID/stat, counted after the parenthesized name.
 _STARTED = 19
 
@@ -145,7 +145,7 @@ def attached(path: str) -> dict[str, ProcessIdentity]:
     """
     try:
         with open(path, encoding="utf-8", errors="replace") as file:
-            rows = [line.split() for line in file.read(_BOOK_BYTES_MAX).splitlines()]
+            rows = [line.split() for line in file.read(_FILE_BYTES_MAX).splitlines()]
     except OSError:
         return {}
     return {

@@ -24,7 +24,7 @@ from weakref import ref
 _entered: ContextVar[tuple[ref[Scope], ...]] = ContextVar("coord.scopes", default=())
 
 
-class _Callers(NamedTuple):
+class _CallContext(NamedTuple):
     """Identifies the callers of a frame."""
 
     generators: list[FrameType]
@@ -102,7 +102,7 @@ def _statement_frame(frame: FrameType) -> FrameType:
     return frame
 
 
-def _callers(innermost: FrameType) -> _Callers:
+def _callers(innermost: FrameType) -> _CallContext:
     generators, job = [], None
     for frame in _stack(innermost):
         code = frame.f_code
@@ -112,7 +112,7 @@ def _callers(innermost: FrameType) -> _Callers:
             # A job that has failed sets `self` to None.
             item = frame.f_locals.get("self")
             job = None if item is None else ref(item)
-    return _Callers(generators, job)
+    return _CallContext(generators, job)
 
 
 def _stack(frame: FrameType | None) -> Iterator[FrameType]:

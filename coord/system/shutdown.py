@@ -24,18 +24,18 @@ _SECONDS = 2.0
 LEAVE_SECONDS = 20.0
 
 
-class Stops(Protocol):
+class Stoppable(Protocol):
     def stop(self, timeout: float) -> None: ...
 
 
-_started: WeakOrderedSet[Stops] = WeakOrderedSet()
+_started: WeakOrderedSet[Stoppable] = WeakOrderedSet()
 #: The objects that get `LEAVE_SECONDS`.
-_leaving: WeakOrderedSet[Stops] = WeakOrderedSet()
+_leaving: WeakOrderedSet[Stoppable] = WeakOrderedSet()
 #: The process that registered the hook. A forked child inherits the hook, and must not stop its parent's objects.
 _pid = 0
 
 
-def register(one: Stops, *, leaves: bool = False) -> None:
+def register(obj: Stoppable, *, leaves: bool = False) -> None:
     """Register an object to be stopped at exit. The first call installs the hook, so importing has no side effects.
 
     leaves: whether the object may have to leave an elastic group, in which case it gets more time."""
@@ -46,13 +46,13 @@ def register(one: Stops, *, leaves: bool = False) -> None:
         _pid = os.getpid()
         _started.clear()
         _leaving.clear()
-    unregister(one)
-    (_leaving if leaves else _started).add(one)
+    unregister(obj)
+    (_leaving if leaves else _started).add(obj)
 
 
-def unregister(one: Stops) -> None:
-    _started.discard(one)
-    _leaving.discard(one)
+def unregister(obj: Stoppable) -> None:
+    _started.discard(obj)
+    _leaving.discard(obj)
 
 
 def exit_on_sigterm(wanted: bool) -> None:
@@ -85,7 +85,7 @@ def _exit(number: int, frame: object) -> None:
 def _stop_all() -> None:
     if _pid != os.getpid():
         return
-    began = clock()
+    started = clock()
     for objects, seconds in ((_started, _SECONDS), (_leaving, LEAVE_SECONDS)):
-        for one in objects.all():
-            one.stop(max(0.0, began + seconds - clock()))
+        for obj in objects.all():
+            obj.stop(max(0.0, started + seconds - clock()))

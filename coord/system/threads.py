@@ -59,7 +59,7 @@ class Waiter:
 
     def wait(self, seconds: float) -> bool:
         """Wait for the response. Return False if it does not arrive within `seconds`."""
-        # Register by thread id, so that if an interrupt skips `restore_switch_interval`, the thread's next wait cleans up.
+        # Register by thread id, so that if an interrupt skips the `finally` block, the thread's next wait cleans up.
         thread = threading.get_ident()
         try:
             lower_switch_interval(thread)
@@ -132,8 +132,8 @@ class Cancelled(BaseException):
 class Cancellation:
     """Lets another thread cancel a blocking call.
 
-    The cancellation takes effect in the call's current or next `wait_for` or `ReentrantEvent.wait`. A wait for the response to a
-    single request (`Waiter`) is not interrupted.
+    The cancellation takes effect in the call's current or next `wait_for` or `ReentrantEvent.wait`. A wait for the
+    response to a single request (`Waiter`) is not interrupted.
     """
 
     def __init__(self) -> None:
@@ -234,8 +234,7 @@ def start_thread(thread: threading.Thread, deadline: float) -> None:
 
 
 class ReentrantEvent(threading.Event):
-    """A reentrant `threading.ReentrantEvent`. A signal handler can use it even if the interrupted code holds the event's
-    lock."""
+    """A reentrant `threading.Event`. A signal handler can use it even if the interrupted code holds its lock."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -278,7 +277,7 @@ class Dispatcher:
         self._tasks: queue.SimpleQueue[Task | None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
         #: Acquired permanently by the call that starts the thread, or by `close` if no thread was started.
-        self._begun = threading.Lock()
+        self._start_lock = threading.Lock()
         self._closed = False
         #: True once the thread accepts no more tasks, or if the dispatcher was closed without a thread.
         self._over = False
@@ -288,20 +287,20 @@ class Dispatcher:
         lost."""
         self._tasks.put(task)
         if self._over:
-            self._run_rest()
+            self._run_remaining()
         elif self._thread is None:
-            self.go_on()
+            self.ensure_started()
 
-    def go_on(self) -> None:
+    def ensure_started(self) -> None:
         """Start the thread if tasks are queued. Call this periodically, because an earlier start may have failed."""
-        if self._thread is not None or self._tasks.empty() or not self._begun.acquire(blocking=False):
+        if self._thread is not None or self._tasks.empty() or not self._start_lock.acquire(blocking=False):
             return
         thread = self._thread = threading.Thread(target=self._work, name=self._name, daemon=True)
         try:
             thread.start()
         except BaseException as error:
             self._thread = None
-            self._begun.release()
+            self._start_lock.release()
             if self._closed:
                 self.close()
             if not isinstance(error, RuntimeError):
@@ -311,9 +310,9 @@ class Dispatcher:
     def close(self) -> None:
         """Let the thread exit after the queued tasks. Does not wait, because the caller may itself be a callback."""
         self._closed = True
-        if self._begun.acquire(blocking=False):
+        if self._start_lock.acquire(blocking=False):
             self._over = True
-            self._run_rest()
+            self._run_remaining()
         else:
             self._tasks.put(None)
 
@@ -336,9 +335,9 @@ class Dispatcher:
         while (task := self._tasks.get()) is not None:
             attempt(task)
         self._over = True
-        self._run_rest()
+        self._run_remaining()
 
-    def _run_rest(self) -> None:
+    def _run_remaining(self) -> None:
         """Run the tasks that were queued after the thread stopped accepting them."""
         with suppress(queue.Empty):
             while True:
@@ -408,11 +407,11 @@ class LoopFuture(Future[Any]):
     def _finish(self) -> None:
         # The order matters. A waiting thread creates the condition first, and then checks the state.
         self._state = FINISHED
-        if self._in_use and not self._tell(BRIEF_WAIT_SECONDS):
+        if self._in_use and not self._notify_waiters(BRIEF_WAIT_SECONDS):
             # A signal handler may have interrupted the condition's holder, and may be waiting for this thread.
-            self._dispatcher.run(self._tell)
+            self._dispatcher.run(self._notify_waiters)
 
-    def _tell(self, seconds: float = -1) -> bool:
+    def _notify_waiters(self, seconds: float = -1) -> bool:
         """Wake the waiters and run the callbacks. Return False if the lock cannot be acquired within `seconds`."""
         if not self._condition.acquire(timeout=seconds):
             return False

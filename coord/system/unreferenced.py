@@ -14,34 +14,34 @@ from collections.abc import Callable
 _running: dict[str, tuple[int, object, Callable[[], None]]] = {}
 
 
-def keep(one: object, place: str, stop: Callable[[], None]) -> None:
+def keep(obj: object, directory: str, stop: Callable[[], None]) -> None:
     """Keep an object alive until `release` is called. `stop` must not hold a reference to the object."""
-    _running[place] = os.getpid(), one, stop
+    _running[directory] = os.getpid(), obj, stop
 
 
-def release(one: object, place: str) -> None:
+def release(obj: object, directory: str) -> None:
     """Drop the reference to an object that has been stopped. Idempotent."""
-    found = _running.get(place)
-    if found is not None and found[1] is one:
-        _running.pop(place, None)  # a signal handler may have stopped it meanwhile
+    found = _running.get(directory)
+    if found is not None and found[1] is obj:
+        _running.pop(directory, None)  # a signal handler may have stopped it meanwhile
 
 
-def stop_if_unreferenced(place: str) -> bool:
-    """Stop the member in the data directory `place` if the application no longer references it.
+def stop_if_unreferenced(directory: str) -> bool:
+    """Stop the member in the data directory `directory` if the application no longer references it.
 
     Returns False if there is no such member, if it is still referenced, or if it belongs to the parent process.
     """
-    found = _running.get(place)
+    found = _running.get(directory)
     if found is None or found[0] != os.getpid():
         return False
-    _running.pop(place, None)
-    pid, one, stop = found
-    reference = weakref.ref(one)
-    del found, one
+    _running.pop(directory, None)
+    pid, obj, stop = found
+    reference = weakref.ref(obj)
+    del found, obj
     gc.collect()
     in_use = reference()
     if in_use is not None:
-        _running[place] = pid, in_use, stop
+        _running[directory] = pid, in_use, stop
         return False
     stop()
     return True

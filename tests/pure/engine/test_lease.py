@@ -88,7 +88,7 @@ def test_running_late_before_the_session_was_open_is_no_jeopardy() -> None:
     """As in a start that applies a long log."""
     lease = Lease(7, OPTIONS)
     lease.late = True
-    lease.begin(asked_at=1.0, now=1.1)
+    lease.begin(requested_at=1.0, now=1.1)
     assert lease.state(1.1) == VALID
 
 
@@ -100,7 +100,7 @@ def test_it_lapses_a_grace_after_its_end() -> None:
 
 def test_a_session_found_open_late_is_not_given_up_at_once() -> None:
     lease = Lease(7, OPTIONS)
-    lease.begin(asked_at=0.0, now=500.0)
+    lease.begin(requested_at=0.0, now=500.0)
     assert not lease.is_valid(500.0), "the lease counts from when it was asked for"
     assert not lease.lapsed(500.0), "giving it up counts from when it was found"
     lease.confirm(500.0)

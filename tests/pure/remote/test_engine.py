@@ -676,7 +676,7 @@ def test_parts_of_an_answer_count_only_together() -> None:
         AttachResponse(session, 11, OPEN, [], [rows[1]], 1, False),
     )
     assert all(lab.remote.machine.locks.waiting(session, each.id) for each in (one, other))
-    assert lab.remote.machine.news == 11
+    assert lab.remote.machine.updates_index == 11
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -42,7 +42,7 @@ def begin(lab, maker=commands.put, arguments=("k", b"v")):
 
 
 def send(lab, call):
-    assert inline_calls.home_for(lab.remote, call) == A
+    assert inline_calls.address_for(lab.remote, call) == A
     return decode_from_client(inline_calls.frame_of(lab.remote, call, lab.now), member("a")).message
 
 
@@ -77,14 +77,14 @@ def test_a_question_is_over_without_a_turn(lab):
 
 def test_a_write_overtakes_no_other(lab):
     lab.put()
-    assert inline_calls.home_for(lab.remote, begin(lab)) is None
+    assert inline_calls.address_for(lab.remote, begin(lab)) is None
 
 
 @pytest.mark.parametrize(
     ("maker", "arguments"), [(commands.close_session, ()), (commands.put, ("k", b"v" * INLINE_ENTRY_BYTES_MAX))]
 )
 def test_other_commands_go_the_general_way(lab, maker, arguments):
-    assert inline_calls.home_for(lab.remote, begin(lab, maker, arguments)) is None
+    assert inline_calls.address_for(lab.remote, begin(lab, maker, arguments)) is None
 
 
 @pytest.mark.parametrize(
@@ -105,9 +105,9 @@ def test_no_call_runs_ahead_of_a_watch(lab, call, is_watched):
     call = Query(*call, None) if isinstance(call[0], str) else begin(lab, *call)
     subscriptions = lab.remote.subscriptions
     watch = subscriptions.watch("db/", BEGINNING, WatchSink(SimpleNamespace(has_callback=True), True, True, id, id))
-    assert inline_calls.home_for(lab.remote, call) == (None if is_watched else A)
+    assert inline_calls.address_for(lab.remote, call) == (None if is_watched else A)
     subscriptions.drop(watch.number)
-    assert inline_calls.home_for(lab.remote, call) == A
+    assert inline_calls.address_for(lab.remote, call) == A
 
 
 def test_the_longest_write_of_a_side_call_is_read_by_the_home(lab):
@@ -120,10 +120,10 @@ def test_none_before_the_version_is_in_force():
     lab = Lab(version=1)
     lab.open()
     question = Query("get", ("k",), None)
-    assert inline_calls.home_for(lab.remote, question) is None
+    assert inline_calls.address_for(lab.remote, question) is None
     lab.version = 2
     lab.hear(QueryResponse(1 << 40, 5, OK, None))
-    assert inline_calls.home_for(lab.remote, question) == A
+    assert inline_calls.address_for(lab.remote, question) == A
 
 
 @pytest.mark.parametrize(
@@ -197,8 +197,8 @@ def test_writes_that_end_meanwhile_are_acknowledged_after_it(lab):
     send(lab, put)
     later, numbering = lab.put(), lab.remote.numbering
     lab.hear(Replies(put.session, 10, [(later.sequence, DONE)]))
-    assert not numbering.lags
+    assert not numbering.needs_advance
     inline_calls.answer_in(lab.remote, put, from_home(Replies(put.session, 9, [(put.sequence, DONE)])))
-    assert numbering.lags
+    assert numbering.needs_advance
     numbering.advance()
     assert numbering.is_oldest(begin(lab))

@@ -5,7 +5,9 @@ from __future__ import annotations
 import random
 
 from coord.member.seeds import DnsAnswer
-from coord.remote.member_selector import REST_MAX, STAGGER, MemberSelector
+from coord.remote.member_selector import BACKOFF_MAX
+from coord.remote.member_selector import MemberSelector
+from coord.remote.member_selector import STAGGER
 from support.waiting import MAX_WAIT
 
 
@@ -24,7 +26,7 @@ class Search:
         """Return the addresses that were dialled, in order."""
         end, dialled = self.now + seconds, {}
         while self.now < end:
-            self.selector.look(self.now)
+            self.selector.poll(self.now)
             dialled.update(self.selector.dialled)
             self.now += 0.05
         return list(dialled)
@@ -32,8 +34,8 @@ class Search:
 
 def test_it_waits_for_the_first_answer_without_spinning() -> None:
     search = Search()
-    search.selector.look(0.0)
-    assert 0.0 < search.selector.deadline() <= REST_MAX
+    search.selector.poll(0.0)
+    assert 0.0 < search.selector.deadline() <= BACKOFF_MAX
     assert "has not responded" in search.selector.report()
     search.answer = DnsAnswer((), "the name does not resolve")
     assert not search.run(10)
@@ -79,6 +81,6 @@ def test_memory_and_error_messages_stay_bounded_as_addresses_change() -> None:
     search = Search()
     for generation in range(20):
         search.answer = DnsAnswer(tuple(f"{generation}.{number}" for number in range(12)))
-        search.run(2 * (12 * STAGGER + MAX_WAIT + REST_MAX))
+        search.run(2 * (12 * STAGGER + MAX_WAIT + BACKOFF_MAX))
     assert set(search.selector.why) == set(search.answer.addresses)
     assert search.selector.report().endswith("and 2 more")

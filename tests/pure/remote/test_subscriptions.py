@@ -9,19 +9,18 @@ import pytest
 import coord
 from coord.engine.watches import Event, Watch
 from coord.machine.values import decode_value, encode_value
-from coord.remote.subscriptions import BEGINNING
-from coord.remote.subscriptions import KeyMirror
-from coord.remote.subscriptions import Subscriptions
-from coord.remote.subscriptions import WatchSink
-from coord.wire.client_messages import Busy
-from coord.wire.client_messages import HolderUpdate
-from coord.wire.client_messages import KeyRow
-from coord.wire.client_messages import Observe
-from coord.wire.client_messages import Unwatch
-from coord.wire.client_messages import WatchAck
-from coord.wire.client_messages import WatchPosition
-from coord.wire.client_messages import WatchRequest
-from coord.wire.client_messages import WatchUpdate
+from coord.remote.subscriptions import BEGINNING, KeyMirror, Subscriptions, WatchSink
+from coord.wire.client_messages import (
+    Busy,
+    HolderUpdate,
+    KeyRow,
+    Observe,
+    Unwatch,
+    WatchAck,
+    WatchPosition,
+    WatchRequest,
+    WatchUpdate,
+)
 
 RETRY = 1.0
 
@@ -222,7 +221,9 @@ def test_who_leads_is_told_in_order() -> None:
     lab.subscriptions.to_send(lab.now)
     assert lab.last() == Observe(1, "election:x")
     for index, holder in ((5, None), (7, ("b~0a0b0c0d", 4, b"", 2_000_000_000)), (6, None)):
-        lab.subscriptions.on_sighted(HolderUpdate(1, index, holder), lambda function, *arguments: function(*arguments))
+        lab.subscriptions.on_holder_update(
+            HolderUpdate(1, index, holder), lambda function, *arguments: function(*arguments)
+        )
     assert seen[0] is None and len(seen) == 2, "an old sighting came after a newer one"
     assert (seen[1].name, seen[1].token, seen[1].since) == ("b", 4, 2.0), "the owner is not shown as users know it"
     end()

@@ -33,19 +33,19 @@ def host() -> FakeHost:
 def selector(host: FakeHost) -> ElasticSelector:
     """A selector that is dialling its own host."""
     selector = ElasticSelector(HERE, random.Random(1), host)
-    selector.look(0.0)
+    selector.poll(0.0)
     return selector
 
 
 def test_a_referral_is_dialled_in_the_same_round(selector: ElasticSelector) -> None:
     selector.declined(HERE, SPARE, 0.0)
-    selector.look(0.0)
+    selector.poll(0.0)
     assert list(selector.dialled) == [MEMBER]
 
 
 def test_each_referral_replaces_the_previous_one(selector: ElasticSelector) -> None:
     for step in range(2000):
-        selector.look(step / 10)
+        selector.poll(step / 10)
         if HERE in selector.dialled:
             latest = f"tcp://127.0.0.1:{1000 + step}"
             selector.declined(HERE, Declined(1, "it is a spare", True, 77, [latest]), step / 10)
@@ -69,7 +69,7 @@ def test_the_lock_is_polled_only_once_the_member_process_is_gone(selector: Elast
     selector.failed(OTHER, "nobody listens there", 1.0)
     assert not host.polls_lock
     for step in range(10, 100):  # the next attempts get no answer at all
-        selector.look(step / 10)
+        selector.poll(step / 10)
     assert host.polls_lock
 
 

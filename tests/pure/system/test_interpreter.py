@@ -10,7 +10,7 @@ from coord.system import gil
 from coord.system.gil import FEW_WAITERS, lower_switch_interval, restore_switch_interval
 from coord.system.threads import Waiter
 
-USUAL, SHORT = 0.005, gil._SHORT
+USUAL, SHORT = 0.005, gil._LOW_INTERVAL
 
 
 @pytest.fixture(autouse=True)

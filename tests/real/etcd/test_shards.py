@@ -6,9 +6,7 @@ import threading
 
 from conformance.holds import in_thread
 from coord.calls.caller import caller_of
-from coord.engine.lock_requests import ASKED
-from coord.engine.lock_requests import LockRequests
-from coord.engine.lock_requests import NEW
+from coord.engine.lock_requests import NEW, SUBMITTED, LockRequests
 from support.shard_workers import Worker, short_delays  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
@@ -50,7 +48,7 @@ def test_a_worker_requests_a_few_locks_at_a_time(alone, monkeypatch):
 
     def recording(self, request):
         requests.append(request)
-        unanswered.append(sum(one.state in (NEW, ASKED) for one in requests))
+        unanswered.append(sum(one.state in (NEW, SUBMITTED) for one in requests))
         ask(self, request)
 
     monkeypatch.setattr(LockRequests, "ask", recording)

@@ -179,7 +179,7 @@ def test_who_says_nothing_keeps_nobody_out_for_long(port: int, monkeypatch: pyte
 
 
 def test_a_stuck_thread_is_told_from_a_late_one(alone: coord.Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(health, "_PATIENCE", 0.1)
+    monkeypatch.setattr(health, "_PROBE_SECONDS", 0.1)
     app = http.wsgi(alone, CollectorRegistry())
     known = json.loads(visit(app, "/report.json")[1])
     monkeypatch.setattr(health, "_REPORT_SECONDS", 0.0)

@@ -65,7 +65,7 @@ class LoopStub:
         self.at_work.append(self in self._hurrying)
         return math.inf
 
-    def _note_lag(self, lag):
+    def _record_lag(self, lag):
         pass
 
 
@@ -95,7 +95,7 @@ def test_the_lag_warning_names_the_likely_cause(hurrying, monkeypatch, works, sl
     here, clock = threading.current_thread(), loops.clock
     monkeypatch.setattr(loops, "clock", lambda: now[0] if threading.current_thread() is here else clock())
     loop.name, loop.engine, loop._work = "stand", SimpleNamespace(counters=Counters()), work
-    loop._note_lag = partial(Loop._note_lag, loop)
+    loop._record_lag = partial(Loop._record_lag, loop)
     monkeypatch.setattr(loops, "_log", SimpleNamespace(warning=lambda text, *values: said.append(text % values)))
     Loop._iterate(loop)
     now[0] += sleeps

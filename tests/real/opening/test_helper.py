@@ -98,7 +98,7 @@ def computing() -> Iterator[None]:
 
 
 def test_the_member_moves_out_of_a_busy_host(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(host_member, "_LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(host_member, "_CHECK_SECONDS", 0.05)
     monkeypatch.setattr(spawn, "why_noticeable", lambda: "")  # other tests may have left child processes
     one, other = opened("a"), opened("a")
     assert isinstance(one._backend._host.member, HostMember), "it begins on a thread"
@@ -116,7 +116,7 @@ def test_the_member_moves_out_of_a_busy_host(opened: Opener, monkeypatch: pytest
 
 
 def test_the_member_moves_only_after_a_running_command_has_ended(opened, monkeypatch, caplog):
-    monkeypatch.setattr(host_member, "_LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(host_member, "_CHECK_SECONDS", 0.05)
     monkeypatch.setattr(spawn, "why_noticeable", lambda: "")
     one = opened("a")
     host, data_dir = one._backend._host, one._backend.config.data_dir
@@ -137,7 +137,7 @@ def test_the_member_moves_only_after_a_running_command_has_ended(opened, monkeyp
 def test_it_stays_where_it_is_if_there_can_be_no_process(
     opened: Opener, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(host_member, "_LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(host_member, "_CHECK_SECONDS", 0.05)
     monkeypatch.setattr(spawn, "_interpreter", lambda: "/nowhere/python")
     monkeypatch.setattr(spawn, "why_noticeable", lambda: "")
     one = opened("a")
@@ -150,9 +150,9 @@ def test_it_stays_where_it_is_if_there_can_be_no_process(
 def test_a_process_that_gets_no_member_ends(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
     """The data directory is lost while the member moves."""
     host = opened("a")._backend._host
-    helper = host._apart()
+    helper = host._make_helper()
     helper.load(60.0)
-    monkeypatch.setattr(host, "_tell_if_lost", lambda: True)
+    monkeypatch.setattr(host, "_check_directory_lost", lambda: True)
     host._try(helper)
     assert helper._over.is_set()
 

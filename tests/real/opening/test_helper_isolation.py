@@ -40,7 +40,7 @@ def until(condition):
 def logged(text):
     return any(text in line for line in log)
 busy = threading.Event()
-host._LOOK_SECONDS, host.Rivals.compute = 0.01, lambda self: busy.is_set()
+host._CHECK_SECONDS, host.ContentionDetector.is_contended = 0.01, lambda self: busy.is_set()
 def compute_until(condition):
     busy.set()
     until(condition)

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from coord.remote.member_selector import REST_MAX
+from coord.remote.member_selector import BACKOFF_MAX
 from coord.runtime.host import Host, HostSelector
 from support.waiting import MAX_WAIT
 
@@ -36,10 +36,10 @@ def host() -> Told:
 def homes(host: Told) -> HostSelector:
     """At home, with two members elsewhere."""
     homes = HostSelector(HERE, random.Random(1), host)
-    homes.look(0.0)
+    homes.poll(0.0)
     assert list(homes.dialled) == [HERE]
     homes.found(HERE, 0.0)
-    assert homes.look(0.0), "it is not said that nothing is dialled any more"
+    assert homes.poll(0.0), "it is not said that nothing is dialled any more"
     homes.learn([("a", "tcp://127.0.0.1:3", True), ("b", OTHER, True), ("c", THIRD, True)], "b")
     return homes
 
@@ -48,31 +48,31 @@ def dialled_within(homes: HostSelector, start: float, seconds: float) -> set[str
     """All that it dials, if nobody answers."""
     dialled: set[str] = set()
     for step in range(int(seconds * 20)):
-        homes.look(start + step / 20)
+        homes.poll(start + step / 20)
         dialled |= homes.dialled.keys()
     return dialled
 
 
 def test_at_home_it_looks_for_nothing(homes: HostSelector, host: Told) -> None:
     assert homes.settled and host.told == [True]
-    assert not homes.look(100.0) and homes.deadline() == float("inf")
+    assert not homes.poll(100.0) and homes.deadline() == float("inf")
 
 
 def test_when_home_is_silent_the_others_are_tried_first(homes: HostSelector, host: Told) -> None:
     homes.lost("it died", 10.0)
     assert host.told == [True, False]
-    homes.look(10.0)
+    homes.poll(10.0)
     assert next(iter(homes.dialled)) != HERE
     assert HERE in dialled_within(homes, 10.0, 2.0)
 
 
 def test_elsewhere_it_looks_for_home_and_for_nothing_else(homes: HostSelector, host: Told) -> None:
     homes.lost("it died", 10.0)
-    homes.look(10.0)
+    homes.poll(10.0)
     homes.found(OTHER, 10.0)
     assert (homes.attached_address, homes.settled) == (OTHER, False)
     assert host.told[-1] is False
-    assert dialled_within(homes, 10.0, 3 * (MAX_WAIT + REST_MAX)) == {HERE}
+    assert dialled_within(homes, 10.0, 3 * (MAX_WAIT + BACKOFF_MAX)) == {HERE}
     assert homes.attached_address == OTHER and not homes.round_failed
     homes.lost("home is back", 30.0)
     homes.found(HERE, 30.0)
@@ -83,29 +83,29 @@ def test_a_sign_of_life_from_elsewhere_does_not_end_the_search(homes: HostSelect
     homes.lost("it died", 10.0)
     homes.found(OTHER, 10.0)
     for second in range(10, 20):
-        homes.look(float(second))
-        homes.stay(float(second))
+        homes.poll(float(second))
+        homes.stop_search(float(second))
         assert not homes.settled
-        assert homes.deadline() < second + MAX_WAIT + REST_MAX
-    assert HERE in dialled_within(homes, 20.0, MAX_WAIT + REST_MAX + 1)
+        assert homes.deadline() < second + MAX_WAIT + BACKOFF_MAX
+    assert HERE in dialled_within(homes, 20.0, MAX_WAIT + BACKOFF_MAX + 1)
 
 
 def test_a_home_elsewhere_without_a_group_has_all_others_tried(homes: HostSelector) -> None:
     homes.lost("it died", 10.0)
     homes.found(OTHER, 10.0)
-    homes.look(10.0)
-    homes.look_further(11.0)
-    homes.look_further(11.1)
+    homes.poll(10.0)
+    homes.start_search(11.0)
+    homes.start_search(11.1)
     assert {HERE, THIRD} <= dialled_within(homes, 11.0, 3.0)
-    homes.stay(12.0)
+    homes.stop_search(12.0)
     assert homes.dialled.keys() <= {HERE} and not homes.settled
-    assert dialled_within(homes, 20.0, 2 * (MAX_WAIT + REST_MAX)) == {HERE}
+    assert dialled_within(homes, 20.0, 2 * (MAX_WAIT + BACKOFF_MAX)) == {HERE}
 
 
 def test_home_without_a_group_has_all_others_tried_and_it_stays_there_when_that_is_over(homes: HostSelector) -> None:
-    homes.look_further(11.0)
+    homes.start_search(11.0)
     assert {OTHER, THIRD} <= dialled_within(homes, 11.0, 3.0)
-    homes.stay(12.0)
+    homes.stop_search(12.0)
     assert homes.settled and homes.attached_address == HERE
 
 

@@ -370,7 +370,7 @@ def test_a_broken_disk_is_not_tried_over_and_over(opened: Opener, monkeypatch: p
         raise coord.StorageError("the disk is broken")
 
     monkeypatch.setattr(HostMember, "_open_directory", open_directory)
-    monkeypatch.setattr(host_member, "_REST_MIN", 0.2)
+    monkeypatch.setattr(host_member, "_RESTART_BACKOFF_MIN", 0.2)
     first.stop()
     until(lambda: all(one._backend._host and one._backend._host.problem for one in (second, third)), "both to try")
     with pytest.raises(coord.Unavailable, match="this process could not run the member: the disk is broken") as caught:

@@ -62,7 +62,7 @@ class LabClient(coord.Client):
         def leave() -> None:
             remote = self._caller.view.remote
             if remote.connection.selector.attached_address is not None:
-                remote.connection._lose_home("the test wants another")
+                remote.connection._detach("the test wants another")
 
         self._caller.running_loop().post(leave)
 

@@ -360,7 +360,7 @@ def test_it_goes_back_to_its_first_home(three: ClientGroup) -> None:
     client = three.client()
     own = client.home
     assert own is not None
-    client._caller.view.remote.connection.selector.back = 0.2, 2.0
+    client._caller.view.remote.connection.selector.failback_delays = 0.2, 2.0
     hold = client.lock("lock").acquire()
     assert hold is not None
     three.stop(own)

@@ -29,7 +29,7 @@ LONG = {"timeout": 2 * MAX_WAIT}
 def client(three, monkeypatch):
     """Its home is a follower. It dials at once, and a slow machine does not make it go the general way."""
     monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", MAX_WAIT)
-    monkeypatch.setattr(remote, "_SIDE_CALL_SECONDS", 3 * MAX_WAIT)
+    monkeypatch.setattr(remote, "_INLINE_CALL_SECONDS", 3 * MAX_WAIT)
     monkeypatch.setattr(inline_connection, "REDIAL_SECONDS", 0.0)
     home = three.followers()[0]
     until(lambda: engine(home).core.membership.protocol == NEWEST, "the version is in force")
@@ -158,7 +158,7 @@ def test_a_signal_handler_that_outlasts_the_window_of_the_session(client, monkey
     def exchange_slowly(*given):
         monkeypatch.setattr(inline_connection.InlineConnection, "exchange", exchange)
         answer = exchange(*given)
-        monkeypatch.setattr(remote, "_SIDE_CALL_SECONDS", 0.0)
+        monkeypatch.setattr(remote, "_INLINE_CALL_SECONDS", 0.0)
         for future in [client.config.put_async("k", number, timeout=MAX_WAIT) for number in range(2 * WINDOW)]:
             future.result(MAX_WAIT)
         return answer

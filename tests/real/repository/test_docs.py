@@ -28,7 +28,7 @@ from coord.machine.values import DEPTH_MAX
 from coord.member.clients.rate_limit import BAD_FRAME, BURST_FRAMES, FRAME_BYTES, FRAMES_PER_SECOND, WAITING_MAX
 from coord.member.clients.service import SHED
 from coord.options import _RANGES
-from coord.runtime.host import _REST_MAX, ATTACH
+from coord.runtime.host import _RESTART_BACKOFF_MAX, ATTACH
 from coord.security.permissions import DEFAULT_PERMISSIONS, Permissions
 from coord.transports.address import IPC_PATH_BYTES_MAX
 from coord.transports.router import REPLIES_QUEUED
@@ -181,7 +181,7 @@ def test_the_pool_and_the_arguments_for_three_hosts(workdir: Path) -> None:
 
 def test_the_numbers_in_processes_match_the_code() -> None:
     text = read("processes")
-    assert f"up to {_REST_MAX:g} s" in text
+    assert f"up to {_RESTART_BACKOFF_MAX:g} s" in text
     assert f"`{ATTACH}` and `{SOCKET}` in the data directory" in text
     assert f"than {IPC_PATH_BYTES_MAX - len('.lock') - len(SOCKET) - 1} bytes" in text
     assert coord.Options().session_ttl == 10.0 and "the default session TTL is 10 s" in text

@@ -18,7 +18,7 @@ class Handler(logging.Handler):
 
 
 logging.getLogger("coord").addHandler(Handler())
-forks._PATIENCE = 60.0
+forks._LOCK_WAIT_SECONDS = 60.0
 forks.install_hooks()
 os.register_at_fork(before=forking.set)  # registered last, so it runs before coord's hook
 logs.Log("coord").warning("a message")

@@ -11,20 +11,20 @@ from coord.system import forks
 
 def test_a_fork_gives_back_only_what_it_took(monkeypatch: pytest.MonkeyPatch) -> None:
     """What another thread's fork has taken stays locked until that is done."""
-    monkeypatch.setattr(forks, "_PATIENCE", 0.01)
+    monkeypatch.setattr(forks, "_LOCK_WAIT_SECONDS", 0.01)
     guard = forks.ForkGuard()
 
     def fork_meanwhile() -> None:
-        forks._hold_still()
-        forks._go_on()
+        forks._before_fork()
+        forks._after_fork_in_parent()
 
-    forks._hold_still()
+    forks._before_fork()
     try:
         with ThreadPoolExecutor(1) as other:
             other.submit(fork_meanwhile).result()
             assert not other.submit(guard.lock.acquire, blocking=False).result()
     finally:
-        forks._go_on()
+        forks._after_fork_in_parent()
     with ThreadPoolExecutor(1) as other:
         assert other.submit(guard.lock.acquire, blocking=False).result()
 

@@ -143,7 +143,7 @@ MISTAKES = {
     "counted from the news of the grant": (
         overlaps,
         LockRequests,
-        "_tell",
+        "_notify_granted",
         "if own is None or",
         "if own.answered(own.send(own.ttl, now), True) or",
     ),

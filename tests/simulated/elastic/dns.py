@@ -6,7 +6,8 @@ import math
 from collections.abc import Callable, Collection
 
 from coord.member.seeds import DnsAnswer
-from coord.runtime.dns_seeds import REST_SECONDS, URGENT_SECONDS
+from coord.runtime.dns_seeds import IDLE_SECONDS
+from coord.runtime.dns_seeds import URGENT_SECONDS
 from coord.testing.timeline import Timeline
 
 _LOOKUP_SECONDS = 0.004
@@ -54,7 +55,7 @@ class Resolver:
 
     def __call__(self, urgent: bool) -> DnsAnswer:
         now = self._timeline.now
-        if not self.lookups or now >= self.lookups[-1] + (URGENT_SECONDS if urgent else REST_SECONDS):
+        if not self.lookups or now >= self.lookups[-1] + (URGENT_SECONDS if urgent else IDLE_SECONDS):
             self.lookups.append(now)
             self._timeline.after(_LOOKUP_SECONDS, self._finish, self._clock())
         return self._answer

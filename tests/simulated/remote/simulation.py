@@ -115,7 +115,7 @@ class World(Simulation):
         elif what == "reset":
             self.reset(client, name)
         elif what == "leave" and client.remote.connection.selector.attached_address is not None:
-            client.remote.connection._lose_home("for the sake of it")
+            client.remote.connection._detach("for the sake of it")
             client.schedule_iteration()
         self.timeline.after(rng.uniform(0.02, 0.6), self.disturb, until)
 
@@ -248,7 +248,7 @@ class SimClient:
     # A caller's side call. The turns go on meanwhile, however long the caller stands still.
 
     def _call(self, call: Proposal | Query) -> None:
-        home = inline_calls.home_for(self.remote, call) if self.rng.random() < 0.7 else None
+        home = inline_calls.address_for(self.remote, call) if self.rng.random() < 0.7 else None
         if home is None:
             self._go_general_way(call)
             return

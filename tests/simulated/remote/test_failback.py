@@ -9,7 +9,7 @@ from coord.machine.values import decode_value
 from remote.simulation import COUNTER, World, settled
 
 CLIENTS = 6
-#: Instead of `coord.remote.member_selector.BACK_MIN` and `BACK_MAX`, seconds.
+#: Instead of `coord.remote.member_selector.FAILBACK_MIN` and `FAILBACK_MAX`, seconds.
 SHORTEST, LONGEST = 2.0, 8.0
 
 
@@ -24,7 +24,7 @@ def test_members_that_are_killed_one_after_the_other_get_their_clients_back() ->
     world = World(11, CLIENTS, rough=False)
     clients = list(world.clients.values())
     for client in clients:
-        client.remote.connection.selector.back = SHORTEST, LONGEST
+        client.remote.connection.selector.failback_delays = SHORTEST, LONGEST
     assert world.run_until(lambda: homes(world).total() == CLIENTS, 10.0)
     before = homes(world)
     assert len(before) == len(world.names), f"{before}: this seed shows nothing"

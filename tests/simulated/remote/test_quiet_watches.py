@@ -98,7 +98,7 @@ def write(world, client, key):
     replies = []
     limits = {"most": 100, "max_bytes": 1 << 20, "timeout": 0.0, "expires_at": float("inf")}
     proposal = client.remote.numbering.begin(commands.put, put_arguments(key, 0, False, None), replies.append, **limits)
-    inline_calls.home_for(client.remote, proposal)
+    inline_calls.address_for(client.remote, proposal)
     client.proposals.append(proposal)
     client.schedule_iteration()
     assert world.run_until(lambda: replies, world.timeline.now + 1)

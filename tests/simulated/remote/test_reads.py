@@ -155,7 +155,7 @@ def move_to_a_member_that_is_behind():
     (behind,) = set(NAMES) - {remote.connection.member_name, remote.connection.leader}
     leave_home_behind(world, reader, behind)
     world.run(1)
-    remote.connection._lose_home("for the test", first=address_of(behind))
+    remote.connection._detach("for the test", first=address_of(behind))
     reader.client.schedule_iteration()
     world.read(reader, "r")
 
@@ -210,7 +210,7 @@ MUTANTS = {
     "a client counts from the arrival of the answer": (
         (paused_client,),
         TOO_OLD,
-        Edit(MemberConnection, "_note_age", "asked_at - age", "self._owner.now - age"),
+        Edit(MemberConnection, "_record_age", "sent_at - age", "self._owner.now - age"),
     ),
     "a follower counts from the arrival of the answer": (
         (paused_home,),

@@ -18,7 +18,7 @@ FAULTS_FROM, FAULTS_UNTIL = 2.0, 4.0
 #: Seconds after the last fault. A lost reply is requested after 1 s, and that request may have been dropped too.
 BOUND = 3.0
 MUTANTS = {
-    "new writes postpone the retry of a lost one": Edit(Outbox, "remote", "if not self._on_the_way:", "if True:"),
+    "new writes postpone the retry of a lost one": Edit(Outbox, "remote", "if not self._in_flight:", "if True:"),
     "later replies postpone the request for a lost one": Edit(
         Remote, "_on_replies", "known = self.machine", "known, self._awaited = self.machine, (0, self.now)"
     ),

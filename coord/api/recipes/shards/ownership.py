@@ -12,7 +12,7 @@ from coord.api.election_term import Term
 from coord.api.hold import request_of
 from coord.api.leadership import Leadership
 from coord.calls.caller import Caller
-from coord.engine.lock_requests import ASKED, NEW
+from coord.engine.lock_requests import NEW, SUBMITTED
 from coord.errors import LeadershipLost
 from coord.system.callbacks import check_ignored
 from coord.system.logs import Log
@@ -108,7 +108,7 @@ class ItemCandidate(WorkerCandidate):
 
     def is_unanswered(self) -> bool:
         """Return whether the lock request is still waiting for the group to grant or queue it."""
-        return self.term is not None and request_of(self.term.leadership).state in (NEW, ASKED)
+        return self.term is not None and request_of(self.term.leadership).state in (NEW, SUBMITTED)
 
     def _new_leadership(self, *arguments: Any, **keywords: Any) -> Shard:
         shard = Shard(*arguments, name=self.name, **keywords)

@@ -310,7 +310,9 @@ class Remote(EngineBase):
         self.own.answered(message.session, message.number, message.alive)
         # The time may decrease, because a newly started leader continues from the last entry of its log.
         self.cluster_time = message.time
-        if message.session == self.machine.session and (message.last_update > self.machine.updates_index or not message.alive):
+        if message.session == self.machine.session and (
+            message.last_update > self.machine.updates_index or not message.alive
+        ):
             self._attach()
 
     def _on_answer(self, message: QueryResponse) -> None:

@@ -27,18 +27,18 @@ def program(name, package):
 
 
 def soon():
-    """The deadline for a request."""
+    """Return the deadline for a request."""
     return clock() + MAX_WAIT
 
 
 class Relay:
-    """A port that passes connections on to another. `judge(sent, upward)` is asked about each piece, with all that the
-    dialler has sent since the last answer, or for it; it may block, and False drops the piece without a word."""
+    """A TCP proxy. `filter(sent, upward)` is called for each chunk, with the client's current request. It may block,
+    and a false result drops the chunk silently."""
 
     def __init__(self, to):
         self.port, self._to = free_port(), to
         self.address = f"etcd://127.0.0.1:{self.port}"
-        self.judge = lambda sent, upward: True
+        self.filter = lambda sent, upward: True
         #: Returns what to pass back for a piece of the response to `sent`. It must keep the length.
         self.rewrite = lambda sent, piece: piece
         self._listener = socket.create_server(("127.0.0.1", self.port))
@@ -46,10 +46,10 @@ class Relay:
         self._spawn(self._accept)
 
     def cut(self):
-        self.judge = lambda sent, upward: False
+        self.filter = lambda sent, upward: False
 
     def heal(self):
-        self.judge = lambda sent, upward: True
+        self.filter = lambda sent, upward: True
         self.reset()
 
     def reset(self):
@@ -89,7 +89,7 @@ class Relay:
             while piece := source.recv(1 << 16):
                 if upward:
                     sent[:] = piece if piece.startswith((b"POST ", b"GET ")) else sent + piece
-                if self.judge(bytes(sent), upward):
+                if self.filter(bytes(sent), upward):
                     sink.sendall(piece if upward else self.rewrite(sent, piece))
         _shut(source, sink)
 
@@ -101,8 +101,8 @@ def _shut(*sockets):
 
 
 class Server:
-    def __init__(self, name, folder, relayed):
-        self.name, self.data, self.log = name, folder / name, folder / f"{name}.log"
+    def __init__(self, name, directory, relayed):
+        self.name, self.data, self.log = name, directory / name, directory / f"{name}.log"
         self.port, self.peer_port = free_port(), free_port()
         self.relay = Relay(self.peer_port) if relayed else None
         self.peer_url = f"http://127.0.0.1:{self.relay.port if relayed else self.peer_port}"
@@ -128,7 +128,8 @@ class Server:
 
 
 class Etcd(ExitStack):
-    """A cluster. Its clients and relays end with it. flags: for each server. tls: what follows "?" in an address."""
+    """An etcd cluster. Its clients and relays are closed with it. flags: passed to each server. tls: the query string
+    of the address."""
 
     def __init__(self, size=1, *flags, tls=""):
         super().__init__()
@@ -143,15 +144,19 @@ class Etcd(ExitStack):
         return self
 
     def _start(self):
-        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="coord-etcd-")))
-        self.servers = [Server(f"e{number}", self.folder, self._size > 1) for number in range(self._size)]
+        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="coord-etcd-")))
+        self.servers = [Server(f"e{number}", self.directory, self._size > 1) for number in range(self._size)]
         secure = "s" * bool(self._tls)
         hosts = ",".join(f"127.0.0.1:{server.port}" for server in self.servers)
         self.address = f"etcd{secure}://{hosts}" + (self._tls and f"?{self._tls}")
         for server in self.servers:
             url = f"http{secure}://127.0.0.1:{server.port}"
             server.command = [
-                *(self._program, *self.founding(server), f"--listen-peer-urls=http://127.0.0.1:{server.peer_port}"),
+                *(
+                    self._program,
+                    *self.identity_flags(server),
+                    f"--listen-peer-urls=http://127.0.0.1:{server.peer_port}",
+                ),
                 *(f"--listen-client-urls={url}", f"--advertise-client-urls={url}", "--pre-vote"),
                 *(() if self._size > 1 else ("--heartbeat-interval=20", "--election-timeout=200")),
                 *self._flags,
@@ -163,8 +168,8 @@ class Etcd(ExitStack):
         self.gateway = self.enter_context(closing(Gateway(parse(self.address))))
         self.call("kv/range", key="AA==")
 
-    def founding(self, server):
-        """The flags that say who a server is."""
+    def identity_flags(self, server):
+        """Return the flags that identify a server in the cluster."""
         peers = ",".join(f"{one.name}={one.peer_url}" for one in self.servers)
         own = f"--name={server.name}", f"--data-dir={server.data}", f"--initial-advertise-peer-urls={server.peer_url}"
         return *own, f"--initial-cluster={peers}"
@@ -179,7 +184,7 @@ class Etcd(ExitStack):
         return client
 
     def relay(self):
-        """Another way to the first server."""
+        """Return a new proxy to the first server."""
         return self.enter_context(closing(Relay(self.servers[0].port)))
 
     def leader(self):
@@ -190,10 +195,10 @@ class Etcd(ExitStack):
         return until(lambda: next(filter(leads, self.servers), None), "a leader of etcd")
 
     def isolate(self, server):
-        """Cut it off from the other servers. Its clients still reach it."""
+        """Partition `server` from the other servers. Its clients can still reach it."""
         own = b"X-Server-From: %x\r" % int(server.status()["header"]["member_id"])
         for other in self.servers:
-            other.relay.judge = lambda sent, upward: own not in sent
+            other.relay.filter = lambda sent, upward: own not in sent
         server.relay.cut()
 
     def heal(self):

@@ -1,12 +1,12 @@
-"""Has something happen in the middle of a call, as a signal handler or another thread would."""
+"""Runs a function in the middle of a call, as a signal handler or another thread would."""
 
 import itertools
 import sys
 
 
 def at_line(number, act, call, inside):
-    """Run `call`, and `act` before that line of those which the function `inside` runs, with all that it calls. False:
-    there were fewer lines."""
+    """Run `call`, and run `act` before line `number` of the lines that `inside` and its callees execute. Return False
+    if they execute fewer lines."""
     lines, depth = itertools.count(), 0
 
     def trace(frame, event, argument):

@@ -1,4 +1,5 @@
-"""A client that speaks the messages by hand, over real sockets: to see what a home does, and to misbehave."""
+"""A client that sends protocol messages explicitly, over real sockets, to test how a member handles valid and invalid
+input."""
 
 from __future__ import annotations
 
@@ -36,13 +37,13 @@ _random = random.Random()
 
 
 def summed_again(frame: bytes) -> bytes:
-    """A frame whose bytes were changed, with the length and the checksum that it must have."""
+    """Return a modified frame with its length and checksum corrected."""
     frame = frame[:8] + struct.pack("<I", len(frame)) + frame[12:]
     return frame[:4] + struct.pack("<I", zlib.crc32(frame[8:], zlib.crc32(frame[:4]))) + frame[8:]
 
 
 class RawClient:
-    """Driven by whoever waits for something: it hears only meanwhile."""
+    """Has no thread, so it receives messages only while a caller waits for one."""
 
     def __init__(
         self, addresses: Mapping[str, str], name: str = "raw", group: str = "coord", keys: Keys | None = None
@@ -57,11 +58,11 @@ class RawClient:
         self.unanswered: dict[int, bytes] = {}
         #: What each was answered with, and how often.
         self.replies: dict[int, Any] = {}
-        self.told: dict[int, int] = {}
-        self.heard: list[tuple[str, Any]] = []
+        self.reply_counts: dict[int, int] = {}
+        self.received: list[tuple[str, Any]] = []
         self.stream = 0
         self.number = 0
-        self.asked = 0
+        self.last_query = 0
         self.dialer = Dialer(clock=clock, keys=keys, name_of=sender_name)
         self.dialer.start()
         self.dialer.set_peers(addresses)
@@ -71,14 +72,14 @@ class RawClient:
 
     # Frames.
 
-    def send_frame(self, home: str, frame: bytes) -> None:
-        """Once the connection stands."""
-        self.until(lambda: self.dialer.send(home, frame), f"a connection to {home}")
+    def send_frame(self, member_name: str, frame: bytes) -> None:
+        """Wait for the connection, then send the frame."""
+        self.until(lambda: self.dialer.send(member_name, frame), f"a connection to {member_name}")
 
-    def say(self, home: str, message: ClientMessage) -> None:
-        self.send_frame(home, encode(self.identity, "", message))
+    def send(self, member_name: str, message: ClientMessage) -> None:
+        self.send_frame(member_name, encode(self.identity, "", message))
 
-    def hear(self, seconds: float = 0.0) -> None:
+    def poll(self, seconds: float = 0.0) -> None:
         self.dialer.poll(seconds)
         for route, frame in self.dialer.receive(256):
             try:
@@ -93,15 +94,15 @@ class RawClient:
             for part in message.parts() if type(message) is CommandResults else [message]:
                 self._record(route.decode(), part)
 
-    def _record(self, home: str, message: Any) -> None:
-        self.heard.append((home, message))
+    def _record(self, member_name: str, message: Any) -> None:
+        self.received.append((member_name, message))
         if type(message) in (Replies, AttachResponse) and message.session == self.session:
             for sequence, reply in message.replies:
                 self._take(sequence, reply, message)
 
     def _take(self, sequence: int, reply: Any, message: Any) -> None:
         if type(message) is Replies:
-            self.told[sequence] = self.told.get(sequence, 0) + 1
+            self.reply_counts[sequence] = self.reply_counts.get(sequence, 0) + 1
         self.replies.setdefault(sequence, reply)
         self.unanswered.pop(sequence, None)
         while self.low_water + 1 in self.replies:
@@ -110,55 +111,55 @@ class RawClient:
     def until(self, condition: Callable[[], Any], what: str = "") -> Any:
         deadline = clock() + MAX_WAIT
         while not (value := condition()):
-            assert clock() < deadline, f"gave up waiting: {what}; heard {self.heard[-5:]}"
-            self.hear(0.01)
+            assert clock() < deadline, f"gave up waiting: {what}; heard {self.received[-5:]}"
+            self.poll(0.01)
         return value
 
-    def hear_for(self, seconds: float) -> None:
-        """To see that something does not come."""
+    def poll_for(self, seconds: float) -> None:
+        """Receive for `seconds`, to check that a message does not arrive."""
         deadline = clock() + seconds
         while clock() < deadline:
-            self.hear(0.01)
+            self.poll(0.01)
 
-    def all(self, kind: type[M], home: str = "") -> list[M]:
-        """Every message of this kind heard so far, from one home or all."""
-        return [message for where, message in self.heard if isinstance(message, kind) and home in ("", where)]
+    def all(self, kind: type[M], member_name: str = "") -> list[M]:
+        """Return the messages of this kind received so far, from one member or from all."""
+        return [message for where, message in self.received if isinstance(message, kind) and member_name in ("", where)]
 
     def next(self, kind: type[M], where: Callable[[M], bool] = lambda message: True) -> M:
-        """The first one of this kind from now on."""
-        start = len(self.heard)
+        """Wait for the next message of this kind, and return it."""
+        start = len(self.received)
 
         def found() -> M | None:
-            return next((m for _, m in self.heard[start:] if isinstance(m, kind) and where(m)), None)
+            return next((m for _, m in self.received[start:] if isinstance(m, kind) and where(m)), None)
 
         message: M = self.until(found, f"a {kind.__name__}")
         return message
 
     # What an honest client does.
 
-    def hello(self, home: str) -> Welcome:
-        self.send_frame(home, encode(self.identity._replace(fingerprint=0, group_number=0), "", self._hello()))
+    def hello(self, member_name: str) -> Welcome:
+        self.send_frame(member_name, encode(self.identity._replace(fingerprint=0, group_number=0), "", self._hello()))
         return self.next(Welcome)
 
     def _hello(self) -> Hello:
         return Hello(group_hash(self.group), CLIENT)
 
-    def attach(self, home: str, applied_index: int = 0) -> AttachResponse:
-        self.say(home, Attach(self.session, applied_index, sorted(self.unanswered)))
+    def attach(self, member_name: str, applied_index: int = 0) -> AttachResponse:
+        self.send(member_name, Attach(self.session, applied_index, sorted(self.unanswered)))
         return self.next(AttachResponse, lambda attached: not attached.more)
 
-    def open(self, home: str, ttl: float = 10.0) -> RawClient:
-        """Hello, Attach, and the open of a session."""
-        self.hello(home)
-        self.attach(home)
+    def open(self, member_name: str, ttl: float = 10.0) -> RawClient:
+        """Send Hello and Attach, and open a session."""
+        self.hello(member_name)
+        self.attach(member_name)
         opening = commands.open_session(self.session, self.identity.name, 1, int(ttl * 1_000_000_000))
         self.unanswered[0] = encode_entry(opening)
-        self.start_over(home)
+        self.start_over(member_name)
         self.until(lambda: 0 in self.replies, "the session is open")
         return self
 
     def make(self, maker: Callable[..., bytes], *arguments: Any) -> int:
-        """A command, numbered; it is not sent yet."""
+        """Create a command without sending it, and return its sequence number."""
         self.sequence += 1
         entry = encode_entry(maker(self.session, self.sequence, self.low_water, *arguments))
         self.unanswered[self.sequence] = entry
@@ -167,25 +168,25 @@ class RawClient:
     def put(self, key: str, value: bytes = b"\xc0") -> int:
         return self.make(commands.put, key, value)
 
-    def start_over(self, home: str) -> None:
-        """A new stream, with all that is unanswered."""
+    def start_over(self, member_name: str) -> None:
+        """Resend all unanswered commands on a new stream."""
         self.stream, self.number = _random.getrandbits(64), 0
-        self.submit(home, *sorted(self.unanswered))
+        self.submit(member_name, *sorted(self.unanswered))
 
-    def submit(self, home: str, *sequences: int) -> None:
+    def submit(self, member_name: str, *sequences: int) -> None:
         entries = [self.unanswered[sequence] for sequence in sequences]
-        self.say(home, Submit(self.stream, self.number, entries))
+        self.send(member_name, Submit(self.stream, self.number, entries))
         self.number += len(entries)
 
-    def do(self, home: str, maker: Callable[..., bytes], *arguments: Any) -> Any:
-        """A command and its reply."""
+    def do(self, member_name: str, maker: Callable[..., bytes], *arguments: Any) -> Any:
+        """Send a command, and return its reply."""
         sequence = self.make(maker, *arguments)
-        self.submit(home, sequence)
+        self.submit(member_name, sequence)
         self.until(lambda: sequence in self.replies, f"the reply to {sequence}")
         return self.replies[sequence]
 
-    def ask(self, home: str, question: str, *arguments: Any, **settings: Any) -> QueryResponse:
-        self.asked += 1
-        number = self.asked
-        self.say(home, QueryRequest(number, question, arguments, **settings))
+    def query(self, member_name: str, name: str, *arguments: Any, **settings: Any) -> QueryResponse:
+        self.last_query += 1
+        number = self.last_query
+        self.send(member_name, QueryRequest(number, name, arguments, **settings))
         return self.next(QueryResponse, lambda answer: answer.number == number)

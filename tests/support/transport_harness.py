@@ -1,4 +1,4 @@
-"""What the transport tests share: members driven step by step, and the ways to connect them."""
+"""Helpers for the transport tests: transports that the test polls itself, in this process or in a subprocess."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from support.waiting import MAX_WAIT
 
 
 class Member:
-    """A transport, and everything it has said so far."""
+    """A transport, with the frames and events that it has delivered so far."""
 
     def __init__(self, transport: Transport) -> None:
         self.transport = transport
         self.frames: list[bytes] = []
         self.events: list[tuple[str, str]] = []
 
-    def turn(self, timeout: float = 0.005, limit: int = 64) -> None:
+    def iterate(self, timeout: float = 0.005, limit: int = 64) -> None:
         self.transport.poll(timeout)
         self.frames += [frame for _, frame in self.transport.receive(limit)]
         self.events += [(event.kind, event.peer) for event in self.transport.events()]
@@ -34,20 +34,20 @@ class Member:
 
 
 def until(condition: Callable[[], bool], *members: Member) -> None:
-    """Give every member turns until `condition` holds."""
+    """Poll every member until `condition` holds."""
     deadline = time.monotonic() + MAX_WAIT
     while not condition():
         assert time.monotonic() < deadline, "gave up waiting"
         for member in members:
-            member.turn()
+            member.iterate()
 
 
-def turns_for(seconds: float, *members: Member) -> None:
-    """Give every member turns for a while: to see that something does not happen."""
+def poll_for(seconds: float, *members: Member) -> None:
+    """Poll every member for `seconds`, to check that something does not happen."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
         for member in members:
-            member.turn()
+            member.iterate()
 
 
 #: What an anonymous, unencrypted peer says before its first frame (ZMTP 3.0).
@@ -56,9 +56,9 @@ READY_DEALER = b"\x04\x1c\x05READY\x0bSocket-Type\x00\x00\x00\x06DEALER"
 READY_ROUTER = READY_DEALER.replace(b"DEALER", b"ROUTER")
 
 
-def shake_hands(connection: socket.socket, ready: bytes, patience: float = MAX_WAIT) -> None:
-    """Take a raw connection past its handshake: what follows are frames. Raises TimeoutError."""
-    connection.settimeout(patience)
+def handshake(connection: socket.socket, ready: bytes, timeout: float = MAX_WAIT) -> None:
+    """Complete the ZMTP handshake on a raw connection, so that frames can follow. Raises TimeoutError."""
+    connection.settimeout(timeout)
     connection.sendall(GREETING + ready)
     answer = b""
     while b"READY" not in answer:  # a frame before the other end is ready would be taken for a command
@@ -67,8 +67,8 @@ def shake_hands(connection: socket.socket, ready: bytes, patience: float = MAX_W
         answer += received
 
 
-class Lab:
-    """Makes members that reach each other over one kind of transport, and closes what a test leaves open."""
+class TransportHarness:
+    """Creates members on one kind of transport, and closes any that a test leaves open."""
 
     def __init__(self, kind: str, directory: Path) -> None:
         self.kind, self.direct = kind.removesuffix(" direct"), kind.endswith(" direct")
@@ -78,7 +78,7 @@ class Lab:
         self._made: list[Transport] = []
 
     def make(self, name: str) -> Transport:
-        """A transport for `name`, not started; at the address it had before, if it had one."""
+        """Return an unstarted transport for `name`, at its previous address if it had one."""
         transport: Transport
         if self.kind == "memory":
             transport = MemoryTransport(self._network, name, queue_frames=64)
@@ -120,7 +120,7 @@ class Lab:
 
 
 class OtherProcess:
-    """A member in a process of its own: `address`, and a pid to do harm to. Ends with its standard input."""
+    """A member in a subprocess, which exits when its standard input is closed."""
 
     def __init__(self, script: str, *arguments: str) -> None:
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
@@ -143,7 +143,7 @@ class OtherProcess:
         return self.process.stdout.readline().strip()
 
     def end(self) -> None:
-        """Kill it if it still lives, even if it is stopped."""
+        """Kill the process, even if it is paused."""
         self.process.kill()
         self.process.wait()
         for pipe in (self.process.stdin, self.process.stdout):

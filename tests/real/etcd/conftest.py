@@ -1,4 +1,4 @@
-"""An etcd for one test, or a group of its own in one that the tests of a module share."""
+"""An etcd server for one test, or a separate group on a server that the tests of a module share."""
 
 from __future__ import annotations
 

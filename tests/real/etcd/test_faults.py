@@ -1,4 +1,4 @@
-"""Servers of etcd that are killed, frozen, cut off and restored; lost answers; the faults of etcd's recipes."""
+"""etcd servers that are killed, paused, partitioned and restored, lost responses, and known bugs of etcd's recipes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from support.waiting import MAX_WAIT, until
 
 LAYOUT = Layout("coord")
 #: Renews every two seconds.
-ALERT = replace(QUICK, session_ttl=20.0)
+FREQUENT_RENEWALS = replace(QUICK, session_ttl=20.0)
 
 
 def pairs(etcd, prefix):
@@ -37,7 +37,7 @@ def pairs(etcd, prefix):
 
 
 def around_a_write(client, monkeypatch, act):
-    """Have `act(send, request)` do the client's next write in its place."""
+    """Replace the client's next write with `act(send, request)`."""
     send, done = client._backend._gateway.send, []
 
     def intercept(path, request, *arguments, **more):
@@ -67,7 +67,7 @@ def test_a_write_whose_answer_is_lost_happens_once(etcd):
             relay.heal()
         return True
 
-    relay.judge = lose
+    relay.filter = lose
     revision = config.put("k", 1)
     never(config.entry("k").version != 1, "a write was doubled")
     assert lost and config.entry("k").revision == revision
@@ -99,7 +99,7 @@ def test_an_answer_lost_with_the_session_is_unknown(etcd, monkeypatch):
     never(client.config.entry("k").version != 1, "a write was doubled")
 
 
-def test_an_empty_write_that_is_tried_again_asks_nothing_that_a_server_answers_alone(etcd, monkeypatch):
+def test_a_retried_empty_write_is_not_answered_from_stale_local_state(etcd, monkeypatch):
     """A server answers a transaction without operations from its own state. If that lags, it looks like a backup."""
 
     def lagging(server, path, request, *more):
@@ -120,7 +120,7 @@ def test_an_empty_write_that_is_tried_again_asks_nothing_that_a_server_answers_a
     assert lost and client.config.put("k", 1)
 
 
-def test_unavailable_means_never(etcd):
+def test_a_write_that_raised_unavailable_never_takes_effect(etcd):
     config = etcd.connect().config
     etcd.servers[0].kill()
     with pytest.raises(coord.Unavailable):
@@ -136,8 +136,8 @@ def test_unavailable_means_never(etcd):
 
 
 @pytest.mark.parametrize("reason", ["expired", "gone"])
-def test_a_lock_is_not_lost_in_silence(etcd, reason):
-    client, told = etcd.connect(options=ALERT), SimpleQueue()
+def test_the_loss_of_a_lock_is_reported(etcd, reason):
+    client, told = etcd.connect(options=FREQUENT_RENEWALS), SimpleQueue()
     hold = take(client, lock_delay=60)
     hold.on_lost(told.put)
     if reason == "expired":
@@ -151,7 +151,7 @@ def test_a_lock_is_not_lost_in_silence(etcd, reason):
     assert client.lock("lock", reclaim=True).acquire(blocking=False)
 
 
-def test_a_holder_that_is_cut_off_stops_first_and_the_delay_follows(etcd):
+def test_a_partitioned_holder_stops_before_the_lock_delay_starts(etcd):
     relay, other = etcd.relay(), etcd.connect()
     hold = take(etcd.connect(relay.address, options=replace(QUICK, session_ttl=4.0)), lock_delay=2)
     token, ends_at = hold.token, clock() + hold.remaining()
@@ -191,7 +191,7 @@ def test_no_key_is_left_without_a_lease_by_a_grant_that_has_expired(etcd, monkey
     assert pair.lease not in (0, expired[0]) and kv.lifetime(etcd.gateway, pair.lease, soon())[1]
 
 
-def test_a_hold_that_ends_while_a_write_is_on_its_way_stops_that_write(etcd, monkeypatch):
+def test_a_write_in_flight_fails_if_its_required_hold_ends(etcd, monkeypatch):
     client, hold = etcd.connect(), take(etcd.connect())
     before_a_write(client, monkeypatch, lambda request: etcd.call("kv/deleterange", **kv.under(LAYOUT.locks)))
     transaction = client.config.transaction()
@@ -201,7 +201,7 @@ def test_a_hold_that_ends_while_a_write_is_on_its_way_stops_that_write(etcd, mon
         transaction.commit()
 
 
-def test_a_job_whose_lock_is_lost_notes_nothing_and_is_taken_over(etcd):
+def test_a_job_whose_lock_is_lost_records_nothing_and_is_taken_over(etcd):
     first, second = etcd.connect(), etcd.connect()
 
     @first.once("report", key="monday")
@@ -215,7 +215,7 @@ def test_a_job_whose_lock_is_lost_notes_nothing_and_is_taken_over(etcd):
     assert [(record.state, record.tries) for record in records(second.config)] == [("done", 2)]
 
 
-def test_a_job_notes_its_end_though_a_read_gets_no_answer_just_then(etcd, monkeypatch):
+def test_a_job_records_its_end_even_if_a_read_times_out(etcd, monkeypatch):
     client, outages = etcd.connect(), []
     ask, newest = client._backend._gateway.call, kv.one(LAYOUT.key(NEWEST + "report"))
 
@@ -240,10 +240,10 @@ def test_a_short_ttl_passes_a_lock_on_before_the_session_of_its_lost_holder_ends
 
 
 def test_a_ttl_longer_than_the_session_ends_too(etcd):
-    began = clock()
+    started = clock()
     hold = take(etcd.connect(options=QUICK), ttl=3, fenced=True)
     take(etcd.connect())
-    never(hold.held() or clock() - began < QUICK.session_ttl, "the lock has passed on too soon")
+    never(hold.held() or clock() - started < QUICK.session_ttl, "the lock has passed on too soon")
 
 
 def test_a_stop_frees_locks_without_a_delay(etcd):
@@ -255,7 +255,7 @@ def test_a_stop_frees_locks_without_a_delay(etcd):
 
 
 def test_renewals_of_a_deposed_leader_do_not_count(etcd, monkeypatch):
-    """etcd 15247. A disk that hangs cannot be had here, so this answers as that leader does: yes, in its old term."""
+    """etcd issue 15247. Simulates a leader with a hung disk, which confirms renewals in its old term."""
     client = etcd.connect(options=QUICK)
     hold, ask = take(client), client._backend._gateway.call
 
@@ -272,7 +272,7 @@ def test_renewals_of_a_deposed_leader_do_not_count(etcd, monkeypatch):
 # -- watches
 
 
-def test_a_watch_overtaken_by_compaction_catches_up_or_says_so(etcd):
+def test_a_watch_overtaken_by_compaction_catches_up_or_raises(etcd):
     relay, config, ends = etcd.relay(), etcd.connect().config, SimpleQueue()
     config["stays"] = config["goes"] = 1
     behind = etcd.connect(relay.address).config
@@ -297,17 +297,17 @@ def test_a_delete_at_the_revision_of_a_compaction_is_not_missed(etcd):
     assert next(watch).kind == "delete"
 
 
-def test_a_watch_that_falls_silent_is_made_anew(etcd, monkeypatch):
+def test_a_silent_watch_is_reopened(etcd, monkeypatch):
     monkeypatch.setattr(feeds, "CHECK_SECONDS", 0.5)
     relay, swallowed = etcd.relay(), []
     config = etcd.connect(relay.address).config
     watch = config.watch(timeout=MAX_WAIT)
     config["k"] = 0
     next(watch)
-    relay.judge = lambda sent, upward: upward or b"/watch" not in sent or swallowed.append(sent)
+    relay.filter = lambda sent, upward: upward or b"/watch" not in sent or swallowed.append(sent)
     config["k"] = 1
     until(lambda: swallowed)
-    relay.judge = lambda sent, upward: True
+    relay.filter = lambda sent, upward: True
     assert next(watch).value == 1
 
 
@@ -332,7 +332,7 @@ def test_a_watch_ends_behind_a_proxy_that_will_close_its_connection(etcd, monkey
 # -- servers
 
 
-def test_leaders_are_killed_frozen_and_cut_off_under_contenders():
+def test_locks_writes_and_watches_survive_killed_paused_and_partitioned_leaders():
     tokens, written, stop, holds = [], [], threading.Event(), []
 
     def contend(client):
@@ -388,7 +388,7 @@ def test_a_watch_leaves_a_server_that_hangs(etcd):
     assert next(watch).value == 2
 
 
-def test_an_outage_costs_no_lock(etcd):
+def test_a_lock_survives_a_restart_of_etcd(etcd):
     hold = take(etcd.connect(options=replace(QUICK, session_ttl=6.0)))
     etcd.servers[0].kill()
     until(lambda: not hold.held())
@@ -404,8 +404,8 @@ def test_tokens_rise_across_a_restored_backup(etcd, cluster):
             command = (shutil.which("etcdutl"),)
         subprocess.run([*command, "snapshot", *arguments], check=True, capture_output=True, env={}, timeout=MAX_WAIT)
 
-    (server,), backup = etcd.servers, etcd.folder / "backup"
-    old = etcd.connect(options=ALERT)
+    (server,), backup = etcd.servers, etcd.directory / "backup"
+    old = etcd.connect(options=FREQUENT_RENEWALS)
     snapshot("save", backup)
     for number in range(20):
         old.config["k"] = number
@@ -413,7 +413,7 @@ def test_tokens_rise_across_a_restored_backup(etcd, cluster):
     token = hold.token
     server.kill()
     shutil.rmtree(server.data)
-    snapshot("restore", backup, *etcd.founding(server), f"--initial-cluster-token={cluster}")
+    snapshot("restore", backup, *etcd.identity_flags(server), f"--initial-cluster-token={cluster}")
     server.start()
     with pytest.raises(coord.IdentityError, match="restored"):
         old.wait(MAX_WAIT)

@@ -1,4 +1,4 @@
-"""Each limit of an etcd as it comes, what it has no counterpart for, and what other programs see there."""
+"""The default limits of etcd, the features that it does not support, and the data that other programs see."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def write(config, count, value=0, prefix="k"):
             transaction.put(f"{prefix}{number}", value)
 
 
-def test_one_of_128_operations_is_the_sessions(etcd):
+def test_the_session_uses_one_of_128_operations(etcd):
     config = etcd.connect().config
     with pytest.raises(coord.QuotaExceeded, match="--max-txn-ops"):
         write(config, 128)
@@ -60,7 +60,7 @@ def test_listings_and_histories_larger_than_an_answer(etcd):
     assert sorted(next(watch).key for _ in range(600)) == config.keys()
 
 
-def test_a_full_etcd_refuses_writes_and_lets_locks_go():
+def test_a_full_etcd_refuses_writes_but_releases_locks():
     with Etcd(1, "--quota-backend-bytes=500000") as etcd:
         client, written = etcd.connect(), []
         hold = take(client)
@@ -105,7 +105,7 @@ def test_clients_survive_the_space_alarm_and_continue_after_it(etcd, caplog):
     until(lambda: successor.is_leader and kept.held())
 
 
-def test_a_watch_cannot_begin_in_what_is_compacted(etcd):
+def test_a_watch_cannot_start_at_a_compacted_revision(etcd):
     config = etcd.connect().config
     first, second, third = (config.put("k", number) for number in range(3))
     etcd.call("kv/compaction", revision=second)
@@ -114,13 +114,13 @@ def test_a_watch_cannot_begin_in_what_is_compacted(etcd):
     assert next(config.watch(from_revision=caught.value.revision, timeout=MAX_WAIT)).revision == third
 
 
-def test_a_ttl_below_the_least_lease_ends_late_and_not_early():
+def test_a_ttl_below_the_minimum_lease_expires_late_and_not_early():
     with Etcd(1, "--election-timeout=2000") as etcd:
         config = etcd.connect().config
-        watch, began = config.watch(conflate=False, timeout=MAX_WAIT), clock()
+        watch, started = config.watch(conflate=False, timeout=MAX_WAIT), clock()
         config.put("k", 1, ttl=0.001)
         assert [next(watch).kind for _ in range(2)] == ["put", "delete"]
-        assert clock() - began >= 3
+        assert clock() - started >= 3
 
 
 def test_a_key_is_renewed_for_its_own_ttl_and_keeps_one_lease(etcd):
@@ -151,7 +151,7 @@ UNSUPPORTED = {
 
 
 @pytest.mark.parametrize("call", UNSUPPORTED)
-def test_what_is_unsupported_says_so_at_the_call(alone, call):
+def test_unsupported_features_raise_at_the_call(alone, call):
     with pytest.raises(coord.Unsupported):
         UNSUPPORTED[call](alone)
     assert alone.config.keys() == []
@@ -169,7 +169,7 @@ def test_other_programs_read_and_write_the_map(etcd):
     assert len(config) == 2
 
 
-def test_a_foreign_key_in_a_lock_closes_that_lock_alone(etcd):
+def test_a_foreign_key_in_a_lock_blocks_only_that_lock(etcd):
     client = etcd.connect()
     etcd.call("kv/txn", success=[kv.put(LAYOUT.lock("lock") + b"x", b"{}")])
     with pytest.raises(coord.IdentityError, match="Delete that key"):
@@ -178,7 +178,7 @@ def test_a_foreign_key_in_a_lock_closes_that_lock_alone(etcd):
     assert client._caller.view.lock_names("lock") == ["lock", "lock/x"]
 
 
-def test_an_ephemeral_key_is_its_sessions(connect):
+def test_an_ephemeral_key_belongs_to_its_session(connect):
     one, other = connect("one"), connect("other")
     one.config.put("k", 1, ephemeral=True)
     one.config["k"] = 2
@@ -202,7 +202,7 @@ def test_a_leader_names_its_successor(connect):
     assert next(filter(None, seen)).value == b"c"
 
 
-def test_nobody_starts_while_a_move_is_under_way(etcd):
+def test_no_client_starts_during_a_move(etcd):
     etcd.call("kv/txn", success=[kv.put(LAYOUT.moving, b"")])
     with pytest.raises(coord.Unavailable, match="coord move"):
         etcd.connect()
@@ -244,7 +244,7 @@ def test_a_forked_child_makes_its_own_client(etcd, tmp_path):
     assert output(FORK.format(etcd.address, etcd.address), tmp_path) == "False True\n"
 
 
-def test_the_code_of_the_page(etcd, tmp_path):
+def test_the_example_in_the_guide(etcd, tmp_path):
     (code,) = blocks(read("etcd"))
     before, after = code.split("etcd://10.0.0.5:2379,10.0.0.6:2379")
     assert output(before + etcd.address + after, tmp_path) == "{'max': 10} True\n"

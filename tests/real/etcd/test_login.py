@@ -1,4 +1,4 @@
-"""Addresses of etcd, TLS, and the login by password."""
+"""etcd addresses, TLS and password authentication."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_an_address():
 
 
 @pytest.mark.parametrize("rest", ["", "a,", "a:0", "a:70000", "a b", "a/path", "a?ca=x", "a?x=y", "a?password_file=."])
-def test_what_is_no_address(rest):
+def test_an_invalid_address_is_rejected_without_its_password(rest):
     with pytest.raises(coord.ConfigurationError) as caught:
         parse(f"etcd://app:hidden@{rest}")
     assert "hidden" not in str(caught.value)
@@ -92,7 +92,7 @@ def add_users(etcd):
 
 
 @pytest.fixture
-def guarded():
+def authenticated_etcd():
     with Etcd(1, "--bcrypt-cost=4") as etcd:
         add_users(etcd)
         etcd.call("auth/enable")
@@ -108,18 +108,27 @@ def login(address, who):
     return address.replace("//", f"//{who}@")
 
 
-def test_a_password(guarded, tmp_path):
+def test_a_password(authenticated_etcd, tmp_path):
     (tmp_path / "password").write_text("secret\n")
-    address = f"{login(guarded.address, 'app')}?password_file={tmp_path}/password"
-    take(guarded.connect(address)).release()
-    for refused, group in ((guarded.address, "coord"), (login(guarded.address, "app:x"), "coord"), (address, "other")):
+    address = f"{login(authenticated_etcd.address, 'app')}?password_file={tmp_path}/password"
+    take(authenticated_etcd.connect(address)).release()
+    for refused, group in (
+        (authenticated_etcd.address, "coord"),
+        (login(authenticated_etcd.address, "app:x"), "coord"),
+        (address, "other"),
+    ):
         with pytest.raises(coord.AuthenticationError):
-            guarded.connect(refused, group=group)
+            authenticated_etcd.connect(refused, group=group)
 
 
-def test_a_watch_that_etcd_cancels_goes_on_or_says_why_not(guarded):
-    relay, root = guarded.relay(), guarded.connect(login(guarded.address, "root:secret"))
-    watch = guarded.connect(login(relay.address, "app:secret")).config.watch(conflate=False, timeout=MAX_WAIT)
+def test_a_watch_that_etcd_cancels_resumes_or_raises(authenticated_etcd):
+    relay, root = (
+        authenticated_etcd.relay(),
+        authenticated_etcd.connect(login(authenticated_etcd.address, "root:secret")),
+    )
+    watch = authenticated_etcd.connect(login(relay.address, "app:secret")).config.watch(
+        conflate=False, timeout=MAX_WAIT
+    )
     # This ends the user's logins.
     root._backend._gateway.call("auth/user/changepw", {"name": "app", "password": "secret"}, soon())
     relay.reset()
@@ -131,13 +140,13 @@ def test_a_watch_that_etcd_cancels_goes_on_or_says_why_not(guarded):
         next(watch)
 
 
-def test_a_login_that_expires_under_two_requests_is_no_wrong_password(guarded):
+def test_a_token_that_expires_during_two_requests_is_not_an_authentication_error(authenticated_etcd):
     def expire():
         root.call("auth/user/changepw", {"name": "app", "password": "secret"}, soon())
         with pytest.raises(coord.Unavailable):
             app.send("kv/range", request, soon())
 
-    root, app = (Gateway(parse(login(guarded.address, f"{name}:secret"))) for name in ("root", "app"))
+    root, app = (Gateway(parse(login(authenticated_etcd.address, f"{name}:secret"))) for name in ("root", "app"))
     request = kv.one(b"/coord/coord/k")
     with closing(root), closing(app):
         with pytest.raises(coord.Unavailable):
@@ -145,14 +154,14 @@ def test_a_login_that_expires_under_two_requests_is_no_wrong_password(guarded):
         app.call("kv/range", request, soon())
 
 
-def test_a_gateway_that_cannot_reach_its_own_server_is_no_wrong_password(etcd, monkeypatch):
+def test_a_gateway_that_cannot_reach_its_server_is_not_an_authentication_error(etcd, monkeypatch):
     words = 'connection error: desc = "transport: authentication handshake failed: EOF"'
     read, failures = etcd.gateway._read, [json.dumps({"error": words, "message": words, "code": 14}).encode()]
     monkeypatch.setattr(etcd.gateway, "_read", lambda line: read(failures.pop() if failures else line))
     assert etcd.call("kv/range", **kv.one(b"k")) and not failures
 
 
-def test_threads_share_one_slow_login_and_the_lease_is_renewed_meanwhile(guarded, monkeypatch):
+def test_threads_share_one_slow_login_and_the_lease_is_renewed_meanwhile(authenticated_etcd, monkeypatch):
     def hold_back_logins(sent, upward):
         if upward and sent.endswith(b"}"):
             requests.append(sent)
@@ -168,14 +177,14 @@ def test_threads_share_one_slow_login_and_the_lease_is_renewed_meanwhile(guarded
         return count(b'{"ID": "1"}')
 
     monkeypatch.setattr("coord.etcd.gateway._LOGIN_SECONDS", 2 * MAX_WAIT)
-    relay, requests, proceed = guarded.relay(), [], threading.Event()
-    client = guarded.connect(login(relay.address, "app:secret"))
+    relay, requests, proceed = authenticated_etcd.relay(), [], threading.Event()
+    client = authenticated_etcd.connect(login(relay.address, "app:secret"))
     watches = [client.config.watch(timeout=MAX_WAIT) for _ in range(3)]
     hold = take(client)
-    guarded.callback(proceed.set)
+    authenticated_etcd.callback(proceed.set)
     relay.cut()  # a renewal must not start a login that the reset below would break
-    as_root(guarded, "auth/user/changepw", name="app", password="secret")  # invalidates the user's tokens
-    relay.judge = hold_back_logins
+    as_root(authenticated_etcd, "auth/user/changepw", name="app", password="secret")  # invalidates the user's tokens
+    relay.filter = hold_back_logins
     relay.reset()
     until(lambda: count(b"/auth/authenticate"), "a login")
     for _ in range(3):
@@ -188,10 +197,10 @@ def test_threads_share_one_slow_login_and_the_lease_is_renewed_meanwhile(guarded
     assert count(b"/auth/authenticate") == 1 and until(hold.held, "the hold")
 
 
-def test_a_login_avoids_a_server_that_hangs(guarded):
-    relay, sent_there = guarded.relay(), []
-    relay.judge = lambda sent, upward: sent_there.append(sent)
-    address = login(f"{relay.address},127.0.0.1:{guarded.servers[0].port}", "app:secret")
+def test_a_login_avoids_a_server_that_hangs(authenticated_etcd):
+    relay, sent_there = authenticated_etcd.relay(), []
+    relay.filter = lambda sent, upward: sent_there.append(sent)
+    address = login(f"{relay.address},127.0.0.1:{authenticated_etcd.servers[0].port}", "app:secret")
     with closing(Gateway(parse(address), 0.2)) as gateway:
         gateway._server = "127.0.0.1", relay.port
         gateway.call("kv/range", kv.one(b"/coord/coord/k"), soon())
@@ -211,12 +220,12 @@ def test_authentication_is_enabled_and_disabled_under_a_client(tmp_path):
 
 
 @pytest.mark.parametrize("meanwhile", ["", "rota", "secret"], ids=["empty", "half-written", "late"])
-def test_a_password_is_rotated_under_a_client(guarded, tmp_path, meanwhile):
+def test_a_password_is_rotated_under_a_client(authenticated_etcd, tmp_path, meanwhile):
     file = tmp_path / "password"
     file.write_text("secret")
-    client = guarded.connect(f"{login(guarded.address, 'app')}?password_file={file}")
+    client = authenticated_etcd.connect(f"{login(authenticated_etcd.address, 'app')}?password_file={file}")
     file.write_text(meanwhile)
-    as_root(guarded, "auth/user/changepw", name="app", password="rotated")
+    as_root(authenticated_etcd, "auth/user/changepw", name="app", password="rotated")
 
     def reports_the_rejection():
         with pytest.raises(coord.Unavailable) as caught:
@@ -245,7 +254,7 @@ def test_certificate_key_and_ca_are_rotated_under_a_client(tmp_path):
 
 
 def test_the_grpc_proxy_is_reported_or_skipped(etcd):
-    proxy, port = Server("proxy", etcd.folder, False), etcd.servers[0].port
+    proxy, port = Server("proxy", etcd.directory, False), etcd.servers[0].port
     flags = f"--endpoints=127.0.0.1:{port}", f"--listen-addr=127.0.0.1:{proxy.port}", f"--data-dir={proxy.data}"
     proxy.command = [program("etcd", "etcd-server"), "grpc-proxy", "start", *flags]
     proxy.command.append(f"--advertise-client-url=127.0.0.1:{proxy.port}")  # from 3.5 on, it connects to itself there

@@ -1,4 +1,5 @@
-"""`coord move` from a real group to a real etcd: what arrives, what callers hear, and a mover stopped at each step."""
+"""`coord move` from a real group to a real etcd: the data that arrives, the errors that callers get, and a move that is
+interrupted at each step."""
 
 from __future__ import annotations
 
@@ -28,18 +29,18 @@ from support.waiting import MAX_WAIT, until
 _names = itertools.count()
 
 
-class Cut(BaseException):
-    """The end of a mover. It has no handler that sends anything, so this is as good as a kill."""
+class Interrupted(BaseException):
+    """Simulates a kill of `coord move`, which has no exception handler that sends anything."""
 
 
-class Old(ExitStack):
-    """A group of one member with three keys, and the etcd to which it is to move."""
+class SourceGroup(ExitStack):
+    """A single-member group with three keys, and the etcd that it will move to."""
 
     def __init__(self, etcd):
         super().__init__()
         self.etcd, self.group = etcd, f"old-{next(_names)}"
-        self.folder = self.enter_context(tempfile.TemporaryDirectory(prefix="coord"))
-        self.address, self.at = f"ipc://{self.folder}/a", ("-d", f"{self.folder}/data")
+        self.directory = self.enter_context(tempfile.TemporaryDirectory(prefix="coord"))
+        self.address, self.at = f"ipc://{self.directory}/a", ("-d", f"{self.directory}/data")
         self.start()
         self.keys = {"a": 1, "b": 2, "c": 3}
         for key, value in self.keys.items():
@@ -77,7 +78,7 @@ class Old(ExitStack):
         return kv.scan(self.etcd.gateway, kv.under(Layout(self.group).root + prefix), soon())[1]
 
     def change(self, side):
-        """So that an older copy shows."""
+        """Change the data, so that a stale copy can be detected."""
         side.config.delete("a")
         self.keys.pop("a", None)
         side.config["b"] = self.keys["b"] = self.keys["b"] + 1
@@ -98,12 +99,12 @@ class Old(ExitStack):
 
 @pytest.fixture
 def old(shared_etcd):
-    with Old(shared_etcd) as old:
+    with SourceGroup(shared_etcd) as old:
         yield old
 
 
 def paused(command, when, meanwhile):
-    """Run `command`, and call `meanwhile` before its request number `when` to either side. False: it has fewer."""
+    """Run `command`, and call `meanwhile` before its request number `when`. Return False if it sends fewer requests."""
     numbers, thread = itertools.count(), threading.get_ident()
 
     def counted(send):
@@ -118,19 +119,19 @@ def paused(command, when, meanwhile):
         mock.patch.object(ControlClient, "_request", counted(ControlClient._request)),
         mock.patch.object(Gateway, "call", counted(Gateway.call)),
         mock.patch.object(move_target, "_BATCH_KEYS", 2),
-        suppress(Cut),
+        suppress(Interrupted),
     ):
         command()
     return next(numbers) > when
 
 
 def cut_before(old, step):
-    with mock.patch.object(move_target.EtcdTarget, step, side_effect=Cut), suppress(Cut):
+    with mock.patch.object(move_target.EtcdTarget, step, side_effect=Interrupted), suppress(Interrupted):
         old.move()
 
 
 def cut(old):
-    raise Cut
+    raise Interrupted
 
 
 def undo(old):
@@ -163,7 +164,7 @@ def test_a_mover_is_stopped_before_each_request(shared_etcd, others):
         found.append((old.is_open(), old.in_etcd(b"moved")))
 
     for when in itertools.count(1):
-        with Old(shared_etcd) as old:
+        with SourceGroup(shared_etcd) as old:
             found = []
             if not paused(old.move, when, meanwhile):
                 break
@@ -175,14 +176,14 @@ def test_a_mover_is_stopped_before_each_request(shared_etcd, others):
 
 
 @pytest.mark.parametrize("step", ["raise_epoch", "open"])
-@pytest.mark.parametrize("others", [[cut], [Old.move], [undo, move]], ids=["cut", "move", "undo-move"])
+@pytest.mark.parametrize("others", [[cut], [SourceGroup.move], [undo, move]], ids=["cut", "move", "undo-move"])
 def test_an_undo_is_stopped_before_each_request(shared_etcd, step, others):
     def meanwhile():
         for other in others:
             other(old)
 
     for when in itertools.count(1):
-        with Old(shared_etcd) as old:
+        with SourceGroup(shared_etcd) as old:
             cut_before(old, step)
             if not paused(old.undo, when, meanwhile):
                 break
@@ -194,7 +195,7 @@ def test_an_undo_is_stopped_before_each_request(shared_etcd, step, others):
 
 
 @pytest.mark.parametrize("as_client", [False, True])
-def test_what_arrives(old, as_client):
+def test_values_and_ttls_are_copied(old, as_client):
     old.keys |= {"é/x": {"y": [None, 1.5, b"\xff"]}, **{f"large/{n}": bytes(60_000) for n in range(40)}}
     for key in old.keys.keys() - {"c"}:
         old.node.config[key] = old.keys[key]
@@ -212,9 +213,12 @@ def test_what_arrives(old, as_client):
 
 
 def test_a_group_that_has_only_a_data_directory(shared_etcd):
-    with tempfile.TemporaryDirectory(prefix="coord") as folder, coord.open(data_dir=folder, registry=None) as opened:
+    with (
+        tempfile.TemporaryDirectory(prefix="coord") as directory,
+        coord.open(data_dir=directory, registry=None) as opened,
+    ):
         opened.config["k"] = 1
-        assert run("move", "--to", shared_etcd.address, "-d", folder, "--timeout=60").stderr == ""
+        assert run("move", "--to", shared_etcd.address, "-d", directory, "--timeout=60").stderr == ""
         with pytest.raises(coord.Moved) as told:
             opened.config["k"] = 2
         with shared_etcd.connect(told.value.to) as new:
@@ -222,7 +226,7 @@ def test_a_group_that_has_only_a_data_directory(shared_etcd):
 
 
 @pytest.mark.parametrize("as_client", [False, True])
-def test_waiters_are_told_and_holders_go_on(old, as_client):
+def test_waiters_get_moved_and_holders_keep_their_locks(old, as_client):
     caller = old.client() if as_client else old.node
     election = caller.election("e")
     with ThreadPoolExecutor() as pool, old.node.lock("l") as hold, old.node.election("e").lead():
@@ -279,7 +283,7 @@ def test_a_schedule_continues_in_etcd_without_repeating_the_run_at_the_close(old
 
 
 def test_a_hold_can_be_ended_from_outside(shared_etcd):
-    with Old(shared_etcd) as old:
+    with SourceGroup(shared_etcd) as old:
         options = coord.Options(session_ttl=5.0, default_timeout=MAX_WAIT)
         client = old.enter_context(coord.Client(old.address, group=old.group, options=options))
         hold = client.lock("l", lock_delay=0.5).acquire()
@@ -304,7 +308,7 @@ def test_a_target_with_a_client_or_a_key_is_refused(old):
 
 def test_a_copy_of_the_directory_from_before_the_move_is_refused(old):
     old.node.stop()
-    copy = shutil.copytree(old.at[1], f"{old.folder}/copy")
+    copy = shutil.copytree(old.at[1], f"{old.directory}/copy")
     old.start()
     move(old)
     old.node.stop()
@@ -324,7 +328,7 @@ def test_of_two_targets_one_opens(old, etcd):
 
 
 def test_a_key_that_etcd_refuses_and_an_undo_without_etcd():
-    with Etcd(1, "--max-request-bytes=10000") as etcd, Old(etcd) as old:
+    with Etcd(1, "--max-request-bytes=10000") as etcd, SourceGroup(etcd) as old:
         old.node.config["large"] = "x" * 20_000
         assert "rejected the key 'large'" in old.move().stderr and not old.is_open()
         etcd.servers[0].kill()
@@ -333,7 +337,7 @@ def test_a_key_that_etcd_refuses_and_an_undo_without_etcd():
         assert done.returncode == 0 and "may remain in etcd" in done.stderr and old.is_open()
 
 
-def test_registers_stay_behind_only_if_that_is_said(old):
+def test_registers_are_left_behind_only_with_the_flag(old):
     old.node.decide("winner", "a")
     assert "--without-registers" in old.move().stderr
     assert old.is_open() and not old.in_etcd(b"")

@@ -100,10 +100,10 @@ def test_a_silent_watch_that_missed_a_delete_reconnects(shared_etcd, group, monk
     watch = config.watch(timeout=MAX_WAIT)
     config["k"] = 0
     next(watch)
-    relay.judge = lambda sent, upward: upward or b"/watch" not in sent or swallowed.append(sent)
+    relay.filter = lambda sent, upward: upward or b"/watch" not in sent or swallowed.append(sent)
     del config["k"]
     until(lambda: swallowed)
-    relay.judge = lambda sent, upward: True
+    relay.filter = lambda sent, upward: True
     assert next(watch).kind == "delete"
 
 
@@ -111,10 +111,10 @@ def test_a_watch_request_without_a_response_is_repeated(shared_etcd, group, monk
     monkeypatch.setattr(feed, "_CONFIRM_SECONDS", 0.3)
     relay, swallowed = shared_etcd.relay(), []
     config = shared_etcd.connect(relay.address, group=group).config
-    relay.judge = lambda sent, upward: upward or b"/watch" not in sent or swallowed.append(sent)
+    relay.filter = lambda sent, upward: upward or b"/watch" not in sent or swallowed.append(sent)
     watch = config.watch(conflate=False, timeout=MAX_WAIT)
     until(lambda: swallowed)
-    relay.judge = lambda sent, upward: True
+    relay.filter = lambda sent, upward: True
     config["k"] = 1
     assert next(watch).value == 1
 
@@ -128,7 +128,7 @@ def test_a_watch_leaves_a_failed_server_without_waiting_for_a_renewal(shared_etc
     monkeypatch.setattr(engine, "_start_keepalive", lambda: None)
     watch = client.config.watch(conflate=False, timeout=MAX_WAIT)
     failed = relays[client._backend._gateway._server[1]]
-    failed.judge = lambda sent, upward: failed.reset()
+    failed.filter = lambda sent, upward: failed.reset()
     failed.reset()
     connect("writer").config["k"] = 1
     assert next(watch).value == 1
@@ -139,7 +139,7 @@ def test_reconnects_back_off(shared_etcd, group, monkeypatch):
     monkeypatch.setattr(feed, "backoff", lambda count, *limits: failures.put(count) or 0.01)
     relay = shared_etcd.relay()
     client = shared_etcd.connect(relay.address, group=group)
-    relay.judge = lambda sent, upward: b"/watch" not in sent or relay.reset()
+    relay.filter = lambda sent, upward: b"/watch" not in sent or relay.reset()
     with client.config.watch():
         assert [failures.get(timeout=MAX_WAIT) for _ in range(3)] == [1, 2, 3]
     relay.heal()

@@ -1,7 +1,5 @@
-"""Fencing guards refuse what is stale, in each of their forms, and docs/guides/fencing.md says what is so.
-
-There is no server here: other databases are SQLite behind a thin driver that has their manners.
-"""
+"""Every kind of fencing guard rejects stale tokens, and the examples in docs/guides/fencing.md work. Other databases
+are simulated by a thin driver on top of SQLite."""
 
 from __future__ import annotations
 
@@ -47,7 +45,7 @@ class Aborted(Exception):
 
 
 def translated(text: str, parameters: Any, style: str) -> tuple[str, tuple[Any, ...]]:
-    """For SQLite's own style; a driver refuses what is not written in its own."""
+    """Translate a statement to SQLite's parameter style. Like a real driver, fail if it is not in `style`."""
     patterns = {
         "numeric": r":(\d+)",
         "named": r":([a-z]\w*)",
@@ -71,13 +69,13 @@ def translated(text: str, parameters: Any, style: str) -> tuple[str, tuple[Any, 
 
 
 class Driver:
-    """A DB-API connection: begins by itself, commits when told. Notes what it was told."""
+    """A DB-API connection that begins transactions implicitly, and records its statements."""
 
-    def __init__(self, path: Path | str, style: str = "qmark", *, manners: str = "") -> None:
+    def __init__(self, path: Path | str, style: str = "qmark", *, dialect: str = "") -> None:
         self.raw = sqlite3.connect(path, isolation_level=None)
         self.style = style
         #: "", "mysql" (counts changed rows) or "postgres" (an error aborts the transaction).
-        self.manners = manners
+        self.dialect = dialect
         self.aborted = False
         self.statements: list[str] = []
         #: By first word of a statement: what somebody else commits just before it. Each is used once.
@@ -143,7 +141,7 @@ class DriverCursor:
                 raise driver.fails[word]
             self._run(word, *translated(text, parameters, self._style_of(text)))
         except Exception:
-            driver.aborted = driver.manners == "postgres"
+            driver.aborted = driver.dialect == "postgres"
             raise
         if text.startswith("ROLLBACK"):
             driver.aborted = False
@@ -161,7 +159,7 @@ class DriverCursor:
         if word == "SELECT" and driver.snapshot:
             self._rows = [row for row in driver.snapshot if row is not None]
         self.rowcount = done.rowcount if driver.rowcount_known else -1
-        if word == "UPDATE" and driver.manners == "mysql":
+        if word == "UPDATE" and driver.dialect == "mysql":
             after = driver.raw.execute(f"SELECT * FROM {table}").fetchall()
             self.rowcount = sum(old != new for old, new in zip(before, after, strict=True))
 
@@ -173,8 +171,8 @@ class DriverCursor:
 def make_driver(tmp_path: Path) -> Iterator[Callable[..., Driver]]:
     made: list[Driver] = []
 
-    def make(style: str = "qmark", *, manners: str = "") -> Driver:
-        driver = Driver(tmp_path / "server.db", style, manners=manners)
+    def make(style: str = "qmark", *, dialect: str = "") -> Driver:
+        driver = Driver(tmp_path / "server.db", style, dialect=dialect)
         made.append(driver)
         if len(made) == 1:
             driver.raw.execute(FenceGuard.schema())
@@ -209,11 +207,11 @@ def guard(request: pytest.FixtureRequest, tmp_path: Path, make_driver: Callable[
             yield FenceGuard.sqlite(connection)
     else:
         kind = form.split()[1]
-        driver = make_driver(*([kind] if kind in STYLES else []), manners="" if kind in STYLES else kind)
+        driver = make_driver(*([kind] if kind in STYLES else []), dialect="" if kind in STYLES else kind)
         yield FenceGuard.sql(driver, paramstyle=driver.style)
 
 
-def test_a_token_is_accepted_until_a_newer_one_was(guard: FenceGuard) -> None:
+def test_a_token_is_accepted_until_a_newer_one_is_seen(guard: FenceGuard) -> None:
     assert guard.newest("reports") == 0
     assert guard.accept("reports", 7)
     assert guard.accept("reports", 7), "the holder writes more than once"
@@ -225,7 +223,7 @@ def test_a_token_is_accepted_until_a_newer_one_was(guard: FenceGuard) -> None:
     assert (guard.newest("reports"), guard.newest("mails")) == (9, 1)
 
 
-def test_a_stale_token_is_told_what_happened(guard: FenceGuard) -> None:
+def test_stale_token_describes_the_conflict(guard: FenceGuard) -> None:
     guard.check("reports", 9)
     with pytest.raises(StaleToken) as caught:
         guard.check("reports", 7)
@@ -236,12 +234,12 @@ def test_a_stale_token_is_told_what_happened(guard: FenceGuard) -> None:
     guard.check("reports", 9)
 
 
-def test_every_form_decides_as_a_dictionary_does(guard: FenceGuard) -> None:
-    chance = random.Random(20260101)
+def test_every_guard_matches_a_reference_model(guard: FenceGuard) -> None:
+    rng = random.Random(20260101)
     model: dict[str, int] = {}
     accepted = 0
     for _ in range(300):
-        resource, token = chance.choice("abc"), chance.choice((chance.randint(1, 60), chance.randint(1, TOKEN_MAX)))
+        resource, token = rng.choice("abc"), rng.choice((rng.randint(1, 60), rng.randint(1, TOKEN_MAX)))
         expected = token >= model.get(resource, 0)
         assert guard.accept(resource, token) == expected, (resource, token, model)
         if expected:
@@ -267,7 +265,7 @@ def test_a_token_out_of_range_is_a_value_error(guard: FenceGuard, token: int) ->
     assert guard.newest("reports") == 0
 
 
-def test_the_greatest_token_is_accepted_and_ends_it(guard: FenceGuard) -> None:
+def test_the_largest_token_is_accepted(guard: FenceGuard) -> None:
     assert TOKEN_MAX == 2**63 - 1
     assert guard.accept("reports", TOKEN_MAX)
     assert not guard.accept("reports", TOKEN_MAX - 1)
@@ -298,11 +296,11 @@ def test_a_resource_is_never_part_of_a_statement(guard: FenceGuard, resource: st
     assert guard.newest("reports") == 0, "a name in other letters is another resource"
 
 
-def test_a_guard_shows_what_it_is(guard: FenceGuard) -> None:
+def test_repr(guard: FenceGuard) -> None:
     assert re.fullmatch(r"<coord\.FenceGuard in (memory|table coord_fence of .+)>", repr(guard))
 
 
-def test_what_an_error_carries_survives_a_process_boundary() -> None:
+def test_stale_token_can_be_pickled() -> None:
     copy = pickle.loads(pickle.dumps(StaleToken("stale", resource="r", token=7, newest=9)))
     assert (str(copy), copy.resource, copy.token, copy.newest) == ("stale", "r", 7, 9)
 
@@ -321,7 +319,7 @@ def test_importing_loads_no_database() -> None:
     ["", "a b", "a;b", "a-b", "1a", "a.", ".a", "a..b", "a.b.c.d", "a\n", 'a"', "tä", "x" * 129, "a'b", None, b"a"],
     ids=ascii,
 )
-def test_a_table_name_that_is_none_is_refused(tmp_path: Path, table: Any) -> None:
+def test_an_invalid_table_name_is_refused(tmp_path: Path, table: Any) -> None:
     connection = object()
     for make in (
         lambda: FenceGuard.sqlite(tmp_path / "f.db", table),
@@ -333,20 +331,20 @@ def test_a_table_name_that_is_none_is_refused(tmp_path: Path, table: Any) -> Non
     assert not list(tmp_path.iterdir())
 
 
-def test_tables_are_told_apart(tmp_path: Path) -> None:
+def test_tables_are_independent(tmp_path: Path) -> None:
     one, two = (FenceGuard.sqlite(tmp_path / "f.db", table) for table in ("fence_1", "main.Fence2"))
     assert one.accept("r", 9) and two.accept("r", 7)
     assert (one.newest("r"), two.newest("r")) == (9, 7)
 
 
 @pytest.mark.parametrize("style", ["", "QMARK", "dollar", None], ids=repr)
-def test_a_style_that_is_none_is_refused(style: Any) -> None:
+def test_an_invalid_paramstyle_is_refused(style: Any) -> None:
     with pytest.raises(coord.ConfigurationError, match="paramstyle="):
         FenceGuard.sql(object(), paramstyle=style)
 
 
 @pytest.mark.parametrize("timeout", [-1, float("nan"), float("inf"), 1e9], ids=repr)
-def test_a_timeout_that_is_none_is_refused(tmp_path: Path, timeout: float) -> None:
+def test_an_invalid_timeout_is_refused(tmp_path: Path, timeout: float) -> None:
     with pytest.raises(coord.ConfigurationError, match="timeout="):
         FenceGuard.sqlite(tmp_path / "f.db", timeout=timeout)
 
@@ -383,7 +381,7 @@ def test_making_a_guard_does_no_io_and_keeps_its_file(tmp_path: Path, monkeypatc
 # --- a connection's transaction is one with the check ---
 
 
-def test_a_check_and_its_write_are_one_in_sqlite(tmp_path: Path) -> None:
+def test_a_check_and_its_write_are_atomic_in_sqlite(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "f.db")) as connection:
         connection.execute("CREATE TABLE lines (text TEXT)")
         guard = FenceGuard.sqlite(connection)
@@ -408,7 +406,7 @@ def test_a_check_and_its_write_are_one_in_sqlite(tmp_path: Path) -> None:
     assert FenceGuard.sqlite(tmp_path / "f.db").newest("r") == 7
 
 
-def test_nobody_comes_between_check_and_commit_in_sqlite(tmp_path: Path) -> None:
+def test_sqlite_stays_locked_between_check_and_commit(tmp_path: Path) -> None:
     with (
         closing(sqlite3.connect(tmp_path / "f.db")) as connection,
         closing(sqlite3.connect(tmp_path / "f.db")) as other,
@@ -423,20 +421,20 @@ def test_nobody_comes_between_check_and_commit_in_sqlite(tmp_path: Path) -> None
 
 
 def test_a_guard_neither_commits_nor_rolls_back(tmp_path: Path) -> None:
-    told: list[str] = []
+    statements: list[str] = []
     with closing(sqlite3.connect(tmp_path / "f.db")) as connection:
-        connection.set_trace_callback(told.append)
+        connection.set_trace_callback(statements.append)
         guard = FenceGuard.sqlite(connection)
         assert guard.accept("r", 7) and not guard.accept("r", 5) and guard.accept("s", 1)
         assert connection.in_transaction
-        assert [text for text in told if text.startswith("BEGIN")] == ["BEGIN IMMEDIATE"]
-        assert not [text for text in told if re.match(r"COMMIT|END|ROLLBACK", text)], told
+        assert [text for text in statements if text.startswith("BEGIN")] == ["BEGIN IMMEDIATE"]
+        assert not [text for text in statements if re.match(r"COMMIT|END|ROLLBACK", text)], statements
         with closing(sqlite3.connect(tmp_path / "f.db")) as other:
             assert FenceGuard.sqlite(other).newest("r") == 0
         connection.commit()
 
 
-def test_a_connection_that_commits_by_itself_is_refused(tmp_path: Path) -> None:
+def test_an_autocommit_connection_is_refused(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "f.db", isolation_level=None)) as connection:
         guard = FenceGuard.sqlite(connection)
         with pytest.raises(coord.ConfigurationError, match="is in autocommit mode"):
@@ -450,7 +448,7 @@ def test_a_connection_that_commits_by_itself_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3.connect(autocommit=) came with Python 3.12")
 @pytest.mark.parametrize("autocommit", [True, False])
-def test_the_newer_way_to_say_autocommit_is_understood(tmp_path: Path, autocommit: bool) -> None:
+def test_the_autocommit_attribute_is_understood(tmp_path: Path, autocommit: bool) -> None:
     with closing(sqlite3.connect(tmp_path / "f.db", autocommit=autocommit)) as connection:
         guard = FenceGuard.sqlite(connection)
         if autocommit:
@@ -463,7 +461,7 @@ def test_the_newer_way_to_say_autocommit_is_understood(tmp_path: Path, autocommi
 
 
 @pytest.mark.parametrize("factory", [sqlite3.Row, lambda cursor, row: {"token": row[0]}, lambda cursor, row: row[0]])
-def test_rows_may_be_made_into_anything(factory: Any) -> None:
+def test_any_row_factory_works(factory: Any) -> None:
     with closing(sqlite3.connect(":memory:")) as connection:
         connection.row_factory = factory
         guard = FenceGuard.sqlite(connection)
@@ -471,9 +469,9 @@ def test_rows_may_be_made_into_anything(factory: Any) -> None:
         assert guard.newest("r") == 7
 
 
-@pytest.mark.parametrize("manners", ["", "mysql", "postgres"])
-def test_a_check_and_its_write_are_one_with_other_drivers(make_driver: Callable[..., Driver], manners: str) -> None:
-    driver = make_driver("pyformat", manners=manners)
+@pytest.mark.parametrize("dialect", ["", "mysql", "postgres"])
+def test_a_check_and_its_write_are_atomic_with_other_drivers(make_driver: Callable[..., Driver], dialect: str) -> None:
+    driver = make_driver("pyformat", dialect=dialect)
     guard = FenceGuard.sql(driver, paramstyle="pyformat")
     guard.check("r", 7)
     driver.rollback()
@@ -492,17 +490,17 @@ def test_a_check_and_its_write_are_one_with_other_drivers(make_driver: Callable[
 
 
 def rival(driver: Driver, token: int) -> Callable[[], object]:
-    """Somebody else's first write, committed at this moment."""
+    """Return a function that commits the resource's first row, as a competing transaction would."""
     return lambda: driver.raw.execute("INSERT INTO coord_fence VALUES ('r', ?, 1)", (token,))
 
 
-@pytest.mark.parametrize("manners", ["", "mysql", "postgres"])
+@pytest.mark.parametrize("dialect", ["", "mysql", "postgres"])
 @pytest.mark.parametrize("moment", ["SELECT", "SAVEPOINT"])
 @pytest.mark.parametrize(("theirs", "accepted"), [(5, True), (7, True), (9, False)])
-def test_the_first_row_may_come_from_somebody_else(
-    make_driver: Callable[..., Driver], manners: str, moment: str, theirs: int, accepted: bool
+def test_a_competing_transaction_inserts_the_first_row(
+    make_driver: Callable[..., Driver], dialect: str, moment: str, theirs: int, accepted: bool
 ) -> None:
-    driver = make_driver(manners=manners)
+    driver = make_driver(dialect=dialect)
     guard = FenceGuard.sql(driver, paramstyle="qmark")
     assert guard.accept("before", 3), "what else the transaction does stays"
     assert driver.statements[-1].startswith("RELEASE"), "a savepoint was left in somebody else's transaction"
@@ -515,14 +513,14 @@ def test_the_first_row_may_come_from_somebody_else(
 
 def test_a_duplicate_need_not_be_called_an_integrity_error(make_driver: Callable[..., Driver]) -> None:
     """Not every driver does; what was raised is then decided by looking again."""
-    driver = make_driver(manners="postgres")
+    driver = make_driver(dialect="postgres")
     driver.fails = {"INSERT": sqlite3.DatabaseError("duplicate key value violates unique constraint")}
     driver.before = {"SAVEPOINT": [rival(driver, 5)]}
     assert FenceGuard.sql(driver, paramstyle="qmark").accept("r", 7)
 
 
-def test_an_insert_that_cannot_be_done_is_raised_as_it_is(make_driver: Callable[..., Driver]) -> None:
-    driver = make_driver(manners="postgres")
+def test_other_insert_errors_propagate(make_driver: Callable[..., Driver]) -> None:
+    driver = make_driver(dialect="postgres")
     driver.fails = {"INSERT": sqlite3.DatabaseError("permission denied")}
     with pytest.raises(sqlite3.DatabaseError, match="permission denied"):
         FenceGuard.sql(driver, paramstyle="qmark").accept("r", 7)
@@ -537,7 +535,7 @@ def test_a_deadlock_is_not_tried_again(make_driver: Callable[..., Driver]) -> No
     assert driver.statements[-1].startswith("INSERT")
 
 
-def test_a_transaction_that_was_rolled_back_meanwhile_is_not_gone_on_with(make_driver: Callable[..., Driver]) -> None:
+def test_a_transaction_that_the_database_rolled_back_is_not_continued(make_driver: Callable[..., Driver]) -> None:
     """As the last one, where the driver calls a deadlock by another name: the savepoint went with the transaction."""
     driver = make_driver()
     driver.fails = {
@@ -552,7 +550,7 @@ def test_a_transaction_that_was_rolled_back_meanwhile_is_not_gone_on_with(make_d
 @pytest.mark.parametrize("shown", [5, 7])
 def test_an_older_snapshot_does_not_let_a_stale_token_pass(make_driver: Callable[..., Driver], shown: int) -> None:
     """MySQL, REPEATABLE READ: an UPDATE sees what is so, a SELECT what was so when the transaction first read."""
-    driver = make_driver(manners="mysql")
+    driver = make_driver(dialect="mysql")
     guard = FenceGuard.sql(driver, paramstyle="qmark")
     guard.check("r", 9)
     driver.snapshot = [(shown,)]
@@ -562,7 +560,7 @@ def test_an_older_snapshot_does_not_let_a_stale_token_pass(make_driver: Callable
 
 
 def test_a_snapshot_without_the_row_lets_nothing_pass(make_driver: Callable[..., Driver]) -> None:
-    driver = make_driver(manners="mysql")
+    driver = make_driver(dialect="mysql")
     guard = FenceGuard.sql(driver, paramstyle="qmark")
     guard.check("r", 9)
     driver.snapshot = [None]
@@ -579,7 +577,7 @@ def test_rows_made_beforehand_need_no_savepoint(make_driver: Callable[..., Drive
     assert not [text for text in driver.statements if "SAVEPOINT" in text or "INSERT" in text]
 
 
-def test_a_driver_that_counts_nothing_is_not_believed(make_driver: Callable[..., Driver]) -> None:
+def test_a_driver_without_rowcount_is_refused(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver()
     driver.rowcount_known = False
     with pytest.raises(coord.ConfigurationError, match="rowcount"):
@@ -597,7 +595,7 @@ def test_dictionaries_for_rows(make_driver: Callable[..., Driver]) -> None:
 # --- writing ---
 
 
-def test_writing_is_check_and_write_in_one(tmp_path: Path) -> None:
+def test_writing_makes_the_check_and_the_write_atomic(tmp_path: Path) -> None:
     guard = FenceGuard.sqlite(tmp_path / "f.db")
     with guard.writing("r", 7) as connection:
         connection.execute("CREATE TABLE lines (text TEXT)")
@@ -613,7 +611,7 @@ def test_writing_is_check_and_write_in_one(tmp_path: Path) -> None:
         assert connection.execute("SELECT text FROM lines").fetchall() == [("seven",)]
 
 
-def test_nobody_comes_into_writing(tmp_path: Path) -> None:
+def test_writing_excludes_other_writers(tmp_path: Path) -> None:
     guard = FenceGuard.sqlite(tmp_path / "f.db", timeout=0)
     with guard.writing("r", 7):
         for other in (
@@ -627,7 +625,7 @@ def test_nobody_comes_into_writing(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_ending_the_transaction_inside_writing_is_found_out(tmp_path: Path, end: str) -> None:
+def test_ending_the_transaction_inside_writing_raises(tmp_path: Path, end: str) -> None:
     guard = FenceGuard.sqlite(tmp_path / "f.db")
     with pytest.raises(RuntimeError, match="ended inside writing"), guard.writing("r", 7) as connection:
         getattr(connection, end)()
@@ -639,7 +637,7 @@ def test_an_error_of_the_body_is_not_taken_for_a_lock(tmp_path: Path) -> None:
         raise sqlite3.OperationalError("my own is locked")
 
 
-def test_writing_belongs_to_whoever_owns_the_transaction(make_driver: Callable[..., Driver]) -> None:
+def test_writing_is_unavailable_on_a_borrowed_connection(make_driver: Callable[..., Driver]) -> None:
     with closing(sqlite3.connect(":memory:")) as connection:
         for guard in (FenceGuard.sqlite(connection), FenceGuard.sql(make_driver(), paramstyle="qmark")):
             with pytest.raises(TypeError, match="not available for a guard that was created from a connection"):
@@ -665,10 +663,10 @@ def test_many_threads_in_memory() -> None:
     guard, written, begin = FenceGuard(), [0], threading.Barrier(8)
 
     def hammer(seed: int) -> int:
-        chance, refused = random.Random(seed), 0
+        rng, refused = random.Random(seed), 0
         begin.wait(MAX_WAIT)
         for step in range(400):
-            token = max(1, step + chance.randint(-40, 40))
+            token = max(1, step + rng.randint(-40, 40))
             try:
                 with guard.writing("r", token):
                     written.append(token)
@@ -686,7 +684,7 @@ def test_many_threads_in_memory() -> None:
 # --- SQLite and its lock ---
 
 
-def test_a_locked_database_is_told_clearly(tmp_path: Path) -> None:
+def test_a_locked_database_raises_unavailable(tmp_path: Path) -> None:
     path = tmp_path / "f.db"
     guard = FenceGuard.sqlite(path, timeout=0.05)
     guard.check("r", 7)
@@ -715,7 +713,7 @@ def test_a_commit_that_finds_readers_is_undone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("timeout", "milliseconds"), [(None, 10_000), (0.25, 250), (0, 0)])
-def test_the_timeout_is_what_sqlite_is_told(tmp_path: Path, timeout: float | None, milliseconds: int) -> None:
+def test_the_timeout_sets_the_busy_timeout(tmp_path: Path, timeout: float | None, milliseconds: int) -> None:
     with FenceGuard.sqlite(tmp_path / "f.db", timeout=timeout).writing("r", 1) as connection:
         assert connection.execute("PRAGMA busy_timeout").fetchone() == (milliseconds,)
 
@@ -733,7 +731,7 @@ def test_the_lock_is_waited_for(tmp_path: Path) -> None:
         assert waiting.result(MAX_WAIT)
 
 
-def test_a_transaction_that_has_read_is_told_to_begin_again(tmp_path: Path) -> None:
+def test_a_transaction_with_a_stale_snapshot_must_restart(tmp_path: Path) -> None:
     """SQLite refuses it at once, however long it would wait: what it has read is no longer so."""
     path = tmp_path / "f.db"
     with closing(sqlite3.connect(path, timeout=MAX_WAIT, isolation_level=None)) as connection:
@@ -818,8 +816,8 @@ for token in itertools.count(1):
 """
 
 
-def look(connection: sqlite3.Connection, resource: str) -> tuple[int, int]:
-    """The newest token, and the newest in the journal, of one moment."""
+def read_tokens(connection: sqlite3.Connection, resource: str) -> tuple[int, int]:
+    """Return the guard's newest token and the newest token in the journal, from one snapshot."""
     return connection.execute(
         "SELECT coalesce((SELECT token FROM coord_fence WHERE resource = :r), 0), "
         "coalesce((SELECT max(token) FROM journal WHERE resource = :r), 0)",
@@ -828,7 +826,7 @@ def look(connection: sqlite3.Connection, resource: str) -> tuple[int, int]:
 
 
 def run_writers(path: Path, observe: Callable[[], None]) -> list[list[str]]:
-    """What four writers say; beside them one that is killed, in the middle of whatever it is doing."""
+    """Return the output of four writers. A fifth writer is killed in the middle of its work."""
     commands = [[WRITER, str(path), form, str(seed)] for seed, form in enumerate(("path", "connection") * 2)]
     processes = [
         subprocess.Popen(
@@ -879,7 +877,7 @@ def test_many_processes_and_one_that_is_killed(tmp_path: Path, journal_mode: str
 
         def observe() -> None:
             for resource in newest:
-                token, written = look(connection, resource)
+                token, written = read_tokens(connection, resource)
                 assert token == written, f"{resource}: the newest token is {token}, and the newest written {written}"
                 assert token >= newest[resource], f"{resource}: went back from {newest[resource]} to {token}"
                 newest[resource] = token
@@ -927,7 +925,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Any]:
 
 
 def prepare(path: str, *statements: str) -> list[Any]:
-    """What the last of them gives."""
+    """Run the statements, and return the rows of the last one."""
     with closing(sqlite3.connect(path)) as connection, connection:
         return [connection.execute(statement).fetchall() for statement in statements][-1]
 
@@ -994,7 +992,7 @@ def vars_of(traceback: types.TracebackType) -> dict[str, Any]:
 
 def test_doc_another_driver(run: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> None:
     psycopg = types.ModuleType("psycopg")
-    driver = Driver("server.db", "pyformat", manners="postgres")
+    driver = Driver("server.db", "pyformat", dialect="postgres")
     vars(psycopg).update(paramstyle="pyformat", connect=lambda settings: driver)
     monkeypatch.setitem(sys.modules, "psycopg", psycopg)
     with closing(driver):
@@ -1014,13 +1012,13 @@ def test_doc_writing(run: Callable[..., Any]) -> None:
 
 
 def test_doc_a_file_for_each_token(run: Callable[..., Any], tmp_path: Path) -> None:
-    folder = tmp_path / "reports"
-    folder.mkdir()
+    directory = tmp_path / "reports"
+    directory.mkdir()
     block = run("Files")
     for token, text in ((9, "first"), (10, "newest"), (7, "late")):
-        block.publish(folder, token, text)
-    assert block.newest(folder).read_text() == "newest"
-    assert len(list(folder.iterdir())) == 3, "a temporary file was left"
+        block.publish(directory, token, text)
+    assert block.newest(directory).read_text() == "newest"
+    assert len(list(directory.iterdir())) == 3, "a temporary file was left"
 
 
 def test_doc_one_file_and_a_guard(run: Callable[..., Any], tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""What a home does for an honest client: commands, replies, sessions, locks."""
+"""How a member serves a well-behaved client: commands, replies, sessions and locks."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ from support.waiting import MAX_WAIT, until
 Maker = Callable[..., RawClient]
 
 
-def homes(group: Group) -> list[str]:
+def leader_first(group: Group) -> list[str]:
     """The leader, then the others."""
     leader = group.leader().name
     return [leader, *(name for name in group.nodes if name != leader)]
 
 
-def test_a_client_is_welcomed_and_told_what_it_must_know(three: Group, make_client: Maker) -> None:
+def test_the_welcome_has_the_leader_members_and_settings(three: Group, make_client: Maker) -> None:
     leader = three.leader()
     client = make_client()
     replica = three.nodes["b"]._caller.running_loop().engine
@@ -63,7 +63,7 @@ def test_a_client_is_welcomed_and_told_what_it_must_know(three: Group, make_clie
     assert len(replica.service.clients) == 1
 
 
-def test_another_group_says_so(three: Group, make_client: Maker) -> None:
+def test_a_client_of_another_group_is_rejected(three: Group, make_client: Maker) -> None:
     client = make_client(group="somebody else's")
     assert client.hello("a").state == OTHER_GROUP
     assert len(three.nodes["a"]._caller.running_loop().engine.service.clients) == 0
@@ -71,41 +71,41 @@ def test_another_group_says_so(three: Group, make_client: Maker) -> None:
 
 @pytest.mark.parametrize("which", [0, 1], ids=["leader", "follower"])
 def test_commands_are_done_in_order_and_answered(three: Group, make_client: Maker, which: int) -> None:
-    home = homes(three)[which]
-    client = make_client().open(home)
+    member = leader_first(three)[which]
+    client = make_client().open(member)
     sequences = [client.put("k", b"%c" % number) for number in range(100)]
     for start in range(0, 100, 10):
-        client.submit(home, *sequences[start : start + 10])
+        client.submit(member, *sequences[start : start + 10])
     client.until(lambda: not client.unanswered, "all answers")
     assert all(client.replies[number][0] == replies.OK for number in sequences)
     revisions = [client.replies[number][1] for number in sequences]
     assert revisions == sorted(revisions), "not in order"
-    never(set(client.told.values()) != {1}, "answered twice")
-    answer = client.ask(home, "get", "k", min_index=revisions[-1])
+    never(set(client.reply_counts.values()) != {1}, "answered twice")
+    answer = client.query(member, "get", "k", min_index=revisions[-1])
     assert answer.value[:4] == ("k", bytes([99]), revisions[-1], revisions[0])
 
 
-def test_what_is_sent_twice_is_taken_once_and_a_gap_not_at_all(three: Group, make_client: Maker) -> None:
-    home = homes(three)[1]
-    client = make_client().open(home)
+def test_duplicates_are_applied_once_and_entries_after_a_gap_are_refused(three: Group, make_client: Maker) -> None:
+    member = leader_first(three)[1]
+    client = make_client().open(member)
     first, second, third = (client.put(f"k{number}") for number in range(3))
     entries = [client.unanswered[number] for number in (first, second, third)]
-    client.say(home, Submit(77, 1, entries[1:2]))
+    client.send(member, Submit(77, 1, entries[1:2]))
     assert client.next(Taken) == Taken(77, 0, True), "an entry was taken behind a gap"
     for _ in range(3):
-        client.say(home, Submit(77, 0, entries))
+        client.send(member, Submit(77, 0, entries))
     client.until(lambda: not client.unanswered, "all answers")
     client.until(lambda: client.all(Taken).count(Taken(77, 3, True)) >= 2, "both duplicates are acknowledged")
-    client.hear_for(0.2)
-    never([client.told[number] for number in (first, second, third)] != [1, 1, 1], "an entry was taken twice")
+    client.poll_for(0.2)
+    never([client.reply_counts[number] for number in (first, second, third)] != [1, 1, 1], "an entry was taken twice")
 
 
-def test_a_home_that_dies_between_doing_and_answering(three: Group, make_client: Maker) -> None:
+def test_a_write_is_not_repeated_if_its_member_dies_before_replying(three: Group, make_client: Maker) -> None:
     """The write is done and nobody told: at another home the same command is answered, and not done again."""
-    _, first, second = homes(three)
+    _, first, second = leader_first(three)
     client = make_client().open(first)
-    serving = three.nodes[first]._caller.running_loop().engine.service
-    serving.reply = lambda route, frame: True  # nothing gets out from here on
+    service = three.nodes[first]._caller.running_loop().engine.service
+    service.reply = lambda route, frame: True  # nothing gets out from here on
     done = client.make(commands.put, "once", b"\x01")
     client.submit(first, done)
     index = until(lambda: three.nodes[second].config.get("once", None) and three.nodes[second].config.revision, "done")
@@ -118,9 +118,9 @@ def test_a_home_that_dies_between_doing_and_answering(three: Group, make_client:
     assert entry is not None and (entry.revision, entry.version) == (index, 1)
 
 
-def test_all_that_is_unanswered_goes_again_at_another_home(three: Group, make_client: Maker) -> None:
+def test_unanswered_commands_are_resent_to_another_member(three: Group, make_client: Maker) -> None:
     """Neither twice nor out of order, whatever part of it the first one had passed on."""
-    _, first, second = homes(three)
+    _, first, second = leader_first(three)
     client = make_client().open(first)
     sequences = [client.put("counter", b"%c" % number) for number in range(60)]
     for start in range(0, 60, 5):
@@ -136,24 +136,24 @@ def test_all_that_is_unanswered_goes_again_at_another_home(three: Group, make_cl
 
 
 def test_the_order_holds_across_a_change_of_leader(three: Group, make_client: Maker) -> None:
-    leader, home, other = homes(three)
-    client = make_client().open(home)
+    leader, member, other = leader_first(three)
+    client = make_client().open(member)
     sequences = [client.put("k", b"%c" % (number % 128)) for number in range(300)]
     for start in range(0, 150, 10):
-        client.submit(home, *sequences[start : start + 10])
+        client.submit(member, *sequences[start : start + 10])
     three.nodes[leader].cluster.transfer_leadership(other)
     for start in range(150, 300, 10):
-        client.submit(home, *sequences[start : start + 10])
+        client.submit(member, *sequences[start : start + 10])
 
     def again() -> bool:
         """As a client does: start over when the home knows less than it said, or nothing comes."""
-        taken = [message for message in client.all(Taken, home) if message.stream == client.stream]
+        taken = [message for message in client.all(Taken, member) if message.stream == client.stream]
         lost = any(late.expected < early.expected for early, late in pairwise(taken))
         if client.unanswered and (lost or not taken or taken[-1].expected < client.number):
-            client.hear_for(0.3)
-            client.attach(home)
+            client.poll_for(0.3)
+            client.attach(member)
             if client.unanswered:
-                client.start_over(home)
+                client.start_over(member)
         return not client.unanswered
 
     client.until(again, "all answers")
@@ -164,19 +164,19 @@ def test_the_order_holds_across_a_change_of_leader(three: Group, make_client: Ma
 
 
 @pytest.mark.parametrize(("max_version", "kind"), [(1, Renewed), (NEWEST, RenewedWithAge)])
-def test_a_renewal_tells_the_age_to_clients_that_know_of_it(
+def test_a_renewal_includes_the_age_if_the_client_supports_it(
     three: Group, make_client: Maker, max_version: int, kind: type[Renewed]
 ) -> None:
-    _, home, _ = homes(three)
-    core = three.nodes[home]._caller.running_loop().engine.core
+    _, member, _ = leader_first(three)
+    core = three.nodes[member]._caller.running_loop().engine.core
     until(lambda: core.membership.protocol == NEWEST, "the newest version is in force")
     client = make_client()
     client.identity = client.identity._replace(max_version=max_version)
-    client.open(home, ttl=60.0)
+    client.open(member, ttl=60.0)
 
     def renewed() -> list[Renewed]:
-        client.say(home, Renew(client.session, 1))  # again and again: a change of the leader loses it
-        client.hear_for(0.05)
+        client.send(member, Renew(client.session, 1))  # again and again: a change of the leader loses it
+        client.poll_for(0.05)
         return client.all(Renewed)
 
     until(renewed, "a renewal is acknowledged")
@@ -184,13 +184,13 @@ def test_a_renewal_tells_the_age_to_clients_that_know_of_it(
 
 
 def test_renewals_share_a_message_and_keep_sessions_alive(three: Group, make_client: Maker) -> None:
-    leader, home, _ = homes(three)
-    clients = [make_client(f"c{number}").open(home, ttl=60.0) for number in range(8)]
+    leader, member, _ = leader_first(three)
+    clients = [make_client(f"c{number}").open(member, ttl=60.0) for number in range(8)]
     leading = three.nodes[leader]._caller.running_loop().engine.leader_tasks
     assert leading is not None
     until(lambda: all(client.session in leading._due for client in clients), "the leader knows when each is due to end")
     before = dict(leading._due)
-    loop = three.nodes[home]._caller.running_loop()
+    loop = three.nodes[member]._caller.running_loop()
     said: list[int] = []
     send = loop.engine.send
 
@@ -202,7 +202,7 @@ def test_renewals_share_a_message_and_keep_sessions_alive(three: Group, make_cli
 
     def renew_all(number: int) -> None:
         for client in clients:
-            client.say(home, Renew(client.session, number))
+            client.send(member, Renew(client.session, number))
 
     loop.call(lambda: setattr(loop.engine, "send", counting), MAX_WAIT)
     for round_number in range(1, 13):
@@ -210,7 +210,7 @@ def test_renewals_share_a_message_and_keep_sessions_alive(three: Group, make_cli
         loop.call(lambda: renew_all(round_number), MAX_WAIT)  # noqa: B023
         for client in clients:
             client.until(lambda: client.all(Renewed)[-1:] and client.all(Renewed)[-1].number == round_number)  # noqa: B023
-            client.hear_for(0.02)
+            client.poll_for(0.02)
     assert all(renewed.alive for client in clients for renewed in client.all(Renewed))
     assert sum(said) == 12 * 8, f"not each renewal was passed on once: {said}"
     assert len(said) <= sum(said) / 2, f"the renewals of one heartbeat did not go together: {said}"
@@ -218,84 +218,82 @@ def test_renewals_share_a_message_and_keep_sessions_alive(three: Group, make_cli
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_a_session_that_is_not_renewed_ends_and_its_client_is_told(three: Group, make_client: Maker) -> None:
-    home = homes(three)[1]
-    client = make_client().open(home, ttl=1.0)
+def test_a_session_that_is_not_renewed_expires_and_its_client_is_notified(three: Group, make_client: Maker) -> None:
+    member = leader_first(three)[1]
+    client = make_client().open(member, ttl=1.0)
     # The first was the answer to its Attach, when it had none yet.
     client.until(lambda: len(client.all(AttachResponse)) > 1, "word of the end")
     assert client.all(AttachResponse)[-1].state == OVER
-    client.say(home, Renew(client.session, 1))
+    client.send(member, Renew(client.session, 1))
     assert client.next(AttachResponse).state == OVER
 
 
-def test_news_of_locks(three: Group, make_client: Maker) -> None:
-    """One holds, the other waits and is granted: it is told so by news, not by a reply."""
-    home = homes(three)[1]
-    one, other = make_client("one").open(home), make_client("other").open(home)
-    status, token, slot = one.do(home, commands.acquire, "lock")
+def test_lock_updates(three: Group, make_client: Maker) -> None:
+    """A waiter learns of its grant from an update, not from a reply."""
+    member = leader_first(three)[1]
+    one, other = make_client("one").open(member), make_client("other").open(member)
+    status, token, slot = one.do(member, commands.acquire, "lock")
     assert (status, slot) == (replies.GRANTED, 0)
-    assert other.do(home, commands.acquire, "lock") == (replies.WAITING,)
-    asked = other.attach(home)
+    assert other.do(member, commands.acquire, "lock") == (replies.WAITING,)
+    asked = other.attach(member)
     assert [row[:2] for row in asked.locks] == [(1, "waiting")]
     released = one.make(commands.release, "lock", 1, token)
-    one.submit(home, released)
-    news = other.next(LockUpdate)
-    assert news.after == asked.index < news.index
-    ((request, state, new_token, _, shared),) = news.locks
+    one.submit(member, released)
+    update = other.next(LockUpdate)
+    assert update.after == asked.index < update.index
+    ((request, state, new_token, _, shared),) = update.locks
     assert (request, state, shared) == (1, HELD, False)
     assert new_token > token
     one.until(lambda: released in one.replies, "released")
     assert [(row[0], row[1]) for message in one.all(LockUpdate) for row in message.locks] == [(1, HELD), (1, GONE)]
-    order = [type(message) for _, message in one.heard if type(message) in (LockUpdate, Replies)]
+    order = [type(message) for _, message in one.received if type(message) in (LockUpdate, Replies)]
     assert order[-2:] == [LockUpdate, Replies], "the reply came before the news"
-    other.say(home, Renew(other.session, 1))
-    assert other.next(Renewed).last_update == news.index
-    attached = other.attach(home)
+    other.send(member, Renew(other.session, 1))
+    assert other.next(Renewed).last_update == update.index
+    attached = other.attach(member)
     assert attached.locks == [(1, HELD, new_token, 0, False)]
 
 
-def test_who_says_no_hello_is_asked_who_it_is(three: Group, make_client: Maker) -> None:
+def test_an_unknown_client_is_asked_for_a_hello(three: Group, make_client: Maker) -> None:
     """So is one that said goodbye, and one whose home has started again."""
-    home = homes(three)[1]
-    client = make_client().open(home)
-    client.say(home, Bye())
-    client.say(home, Renew(client.session, 1))
+    member = leader_first(three)[1]
+    client = make_client().open(member)
+    client.send(member, Bye())
+    client.send(member, Renew(client.session, 1))
     assert client.next(Busy).reason == HELLO
-    client.hello(home)
-    assert client.attach(home).state == OPEN
-    three.stop(home)
-    three.start(home)
-    client.say(home, Renew(client.session, 2))
+    client.hello(member)
+    assert client.attach(member).state == OPEN
+    three.stop(member)
+    three.start(member)
+    client.send(member, Renew(client.session, 2))
     assert client.next(Busy).reason == HELLO
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_a_silent_client_is_forgotten_and_another_connection_of_one_replaces_the_first(
-    three: Group, make_client: Maker
-) -> None:
-    home = homes(three)[1]
-    client = make_client().open(home, ttl=1.0)
-    serving = three.nodes[home]._caller.running_loop().engine.service
+def test_a_new_connection_replaces_the_old_one_and_a_silent_client_is_dropped(three: Group, make_client: Maker) -> None:
+    member = leader_first(three)[1]
+    client = make_client().open(member, ttl=1.0)
+    service = three.nodes[member]._caller.running_loop().engine.service
     client.dialer.set_peers({})
     client.dialer.set_peers(three.peers)
-    client.hello(home)
-    assert len(serving.clients) <= 1, "one client counts twice"
-    until(lambda: len(serving.clients) == 0, "it is forgotten")
-    assert serving.shed["silent"] == 1
-    client.say(home, Renew(client.session, 1))
+    client.hello(member)
+    assert len(service.clients) <= 1, "one client counts twice"
+    until(lambda: len(service.clients) == 0, "it is forgotten")
+    assert service.shed["silent"] == 1
+    client.send(member, Renew(client.session, 1))
     assert client.next(Busy).reason == HELLO
 
 
-def test_a_home_tells_who_leads(three: Group, make_client: Maker) -> None:
-    leader, home, other = homes(three)
+def test_a_member_announces_a_new_leader(three: Group, make_client: Maker) -> None:
+    leader, member, other = leader_first(three)
     client = make_client()
-    client.hello(home)
+    client.hello(member)
     three.nodes[leader].cluster.transfer_leadership(other)
     hint = client.next(LeaderUpdate, lambda hint: hint.name == other)
     assert hint.members == [(name, three.peers[name], True) for name in "abc"]
 
 
-def test_a_welcome_is_the_same_however_often_it_is_asked_for(three: Group, make_client: Maker) -> None:
+def test_hello_is_idempotent(three: Group, make_client: Maker) -> None:
     client = make_client()
     one, other = client.hello("a"), client.hello("a")
     assert (one.state, other.state, len(client.all(Welcome))) == (ATTACHED, ATTACHED, 2)
@@ -303,50 +301,52 @@ def test_a_welcome_is_the_same_however_often_it_is_asked_for(three: Group, make_
 
 
 @pytest.mark.parametrize("fault", ["", "no such session", "another client", "fewer rights"])
-def test_a_side_call_is_taken_only_from_the_owner_of_the_session(three: Group, make_client: Maker, fault: str) -> None:
+def test_an_inline_call_is_accepted_only_from_the_owner_of_the_session(
+    three: Group, make_client: Maker, fault: str
+) -> None:
     three.leader()
-    owner, side = make_client().open("a"), make_client()
-    side.identity = owner.identity._replace(incarnation=owner.identity.incarnation + 2 * (fault == "another client"))
+    owner, inline = make_client().open("a"), make_client()
+    inline.identity = owner.identity._replace(incarnation=owner.identity.incarnation + 2 * (fault == "another client"))
     session = owner.session + 2 * (fault == "no such session")
     if fault == "fewer rights":
         service = three.nodes["a"]._caller.running_loop().engine.service
         service.key_of = lambda route: b"" if route in service.clients else b"restricted"
         service.permissions_of = lambda key, name: NO_PERMISSIONS if key else None
     sequence = owner.put("k")
-    side.say("a", InlineSubmit(session, owner.unanswered[sequence]))
-    side.next(Busy if fault else Replies)
-    side.say("a", InlineQueryRequest(1, "get", ("k",), session=session))
-    side.next(Busy if fault else QueryResponse)
-    assert (owner.ask("a", "get", "k", linearizable=True).value is None) == bool(fault)
+    inline.send("a", InlineSubmit(session, owner.unanswered[sequence]))
+    inline.next(Busy if fault else Replies)
+    inline.send("a", InlineQueryRequest(1, "get", ("k",), session=session))
+    inline.next(Busy if fault else QueryResponse)
+    assert (owner.query("a", "get", "k", linearizable=True).value is None) == bool(fault)
     assert sequence not in owner.replies, "the background thread was woken for it"
 
 
-def test_a_side_call_that_the_home_does_not_take_is_sent_back_at_once(three: Group, make_client: Maker) -> None:
+def test_a_refused_inline_call_gets_an_immediate_response(three: Group, make_client: Maker) -> None:
     three.leader()
-    owner, side = make_client().open("a"), make_client()
-    side.identity = owner.identity
-    side.say("a", InlineSubmit(owner.session, b"no entry"))
-    side.next(Busy)
-    side.say("a", InlineQueryRequest(1, "get", ("k",), min_index=1 << 40, timeout_ms=600_000, session=owner.session))
+    owner, inline = make_client().open("a"), make_client()
+    inline.identity = owner.identity
+    inline.send("a", InlineSubmit(owner.session, b"no entry"))
+    inline.next(Busy)
+    inline.send("a", InlineQueryRequest(1, "get", ("k",), min_index=1 << 40, timeout_ms=600_000, session=owner.session))
     service = three.nodes["a"]._caller.running_loop().engine.service
     until(lambda: service.sessions[owner.session].inline_call, "it waits")
-    owner.say("a", Bye())
-    side.next(Busy)
+    owner.send("a", Bye())
+    inline.next(Busy)
 
 
-def test_replies_that_come_with_that_of_a_side_call_reach_the_client_too(three: Group, make_client: Maker) -> None:
+def test_replies_that_accompany_an_inline_reply_reach_the_client_too(three: Group, make_client: Maker) -> None:
     leader = three.leader()
-    owner, side = make_client().open(leader.name), make_client()
-    side.identity = owner.identity
-    side.say(leader.name, InlineQueryRequest(1, "revision", session=owner.session))
-    side.next(QueryResponse)
+    owner, inline = make_client().open(leader.name), make_client()
+    inline.identity = owner.identity
+    inline.send(leader.name, InlineQueryRequest(1, "revision", session=owner.session))
+    inline.next(QueryResponse)
     first, second = owner.put("a"), owner.put("b")
 
     def send_both() -> None:
-        side.say(leader.name, InlineSubmit(owner.session, owner.unanswered[first]))
+        inline.send(leader.name, InlineSubmit(owner.session, owner.unanswered[first]))
         owner.submit(leader.name, second)
 
     # On the leader's own thread, so that it reads both in one turn.
     leader._caller.running_loop().call(send_both, MAX_WAIT)
-    side.next(Replies, lambda told: first in dict(told.replies))
+    inline.next(Replies, lambda told: first in dict(told.replies))
     owner.until(lambda: second in owner.replies, "the other reply")

@@ -1,4 +1,4 @@
-"""Too much, and what no honest client sends: refused, said so or dropped; counted; and the home serves on."""
+"""Overload and invalid input: a member refuses or drops it, counts it, and keeps serving."""
 
 from __future__ import annotations
 
@@ -42,128 +42,128 @@ from coord.wire.client_messages import (
 from coord.wire.peer_messages import Keepalives
 from support.node_group import QUICK, Group
 from support.raw_client import RawClient
-from support.transport_harness import READY_DEALER, shake_hands
+from support.transport_harness import READY_DEALER, handshake
 from support.waiting import MAX_WAIT, until
 
 Maker = Callable[..., RawClient]
 
 
 @pytest.fixture
-def home(three: Group) -> str:
+def member(three: Group) -> str:
     return three.followers()[0].name
 
 
-def serving_of(group: Group, name: str) -> Service:
+def service_of(group: Group, name: str) -> Service:
     return group.nodes[name]._caller.running_loop().engine.service
 
 
-def serves(group: Group, home: str, make_client: Maker) -> None:
-    """The member leads or follows, writes, and takes a new client."""
+def serves(group: Group, member: str, make_client: Maker) -> None:
+    """Check that the member has a leader, writes, and accepts a new client."""
     group.leader()
-    assert group.nodes[home].config.put("still", "here") > 0
-    client = make_client("honest").open(home)
-    assert client.do(home, commands.put, "honest", b"\x01")[0] == replies.OK
+    assert group.nodes[member].config.put("still", "here") > 0
+    client = make_client("honest").open(member)
+    assert client.do(member, commands.put, "honest", b"\x01")[0] == replies.OK
 
 
-def set_options(group: Group, home: str, **changes: Any) -> None:
-    serving = serving_of(group, home)
-    loop = group.nodes[home]._caller.running_loop()
-    loop.call(lambda: setattr(serving, "_options", replace(serving._options, **changes)), MAX_WAIT)
+def set_options(group: Group, member: str, **changes: Any) -> None:
+    service = service_of(group, member)
+    loop = group.nodes[member]._caller.running_loop()
+    loop.call(lambda: setattr(service, "_options", replace(service._options, **changes)), MAX_WAIT)
 
 
-def test_more_clients_than_may_be(three: Group, make_client: Maker, home: str) -> None:
-    set_options(three, home, max_clients=2)
+def test_max_clients(three: Group, make_client: Maker, member: str) -> None:
+    set_options(three, member, max_clients=2)
     clients = [make_client(f"c{number}") for number in range(4)]
-    assert [client.hello(home).state for client in clients] == [ATTACHED, ATTACHED, FULL, FULL]
-    assert clients[0].hello(home).state == ATTACHED
-    clients[2].say(home, Attach(clients[2].session, 0))
+    assert [client.hello(member).state for client in clients] == [ATTACHED, ATTACHED, FULL, FULL]
+    assert clients[0].hello(member).state == ATTACHED
+    clients[2].send(member, Attach(clients[2].session, 0))
     assert clients[2].next(Busy).reason == HELLO
-    assert len(serving_of(three, home).clients) == 2
-    other = next(name for name in three.nodes if name != home)
+    assert len(service_of(three, member).clients) == 2
+    other = next(name for name in three.nodes if name != member)
     assert clients[3].hello(other).state == ATTACHED
 
 
 @pytest.fixture
-def stuck(three: Group, make_client: Maker, home: str) -> RawClient:
-    """A client with an open session, whose home has no leader any more: what is sent stays there."""
-    client = make_client().open(home)
+def stuck(three: Group, make_client: Maker, member: str) -> RawClient:
+    """A client with an open session on a member that has no leader, so its commands stay pending."""
+    client = make_client().open(member)
     for name in three.nodes:
-        if name != home:
+        if name != member:
             three.nodes[name].cut_off()
-    until(lambda: three.nodes[home].status().leader is None, "nobody leads")
+    until(lambda: three.nodes[member].status().leader is None, "nobody leads")
     return client
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_what_one_client_has_on_its_way_is_bounded(three: Group, home: str, stuck: RawClient) -> None:
-    set_options(three, home, max_client_bytes=64 * KIB)
+def test_the_pending_bytes_of_one_client_are_bounded(three: Group, member: str, stuck: RawClient) -> None:
+    set_options(three, member, max_client_bytes=64 * KIB)
     sequences = [stuck.put("k", bytes(10 * KIB)) for _ in range(20)]
-    stuck.start_over(home)
+    stuck.start_over(member)
     taken = stuck.next(Taken, lambda taken: taken.stream == stuck.stream)
     assert (taken.expected, taken.accepting) == (6, False)
-    stuck.say(home, Submit(stuck.stream, 6, [stuck.unanswered[number] for number in sequences[6:]]))
+    stuck.send(member, Submit(stuck.stream, 6, [stuck.unanswered[number] for number in sequences[6:]]))
     assert stuck.next(Taken) == taken
-    serving = serving_of(three, home)
-    (client,) = serving.clients.values()
+    service = service_of(three, member)
+    (client,) = service.clients.values()
     assert client.bytes <= 64 * KIB
-    assert serving._bytes == client.bytes
-    assert serving.shed["window"] == 2
+    assert service._bytes == client.bytes
+    assert service.shed["window"] == 2
 
 
-def test_a_single_command_is_taken_however_large(three: Group, home: str, make_client: Maker) -> None:
-    set_options(three, home, max_client_bytes=KIB)
-    client = make_client().open(home)
+def test_a_single_command_is_taken_however_large(three: Group, member: str, make_client: Maker) -> None:
+    set_options(three, member, max_client_bytes=KIB)
+    client = make_client().open(member)
     for _ in range(3):
-        assert client.do(home, commands.put, "k", bytes(40 * KIB))[0] == replies.OK
-    (served,) = serving_of(three, home).clients.values()
+        assert client.do(member, commands.put, "k", bytes(40 * KIB))[0] == replies.OK
+    (served,) = service_of(three, member).clients.values()
     assert (served.bytes, len(served.in_flight)) == (0, 0)
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_what_all_have_on_their_way_is_bounded_and_said_so(
-    three: Group, home: str, make_client: Maker, stuck: RawClient
+def test_the_pending_bytes_of_all_clients_are_bounded(
+    three: Group, member: str, make_client: Maker, stuck: RawClient
 ) -> None:
-    set_options(three, home, max_clients_bytes=64 * KIB)
+    set_options(three, member, max_clients_bytes=64 * KIB)
     others = [make_client(f"other{number}") for number in range(3)]
     for other in others:
-        other.hello(home)
-        other.attach(home)
+        other.hello(member)
+        other.attach(member)
     for client in (stuck, *others):
         for _ in range(10):
             client.put("k", bytes(10 * KIB))
-        client.start_over(home)
+        client.start_over(member)
         client.until(lambda: client.all(Taken) or client.all(Busy), "an answer")  # noqa: B023
-    assert serving_of(three, home)._bytes <= 64 * KIB + 11 * KIB
+    assert service_of(three, member)._bytes <= 64 * KIB + 11 * KIB
     late = others[-1]
     busy = late.until(lambda: late.all(Busy), "it says so")[0]
     assert busy == Busy(SUBMIT, late.stream, BYTES)
     # Once there is room, all of it is done.
     for node in three.nodes.values():
         node.reconnect()
-    serving = serving_of(three, home)
-    until(lambda: serving._bytes == 0, "the outbox is empty")
-    late.open(home)
+    service = service_of(three, member)
+    until(lambda: service._bytes == 0, "the outbox is empty")
+    late.open(member)
 
     def again() -> bool:
-        late.hear_for(0.1)
+        late.poll_for(0.1)
         if late.unanswered:
-            late.start_over(home)
+            late.start_over(member)
         return not late.unanswered
 
     late.until(again, "all is done")
 
 
-def test_commands_that_are_not_for_clients(three: Group, home: str, make_client: Maker) -> None:
+def test_commands_that_are_not_for_clients(three: Group, member: str, make_client: Maker) -> None:
     """A client can neither speak for the group, nor for other clients or members."""
-    client, victim = make_client().open(home), make_client("victim").open(home)
-    member = three.nodes[home].session_id
+    client, victim = make_client().open(member), make_client("victim").open(member)
+    session = three.nodes[member].session_id
     evil = [
         commands.tick(),
         commands.expire_session(victim.session, 1),
         commands.set_limits(Limits(keys=0), 0),
         commands.set_epoch(1 << 20),
-        commands.report_hash(home, 1, 2),
-        commands.open_session(1234, "a", 1, 10**9, member, True),
+        commands.report_hash(member, 1, 2),
+        commands.open_session(1234, "a", 1, 10**9, session, True),
         commands.open_session(1234, victim.identity.name, 1, 10**9, victim.session, True),
         commands.open_session(1234, client.identity.name, 1, 10**15),
         b"",
@@ -173,110 +173,110 @@ def test_commands_that_are_not_for_clients(three: Group, home: str, make_client:
         b"\x93\x20\x01",
     ]
     for number, payload in enumerate(evil):
-        client.say(home, Submit(number, 0, [encode_entry(payload)]))
+        client.send(member, Submit(number, 0, [encode_entry(payload)]))
         assert client.next(Busy) == Busy(SUBMIT, number, FORBIDDEN), payload
     for number, entry in enumerate([b"", b"xyz", encode_entry(b"abc")[:-1], encode_entry(b"abc") + b"d"], 100):
-        client.say(home, Submit(number, 0, [entry]))
+        client.send(member, Submit(number, 0, [entry]))
         assert client.next(Busy) == Busy(SUBMIT, number, FORBIDDEN), entry
-    assert serving_of(three, home).shed[FORBIDDEN] == len(evil) + 4
+    assert service_of(three, member).shed[FORBIDDEN] == len(evil) + 4
     # In another's session: nothing happens, and nobody is told.
-    client.say(home, Submit(999, 0, [encode_entry(commands.close_session(victim.session, 1, 0))]))
+    client.send(member, Submit(999, 0, [encode_entry(commands.close_session(victim.session, 1, 0))]))
     assert client.next(Taken).expected == 1
-    assert victim.do(home, commands.put, "k", b"\x01")[0] == replies.OK
-    assert three.nodes[home].session_id == member
+    assert victim.do(member, commands.put, "k", b"\x01")[0] == replies.OK
+    assert three.nodes[member].session_id == session
 
 
-def test_nobody_attaches_to_anothers_session(three: Group, home: str, make_client: Maker) -> None:
-    client, victim = make_client().open(home), make_client("victim").open(home)
-    victim.do(home, commands.acquire, "lock")
+def test_a_client_cannot_attach_to_the_session_of_another(three: Group, member: str, make_client: Maker) -> None:
+    client, victim = make_client().open(member), make_client("victim").open(member)
+    victim.do(member, commands.acquire, "lock")
     own, client.session = client.session, victim.session
-    attached = client.attach(home)
+    attached = client.attach(member)
     assert (attached.state, attached.locks, attached.replies) == (OVER, [], [])
     client.session = own
-    assert victim.do(home, commands.put, "k", b"\x01")[0] == replies.OK
+    assert victim.do(member, commands.put, "k", b"\x01")[0] == replies.OK
     assert not [message for message in client.all(Replies) if message.session == victim.session]
 
 
-def test_another_clients_name_over_the_same_connection(three: Group, home: str, make_client: Maker) -> None:
+def test_another_clients_name_over_the_same_connection(three: Group, member: str, make_client: Maker) -> None:
     """Whoever speaks for somebody else has to begin with Hello, and then is that one, with nothing of the first."""
-    client = make_client().open(home)
-    client.say(home, WatchRequest(1, "", (0, "", True)))
+    client = make_client().open(member)
+    client.send(member, WatchRequest(1, "", (0, "", True)))
     own, client.identity = client.identity, client.identity._replace(name="other~00000001", incarnation=5)
-    client.say(home, QueryRequest(1, "status"))
+    client.send(member, QueryRequest(1, "status"))
     # It is told so under the name it used.
     assert client.next(Busy).reason == HELLO
-    client.hello(home)
-    (served,) = serving_of(three, home).clients.values()
+    client.hello(member)
+    (served,) = service_of(three, member).clients.values()
     assert (served.name, served.session, served.watches) == ("other~00000001", 0, set())
     client.identity = own
 
 
-def test_frames_that_are_damaged_forged_or_of_another_group(three: Group, home: str, make_client: Maker) -> None:
-    client = make_client().open(home)
-    counters = three.nodes[home]._caller.running_loop().engine.counters
-    good = encode(client.identity, home, QueryRequest(1, "status"))
-    chance = random.Random(3)
+def test_frames_that_are_damaged_forged_or_of_another_group(three: Group, member: str, make_client: Maker) -> None:
+    client = make_client().open(member)
+    counters = three.nodes[member]._caller.running_loop().engine.counters
+    good = encode(client.identity, member, QueryRequest(1, "status"))
+    rng = random.Random(3)
     for _ in range(30):
         frame = bytearray(good)
-        frame[chance.randrange(13, len(frame))] ^= 1 << chance.randrange(8)
-        client.send_frame(home, bytes(frame))
+        frame[rng.randrange(13, len(frame))] ^= 1 << rng.randrange(8)
+        client.send_frame(member, bytes(frame))
     until(lambda: counters.frames_dropped["checksum"] == 30, "each was counted")
-    client.send_frame(home, encode(client.identity._replace(fingerprint=1), home, QueryRequest(1, "status")))
-    client.send_frame(home, encode(client.identity, "nobody", QueryRequest(1, "status")))
-    client.send_frame(home, encode(client.identity._replace(incarnation=0), home, QueryRequest(1, "status")))
+    client.send_frame(member, encode(client.identity._replace(fingerprint=1), member, QueryRequest(1, "status")))
+    client.send_frame(member, encode(client.identity, "nobody", QueryRequest(1, "status")))
+    client.send_frame(member, encode(client.identity._replace(incarnation=0), member, QueryRequest(1, "status")))
     for reason in ("cluster", "recipient", "sender"):
         until(lambda: counters.frames_dropped[reason] == 1, reason)  # noqa: B023
-    assert client.ask(home, "status").value[0] == home, "an honest question is not answered any more"
-    serving = serving_of(three, home)
-    while not serving.shed["flood"]:
-        client.send_frame(home, good[:-1])
+    assert client.query(member, "status").value[0] == member, "an honest question is not answered any more"
+    service = service_of(three, member)
+    while not service.shed["flood"]:
+        client.send_frame(member, good[:-1])
     # Each counts as many good ones, so it is soon not listened to any more; for a while.
     assert counters.frames_dropped["length"] < 1000
     while not client.all(QueryResponse):
-        client.say(home, QueryRequest(7, "status"))
-        client.hear(0.01)
-    serves(three, home, make_client)
+        client.send(member, QueryRequest(7, "status"))
+        client.poll(0.01)
+    serves(three, member, make_client)
 
 
-def test_a_client_cannot_speak_as_a_member(three: Group, home: str, make_client: Maker) -> None:
+def test_a_client_cannot_send_member_messages(three: Group, member: str, make_client: Maker) -> None:
     """Over its connection, and with the group's number, which it knows."""
-    client = make_client().open(home)
-    replica = three.nodes[home]._caller.running_loop().engine
+    client = make_client().open(member)
+    replica = three.nodes[member]._caller.running_loop().engine
     term, leader = replica.core.term, replica.core.leader
     for message in (Append(term + 5, 0, 0, 99, 1, []), Keepalives(term, [(client.session, 1)])):
-        client.send_frame(home, peer_codec.encode(client.identity, home, message))
-    client.ask(home, "status")
+        client.send_frame(member, peer_codec.encode(client.identity, member, message))
+    client.query(member, "status")
     assert (replica.core.term, replica.core.leader) == (term, leader)
-    serves(three, home, make_client)
+    serves(three, member, make_client)
 
 
 def test_a_flood_is_dropped_unread_and_counted(
-    three: Group, home: str, make_client: Maker, monkeypatch: pytest.MonkeyPatch
+    three: Group, member: str, make_client: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As fast as one process can send; the member answers others all the while, and does not start an election."""
     # However busy the machine is, that is more than so many.
     monkeypatch.setattr(rate_limit, "FRAMES_PER_SECOND", 100)
-    client = make_client().open(home)
-    node = three.nodes[home]
-    serving, term = serving_of(three, home), node.status().term
-    frame = encode(client.identity, home, QueryRequest(1, "get", ("k",), min_index=1 << 40))
-    other = make_client("other").open(home)
+    client = make_client().open(member)
+    node = three.nodes[member]
+    service, term = service_of(three, member), node.status().term
+    frame = encode(client.identity, member, QueryRequest(1, "get", ("k",), min_index=1 << 40))
+    other = make_client("other").open(member)
     answered = 0
-    while not serving.shed["flood"]:
+    while not service.shed["flood"]:
         for _ in range(2000):
-            client.dialer.send(home, frame)
-        client.hear()  # which sends what did not fit at once
-        answered += other.ask(home, "status").status == "ok"
+            client.dialer.send(member, frame)
+        client.poll()  # which sends what did not fit at once
+        answered += other.query(member, "status").status == "ok"
     assert answered > 0
     assert node.status().term == term
-    assert len(serving.queries) == 1
-    serves(three, home, make_client)
+    assert len(service.queries) == 1
+    serves(three, member, make_client)
 
 
 def _dial(path: str) -> socket.socket:
     connection = socket.socket(socket.AF_UNIX)
     connection.connect(path)
-    shake_hands(connection, READY_DEALER)
+    handshake(connection, READY_DEALER)
     return connection
 
 
@@ -286,59 +286,59 @@ def _framed(frame: bytes) -> bytes:
 
 
 @pytest.fixture
-def deaf(three: Group, home: str, make_client: Maker) -> Iterator[Callable[..., Any]]:
+def deaf(three: Group, member: str, make_client: Maker) -> Iterator[Callable[..., Any]]:
     """Says what it is given over a connection it never reads from."""
-    connection = _dial(three.peers[home].removeprefix("ipc://"))
+    connection = _dial(three.peers[member].removeprefix("ipc://"))
     identity = make_client("deaf").identity
-    known = make_client("knows").open(home).identity
+    known = make_client("knows").open(member).identity
     identity = identity._replace(fingerprint=known.fingerprint, group_number=known.group_number)
     hello = encode(identity._replace(fingerprint=0, group_number=0), "", make_client()._hello())
 
-    def say(*messages: Any) -> None:
+    def send(*messages: Any) -> None:
         frames = [hello, *(encode(identity, "", message) for message in messages)]
         connection.sendall(b"".join(map(_framed, frames)))
 
-    yield say
+    yield send
     connection.close()
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
 def test_a_client_that_does_not_read_makes_no_member_grow_or_stall(
-    three: Group, home: str, make_client: Maker, deaf: Callable[..., Any]
+    three: Group, member: str, make_client: Maker, deaf: Callable[..., Any]
 ) -> None:
     """It asks for as much as it may, again and again. What is not read is dropped once the queues are full, and the
     connection is after its heartbeats have not been answered."""
-    honest = make_client("honest").open(home)
+    honest = make_client("honest").open(member)
     for number in range(8):
-        honest.do(home, commands.put, f"k{number}", bytes(60 * KIB))
-    node = three.nodes[home]
-    serving = serving_of(three, home)
+        honest.do(member, commands.put, f"k{number}", bytes(60 * KIB))
+    node = three.nodes[member]
+    service = service_of(three, member)
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     number = 0
     for _ in range(20):
         deaf(*(QueryRequest(number + each, "range", ("k", "", 0, True)) for each in range(200)))
         number += 200
-        assert honest.ask(home, "status").status == "ok"
+        assert honest.query(member, "status").status == "ok"
         assert node.config.put("x", number) > 0, "the member stalls"
     grown = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) * KIB
-    assert serving.shed["unsent"] > 0, "everything was queued"
+    assert service.shed["unsent"] > 0, "everything was queued"
     # 4000 answers of 120 KiB would be half a gigabyte.
     assert grown < 300 * MIB, f"{grown >> 20} MiB for a client that reads nothing"
-    until(lambda: all(client.name.partition("~")[0] != "deaf" for client in serving.clients.values()), "forgotten")
-    serves(three, home, make_client)
+    until(lambda: all(client.name.partition("~")[0] != "deaf" for client in service.clients.values()), "forgotten")
+    serves(three, member, make_client)
 
 
-def test_large_frames_from_a_stranger(three: Group, home: str, make_client: Maker) -> None:
+def test_large_frames_from_an_unknown_peer(three: Group, member: str, make_client: Maker) -> None:
     """Each as large as a frame may be, from one who was never welcomed: counted, a few after a look at them."""
-    counters, shed = three.nodes[home]._caller.running_loop().engine.counters, serving_of(three, home).shed
+    counters, shed = three.nodes[member]._caller.running_loop().engine.counters, service_of(three, member).shed
     stranger = make_client()
     frame = encode(stranger.identity, "", QueryRequest(1, "get", ("k",)))
     large = frame + bytes(3 * MIB)
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
         dealer.setsockopt(zmq.LINGER, 0)
-        dealer.connect(three.peers[home])
+        dealer.connect(three.peers[member])
         for _ in range(30):
             dealer.send(large)
         until(lambda: counters.frames_dropped["length"] + shed["flood"] == 30, "each was counted")
     assert counters.frames_dropped["length"] > 0
-    serves(three, home, make_client)
+    serves(three, member, make_client)

@@ -1,4 +1,4 @@
-"""Watches of clients: in order, without a gap, across homes, and bounded."""
+"""Clients' watches are ordered, gapless across members, and bounded."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ Maker = Callable[..., RawClient]
 BEGINNING: WatchPosition = (0, "", True)
 
 
-class Follower:
-    """Does with Changes what the messages say a client does, and keeps what it is told."""
+class Watcher:
+    """Implements the client's side of a watch, and records the updates."""
 
     def __init__(self, client: RawClient, number: int = 1, prefix: str = "k", *, loses: int = 0) -> None:
         self.client = client
@@ -50,22 +50,22 @@ class Follower:
         self._count = 0
         self.quiet = False
 
-    def begin(self, home: str) -> None:
-        self.home = home
-        self._read = len(self.client.heard)
-        self.client.say(home, WatchRequest(self.number, self.prefix, self.place))
+    def begin(self, member: str) -> None:
+        self.member = member
+        self._read = len(self.client.received)
+        self.client.send(member, WatchRequest(self.number, self.prefix, self.place))
 
     def follow(self) -> None:
         """Take in what has been heard."""
-        self.client.hear(0.01)
-        for where, message in self.client.heard[self._read :]:
-            if type(message) is WatchUpdate and message.number == self.number and where == self.home:
+        self.client.poll(0.01)
+        for where, message in self.client.received[self._read :]:
+            if type(message) is WatchUpdate and message.number == self.number and where == self.member:
                 self._count += 1
                 if not (self._loses and self._count % self._loses == 0):
                     self._take(message)
                 if not self.quiet:
-                    self.client.say(self.home, WatchAck(self.number, self.place))
-        self._read = len(self.client.heard)
+                    self.client.send(self.member, WatchAck(self.number, self.place))
+        self._read = len(self.client.received)
 
     def _take(self, message: WatchUpdate) -> None:
         anew = message.reset and not message.after[1]
@@ -88,228 +88,230 @@ class Follower:
                     self.keys[key] = (value, revision, *rest)
         self.place = message.upto
 
-    def until_it_knows(self, group: Group, home: str) -> None:
-        """What the member itself knows, to the last record."""
+    def catch_up(self, group: Group, member: str) -> None:
+        """Wait until this watcher has the same records as the member."""
 
         def same() -> bool:
             self.follow()
-            rows = group.nodes[home]._caller.running_loop().engine.machine.store.range(self.prefix)[1]
+            rows = group.nodes[member]._caller.running_loop().engine.machine.store.range(self.prefix)[1]
             return self.keys == {key: tuple(record[:6]) for key, record in rows}
 
         until(same, "the client knows what its home knows")
 
 
 @pytest.fixture
-def home(three: Group) -> str:
+def member(three: Group) -> str:
     return three.followers()[0].name
 
 
 @pytest.fixture
-def client(home: str, make_client: Maker) -> RawClient:
-    return make_client().open(home)
+def client(member: str, make_client: Maker) -> RawClient:
+    return make_client().open(member)
 
 
-def test_first_what_there_is_and_then_every_change(three: Group, client: RawClient, home: str) -> None:
-    config = three.nodes[home].config
+def test_a_watch_sends_the_current_state_and_then_every_change(three: Group, client: RawClient, member: str) -> None:
+    config = three.nodes[member].config
     config.put("k1", 1)
     config.put("other", 1)
-    follower = Follower(client)
-    follower.begin(home)
-    follower.until_it_knows(three, home)
-    assert (set(follower.keys), follower.changes, follower.resets) == ({"k1"}, [], 1)
+    watcher = Watcher(client)
+    watcher.begin(member)
+    watcher.catch_up(three, member)
+    assert (set(watcher.keys), watcher.changes, watcher.resets) == ({"k1"}, [], 1)
     first = config.put("k2", 2)
     config.put("other", 2)
     with config.transaction() as transaction:
         transaction.put("k3", 3)
         transaction.delete("k1")
-    follower.until_it_knows(three, home)
-    assert set(follower.keys) == {"k2", "k3"}
-    assert [key for key, _ in follower.changes] == ["k2", "k1", "k3"], "in order of revision, then of key"
-    assert follower.changes[0][1] == first < follower.changes[1][1] == follower.changes[2][1]
-    assert follower.resets == 1
+    watcher.catch_up(three, member)
+    assert set(watcher.keys) == {"k2", "k3"}
+    assert [key for key, _ in watcher.changes] == ["k2", "k1", "k3"], "in order of revision, then of key"
+    assert watcher.changes[0][1] == first < watcher.changes[1][1] == watcher.changes[2][1]
+    assert watcher.resets == 1
 
 
-def test_an_empty_prefix_with_nothing_in_it_is_answered(client: RawClient, home: str) -> None:
-    client.say(home, WatchRequest(1, "", BEGINNING))
+def test_an_empty_prefix_with_nothing_in_it_is_answered(client: RawClient, member: str) -> None:
+    client.send(member, WatchRequest(1, "", BEGINNING))
     told = client.next(WatchUpdate)
     assert (told.rows, told.reset, told.upto[1:]) == ([], True, ("", False))
-    client.say(home, WatchRequest(2, "", told.upto))
+    client.send(member, WatchRequest(2, "", told.upto))
     assert client.next(WatchUpdate) == WatchUpdate(2, told.upto, told.upto, [])
 
 
-def test_a_watch_goes_on_at_another_home_without_a_gap(three: Group, client: RawClient, home: str) -> None:
+def test_a_watch_resumes_on_another_member_without_a_gap(three: Group, client: RawClient, member: str) -> None:
     """What changed meanwhile is told as changes, each once, though the client was nobody's for a while."""
-    other = next(name for name in three.nodes if name != home)
+    other = next(name for name in three.nodes if name != member)
     config = three.nodes[other].config
     written = [("k", config.put("k", number)) for number in range(20)]
-    assert three.nodes[home].config.get("k", linearizable=True) == 19
-    follower = Follower(client)
-    follower.begin(home)
-    follower.until_it_knows(three, home)
-    began = client.all(WatchUpdate)[0].upto[0]
+    assert three.nodes[member].config.get("k", linearizable=True) == 19
+    watcher = Watcher(client)
+    watcher.begin(member)
+    watcher.catch_up(three, member)
+    started = client.all(WatchUpdate)[0].upto[0]
     written += [("k", config.put("k", number)) for number in range(20)]
-    three.stop(home)
+    three.stop(member)
     written += [("k", config.put("k", number)) for number in range(20)]
     client.hello(other)
-    follower.begin(other)
-    follower.until_it_knows(three, other)
-    assert follower.changes == [change for change in written if change[1] > began]
-    assert follower.resets == 1
+    watcher.begin(other)
+    watcher.catch_up(three, other)
+    assert watcher.changes == [change for change in written if change[1] > started]
+    assert watcher.resets == 1
 
 
-def test_what_history_no_longer_covers_is_told_as_what_there_is(three: Group, client: RawClient, home: str) -> None:
-    node = three.nodes[home]
+def test_a_watch_that_resumes_after_compaction_gets_the_current_state(
+    three: Group, client: RawClient, member: str
+) -> None:
+    node = three.nodes[member]
     node.config.put("k1", 1)
     node.config.put("k2", 2)
-    follower = Follower(client)
-    follower.begin(home)
-    follower.until_it_knows(three, home)
-    client.say(home, Unwatch(1))
-    serving = node._caller.running_loop().engine.service
-    until(lambda: not any(each.watches for each in serving.clients.values()), "it is told no more")
+    watcher = Watcher(client)
+    watcher.begin(member)
+    watcher.catch_up(three, member)
+    client.send(member, Unwatch(1))
+    service = node._caller.running_loop().engine.service
+    until(lambda: not any(each.watches for each in service.clients.values()), "it is told no more")
     node.config.delete("k1")
     node.config.put("k3", 3)
     machine = node._caller.running_loop().engine.machine
     node._caller.running_loop().call(lambda: machine.history.reset(machine.store.revision), MAX_WAIT)
-    follower.begin(home)
-    follower.until_it_knows(three, home)
-    assert (set(follower.keys), follower.resets, follower.changes) == ({"k2", "k3"}, 2, [])
+    watcher.begin(member)
+    watcher.catch_up(three, member)
+    assert (set(watcher.keys), watcher.resets, watcher.changes) == ({"k2", "k3"}, 2, [])
 
 
-def test_what_there_is_comes_in_pages_of_one_revision(three: Group, client: RawClient, home: str) -> None:
+def test_the_initial_state_comes_in_pages_of_one_revision(three: Group, client: RawClient, member: str) -> None:
     """While it is written to: the pages show one revision, and the changes follow."""
-    config = three.nodes[home].config
+    config = three.nodes[member].config
     for number in range(40):
         config.put(f"k{number:02}", bytes(PAGE_BYTES // 10))
     revision = config.revision
-    follower = Follower(client)
-    follower.begin(home)
+    watcher = Watcher(client)
+    watcher.begin(member)
     rounds = 0
-    while follower.resets == 0 or follower.place[2]:
-        follower.follow()
+    while watcher.resets == 0 or watcher.place[2]:
+        watcher.follow()
         config.put(f"k{rounds % 40:02}", rounds)
         if rounds % 3 == 0:
             config.delete(f"k{(rounds * 7) % 40:02}")
         rounds += 1
-    assert follower.resets == 1
+    assert watcher.resets == 1
     pages = [message for message in client.all(WatchUpdate) if message.reset]
     assert len(pages) > 4
     assert {page.upto[0] for page in pages} == {revision}
     assert max(row[2] for page in pages for row in page.rows) <= revision
     assert [row[0] for page in pages for row in page.rows] == [f"k{number:02}" for number in range(40)]
-    follower.until_it_knows(three, home)
+    watcher.catch_up(three, member)
 
 
 def test_a_revision_that_is_too_large_for_a_message_comes_in_parts(three: Group, make_client: Maker) -> None:
     """A session with thousands of keys ends: they all go in one revision."""
-    home = three.followers()[0].name
-    owner, client = make_client("owner").open(home, ttl=5.0), make_client("client").open(home)
+    member = three.followers()[0].name
+    owner, client = make_client("owner").open(member, ttl=5.0), make_client("client").open(member)
     operations = [commands.put_operation(f"k{number:04}", b"\x01", True) for number in range(2500)]
     for start in range(0, 2500, 100):
-        owner.do(home, commands.transaction, (), operations[start : start + 100])
-    follower = Follower(client)
-    follower.begin(home)
-    follower.until_it_knows(three, home)
-    assert len(follower.keys) == 2500
-    owner.do(home, commands.close_session)
-    follower.until_it_knows(three, home)
-    assert follower.keys == {}
-    assert len({revision for _, revision in follower.changes}) == 1
+        owner.do(member, commands.transaction, (), operations[start : start + 100])
+    watcher = Watcher(client)
+    watcher.begin(member)
+    watcher.catch_up(three, member)
+    assert len(watcher.keys) == 2500
+    owner.do(member, commands.close_session)
+    watcher.catch_up(three, member)
+    assert watcher.keys == {}
+    assert len({revision for _, revision in watcher.changes}) == 1
     # Some may have been told more than once.
     parts = list(dict.fromkeys(each.upto for each in client.all(WatchUpdate) if not each.reset and each.rows))
     assert [bool(place[1]) for place in parts] == [*([True] * (len(parts) - 1)), False]
     assert len(parts) > 2
 
 
-def test_lost_messages_are_told_again(three: Group, client: RawClient, home: str) -> None:
-    config = three.nodes[home].config
-    follower = Follower(client, loses=3)
-    follower.begin(home)
+def test_lost_updates_are_resent(three: Group, client: RawClient, member: str) -> None:
+    config = three.nodes[member].config
+    watcher = Watcher(client, loses=3)
+    watcher.begin(member)
     written = []
     for number in range(40):
         written.append((f"k{number % 7}", config.put(f"k{number % 7}", number)))
-        follower.follow()
-    follower.until_it_knows(three, home)
-    assert [change for change in written if change in follower.changes] == follower.changes
-    told = [revision for _, revision in follower.changes]
+        watcher.follow()
+    watcher.catch_up(three, member)
+    assert [change for change in written if change in watcher.changes] == watcher.changes
+    told = [revision for _, revision in watcher.changes]
     never(told != sorted(set(told)), "something was taken twice, or out of order")
-    assert len(told) + follower.resets >= 40
+    assert len(told) + watcher.resets >= 40
 
 
-def test_a_client_that_does_not_read_on_is_told_no_more_than_its_room_and_then_what_there_is(
-    three: Group, client: RawClient, home: str
+def test_updates_to_a_stalled_client_are_bounded_and_end_in_a_reset(
+    three: Group, client: RawClient, member: str
 ) -> None:
-    node = three.nodes[home]
-    follower = Follower(client)
-    follower.begin(home)
-    follower.until_it_knows(three, home)
-    follower.quiet = True
+    node = three.nodes[member]
+    watcher = Watcher(client)
+    watcher.begin(member)
+    watcher.catch_up(three, member)
+    watcher.quiet = True
     told = len(client.all(WatchUpdate))
     for number in range(60):
         node.config.put(f"k{number % 5}", bytes(PAGE_BYTES // 3))
-    client.hear_for(0.5)
+    client.poll_for(0.5)
     size = sum(len(row[1] or b"") for message in client.all(WatchUpdate)[told:] for row in message.rows)
-    serving = node._caller.running_loop().engine.service
+    service = node._caller.running_loop().engine.service
     again = 4 * PAGE_BYTES + PAGE_BYTES
     assert size <= 3 * again, f"{size} bytes were sent to a client that has seen nothing"
-    (served,) = serving.clients.values()
+    (served,) = service.clients.values()
     assert served.unacked_bytes <= again
-    follower.quiet = False
-    follower.place = (1, "", False)
-    resets = follower.resets
+    watcher.quiet = False
+    watcher.place = (1, "", False)
+    resets = watcher.resets
     machine = node._caller.running_loop().engine.machine
     node._caller.running_loop().call(lambda: machine.history.reset(machine.store.revision), MAX_WAIT)
-    client.say(home, WatchAck(1, follower.place))
-    follower.until_it_knows(three, home)
+    client.send(member, WatchAck(1, watcher.place))
+    watcher.catch_up(three, member)
     # On a slow machine perhaps more than once: it is told again what it does not say that it has seen.
-    assert follower.resets > resets, "it was not told what there is"
+    assert watcher.resets > resets, "it was not told what there is"
 
     def all_seen() -> bool:
-        follower.follow()
+        watcher.follow()
         return served.unacked_bytes == 0
 
     until(all_seen, "all is seen")
 
 
-def _has_sighted(client: RawClient, number: int) -> bool:
-    return any(sighted.number == number for sighted in client.all(HolderUpdate))
+def _has_update(client: RawClient, number: int) -> bool:
+    return any(update.number == number for update in client.all(HolderUpdate))
 
 
-def test_too_many_watches(three: Group, client: RawClient, home: str) -> None:
+def test_too_many_watches(three: Group, client: RawClient, member: str) -> None:
     for number in range(WATCHES_MAX + 2):
-        client.say(home, Observe(number, f"election {number}"))
+        client.send(member, Observe(number, f"election {number}"))
         if number % 32 == 31:
             # Who does not wait for answers is taken for a flood, and who does not read misses some.
-            client.until(partial(_has_sighted, client, number), "the answers so far")
+            client.until(partial(_has_update, client, number), "the answers so far")
     client.until(lambda: len(client.all(Busy)) == 2, "it says so")
     assert {(busy.what, busy.reason) for busy in client.all(Busy)} == {("watch", WATCHES)}
-    client.say(home, Unwatch(3))
-    client.say(home, Observe(5000, "one more"))
+    client.send(member, Unwatch(3))
+    client.send(member, Observe(5000, "one more"))
     # The others are told again and again, as this client never says that it has seen them.
-    client.next(HolderUpdate, lambda sighted: sighted.number == 5000)
-    serving = three.nodes[home]._caller.running_loop().engine.service
-    assert len(serving.subscriptions) == WATCHES_MAX
-    (served,) = serving.clients.values()
-    three.nodes[home]._caller.running_loop().call(lambda: serving.forget(served), MAX_WAIT)
-    assert (len(serving.subscriptions), serving.subscriptions._by_name) == (0, {})
+    client.next(HolderUpdate, lambda update: update.number == 5000)
+    service = three.nodes[member]._caller.running_loop().engine.service
+    assert len(service.subscriptions) == WATCHES_MAX
+    (served,) = service.clients.values()
+    three.nodes[member]._caller.running_loop().call(lambda: service.forget(served), MAX_WAIT)
+    assert (len(service.subscriptions), service.subscriptions._by_name) == (0, {})
 
 
-def test_who_leads_an_election(three: Group, client: RawClient, home: str, make_client: Maker) -> None:
-    candidate = make_client("candidate").open(home)
-    client.say(home, Observe(7, "election:x"))
+def test_observing_an_election(three: Group, client: RawClient, member: str, make_client: Maker) -> None:
+    candidate = make_client("candidate").open(member)
+    client.send(member, Observe(7, "election:x"))
     first = client.next(HolderUpdate)
     assert (first.number, first.holder) == (7, None)
-    client.say(home, WatchAck(7, (first.index, "", False)))
-    _, token, _ = candidate.do(home, commands.acquire, "election:x", False, 1, 0, True, 0, False, b"here")
-    sighted = client.next(HolderUpdate)
-    assert sighted.holder is not None
-    assert sighted.holder[:3] == (candidate.identity.name, token, b"here")
+    client.send(member, WatchAck(7, (first.index, "", False)))
+    _, token, _ = candidate.do(member, commands.acquire, "election:x", False, 1, 0, True, 0, False, b"here")
+    update = client.next(HolderUpdate)
+    assert update.holder is not None
+    assert update.holder[:3] == (candidate.identity.name, token, b"here")
     # Not seen, so it is told again; once it is, no more.
-    assert client.next(HolderUpdate).holder[:3] == sighted.holder[:3]
-    client.say(home, WatchAck(7, (client.all(HolderUpdate)[-1].index, "", False)))
-    client.ask(home, "status")  # answered behind all that was told before it was seen
+    assert client.next(HolderUpdate).holder[:3] == update.holder[:3]
+    client.send(member, WatchAck(7, (client.all(HolderUpdate)[-1].index, "", False)))
+    client.query(member, "status")  # answered behind all that was told before it was seen
     told = len(client.all(HolderUpdate))
-    client.hear_for(0.5)
+    client.poll_for(0.5)
     assert len(client.all(HolderUpdate)) == told, "what was seen is told again"
-    candidate.do(home, commands.release, "election:x", 1, token)
+    candidate.do(member, commands.release, "election:x", 1, token)
     assert client.next(HolderUpdate).holder is None

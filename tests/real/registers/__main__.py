@@ -1,4 +1,5 @@
-"""Registers beside the config map, on three processes, in turns: latency, rates, shares and gaps. About two minutes."""
+"""Compares registers with the config map on three processes: latency, throughput, fairness and failover gaps. Takes
+about two minutes."""
 
 from __future__ import annotations
 
@@ -61,7 +62,7 @@ parser.add_argument("--only", choices=("speed", "gaps"))
 only = parser.parse_args().only
 for measure in (speed, gaps):
     if only in (None, measure.__name__):
-        with tempfile.TemporaryDirectory(prefix="coord-registers-") as folder, group_in(folder) as group:
+        with tempfile.TemporaryDirectory(prefix="coord-registers-") as directory, group_in(directory) as group:
             group["a"].call("register", name="load", method="set", arguments=[0])
             for name, values in sorted(measure(group).items()):
                 print(f"{name}: {median(values):.2f} ({min(values):.2f} to {max(values):.2f})")

@@ -7,8 +7,8 @@ from pathlib import Path
 from processes.harness import Group
 
 
-def group_in(folder, **options):
-    group = Group(Path(folder), **options)
+def group_in(directory, **options):
+    group = Group(Path(directory), **options)
     for member in group.members.values():
         member.script = Path(__file__).with_name("member.py")
     return group

@@ -21,7 +21,7 @@ from support.waiting import until
 OPTIONS = coord.Options(default_timeout=60.0)
 
 
-def test_every_register_outlives_all_founders(tmp_path):
+def test_registers_survive_the_replacement_of_all_initial_members(tmp_path):
     addresses, nodes, over = free_addresses(), {}, threading.Event()
     peers = {name: next(addresses) for name in "abc"}
 

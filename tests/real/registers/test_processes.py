@@ -1,4 +1,4 @@
-"""Registers and three-phase commits among processes that are killed, stopped and cut off."""
+"""Registers and three-phase commits among processes that are killed, paused and partitioned."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from support.waiting import MAX_WAIT, until
 from transactions.databases import INITDB, MISSING, Postgres, connect, dsn, read
 
 
-def test_each_increment_happens_once_whoever_fails(tmp_path):
+def test_each_increment_happens_once_while_members_fail(tmp_path):
     with group_in(tmp_path, wal_segment_bytes=64 << 10) as group:
 
         def progress():
@@ -38,7 +38,7 @@ def test_each_increment_happens_once_whoever_fails(tmp_path):
 
 
 @pytest.fixture(scope="module")
-def lab(tmp_path_factory):
+def cluster(tmp_path_factory):
     if INITDB is None:
         pytest.skip(MISSING)
     with Postgres() as postgres, group_in(tmp_path_factory.mktemp("3pc")) as group:
@@ -61,8 +61,8 @@ def outcome(postgres, key):
     ("step", "cut", "commits"),
     [(commit_protocol.ACCEPT, "b", True), (commit_protocol.OUTCOME, "bc", True), (commit_protocol.ASK, "c", False)],
 )
-def test_three_phases_with_cut_links(lab, step, cut, commits):
-    group, postgres = lab
+def test_three_phases_with_cut_links(cluster, step, cut, commits):
+    group, postgres = cluster
     error = (
         group["a"]
         .ask("transact", key=f"cut{step}", cut_at=step, names=cut, timeout=50 if commits else 3)
@@ -73,8 +73,8 @@ def test_three_phases_with_cut_links(lab, step, cut, commits):
     assert (error is None) if commits else isinstance(error, coord.TransactionAborted)
 
 
-def test_the_majority_goes_on_and_the_minority_says_that_it_is_blocked(lab):
-    group, postgres = lab
+def test_the_majority_finishes_and_the_minority_reports_that_it_is_blocked(cluster):
+    group, postgres = cluster
     group["a"].ask("transact", key="minority", cut_at=commit_protocol.ACCEPT, names="bc", deaf=True)
     until(lambda: group["a"].call("blocked"), "a to be blocked")
     until(lambda: [gid.rpartition(":")[2] for gid in postgres.prepared()] == ["one"], "b and c to finish")
@@ -84,6 +84,6 @@ def test_the_majority_goes_on_and_the_minority_says_that_it_is_blocked(lab):
     assert not outcome(postgres, "minority")
 
 
-def test_the_example(lab):
-    command = [sys.executable, ROOT / "examples" / "three_phase.py", dsn(lab[1].port)]
+def test_the_example(cluster):
+    command = [sys.executable, ROOT / "examples" / "three_phase.py", dsn(cluster[1].port)]
     assert subprocess.check_output(command, text=True, timeout=MAX_WAIT) == "member 'c' voted no\nbooked: [1, 2, 3]\n"

@@ -1,4 +1,4 @@
-"""Clients of real groups over real sockets. Each ends with its test, whatever the test did."""
+"""Clients of real groups over real sockets. Each is stopped at the end of its test."""
 
 from __future__ import annotations
 
@@ -54,5 +54,5 @@ def make_clients(directory: str) -> Iterator[Callable[..., ClientGroup]]:
 
 @pytest.fixture
 def three(request: pytest.FixtureRequest, make_clients: Callable[..., ClientGroup]) -> ClientGroup:
-    """A volatile group of three, started. Who falls silent is missed only if the test asks for `QUICK` options."""
+    """A started in-memory group of three. Parametrize it with `QUICK` if the test needs failure detection."""
     return make_clients(options=getattr(request, "param", STEADY))

@@ -7,14 +7,14 @@ from contextlib import ExitStack
 import coord
 
 
-def start(way: str, directory: str, options: coord.Options, stack: ExitStack) -> coord.Coordinator:
+def start(entry_point: str, directory: str, options: coord.Options, stack: ExitStack) -> coord.Coordinator:
     """Return a ready coordinator of a member that stores its data in `directory` and listens at `address_in` it."""
     member = {"data_dir": directory, "bind": address_in(directory), "options": options, "registry": None}
-    if way == "open":
+    if entry_point == "open":
         here = stack.enter_context(coord.open("a", **member))
     else:
-        here = stack.enter_context(coord.Node("a", mode="process" if way == "process" else "thread", **member))
-    if way == "connect":
+        here = stack.enter_context(coord.Node("a", mode="process" if entry_point == "process" else "thread", **member))
+    if entry_point == "connect":
         here = stack.enter_context(coord.connect(address_in(directory), options=options))
     assert here.wait_ready()
     return here

@@ -1,4 +1,4 @@
-"""Groups of members in this process, and clients of theirs."""
+"""Groups of members in this process, and their clients."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from support.node_group import Group
 from support.waiting import until
 
 
-class CuttableDialer(Dialer):
-    """Loses what it is told to lose, without a word, like a network."""
+class PartitionableDialer(Dialer):
+    """Silently drops incoming frames while `deaf` is set, and outgoing frames while `mute` is set."""
 
     deaf = False
     mute = False
@@ -32,21 +32,21 @@ class CuttableDialer(Dialer):
         return [] if self.deaf else arrived
 
 
-class CuttableClient(ClientBackend):
-    def _transport(self) -> CuttableDialer:
-        self.network = CuttableDialer(max_frame_bytes=self._caller.options.max_frame_bytes, clock=clock)
+class PartitionableBackend(ClientBackend):
+    def _transport(self) -> PartitionableDialer:
+        self.network = PartitionableDialer(max_frame_bytes=self._caller.options.max_frame_bytes, clock=clock)
         return self.network
 
 
-class LabClient(coord.Client):
-    """A client one can cut off."""
+class PartitionableClient(coord.Client):
+    """A client that can be partitioned from its group."""
 
     def __init__(self, addresses, *, group="coord", name=None, options=None, **settings):
         super().__init__(addresses, group=group, name=name, options=options, **settings)
-        self._backend = CuttableClient(self, check_addresses(addresses), name=name, **settings)
+        self._backend = PartitionableBackend(self, check_addresses(addresses), name=name, **settings)
 
     @property
-    def network(self) -> CuttableDialer:
+    def network(self) -> PartitionableDialer:
         return self._backend.network
 
     def cut_off(self) -> None:
@@ -56,8 +56,8 @@ class LabClient(coord.Client):
         self.network.deaf = self.network.mute = False
         self.network.wake()
 
-    def leave_home(self) -> None:
-        """Have it look for another, soon."""
+    def detach(self) -> None:
+        """Make the client leave its member and attach to another, without waiting."""
 
         def leave() -> None:
             remote = self._caller.view.remote
@@ -67,9 +67,9 @@ class LabClient(coord.Client):
         self._caller.running_loop().post(leave)
 
     def move(self) -> None:
-        """Have it look for another, and wait until it has one."""
+        """Detach, and wait until the client is attached to another member."""
         home = self.home
-        self.leave_home()
+        self.detach()
         until(lambda: self.home not in (None, home), "another home")
 
 
@@ -78,16 +78,16 @@ class ClientGroup(Group):
 
     def __init__(self, directory: str, **arguments: Any) -> None:
         super().__init__(directory, **arguments)
-        self.clients: list[LabClient] = []
+        self.clients: list[PartitionableClient] = []
 
-    def make_client(self, name: str = "client", **arguments: Any) -> LabClient:
+    def make_client(self, name: str = "client", **arguments: Any) -> PartitionableClient:
         """Not started."""
         addresses = arguments.pop("addresses", list(self.peers.values()))
-        client = LabClient(addresses, name=name, options=arguments.pop("options", self.options), **arguments)
+        client = PartitionableClient(addresses, name=name, options=arguments.pop("options", self.options), **arguments)
         self.clients.append(client)
         return client
 
-    def client(self, name: str = "client", **arguments: Any) -> LabClient:
+    def client(self, name: str = "client", **arguments: Any) -> PartitionableClient:
         return self.make_client(name, **arguments).start()
 
     def close(self) -> None:

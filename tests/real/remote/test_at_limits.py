@@ -149,11 +149,13 @@ def test_every_limit_is_covered() -> None:
     assert limits - LIMITS.keys() - FLOW_CONTROL == {"max_sessions"}
 
 
-@pytest.mark.parametrize(("limit", "way"), [(limit, way) for limit, row in LIMITS.items() for way in row[3]])
-def test_at_the_limit(limit: str, way: str, directory: str) -> None:
+@pytest.mark.parametrize(
+    ("limit", "entry_point"), [(limit, entry_point) for limit, row in LIMITS.items() for entry_point in row[3]]
+)
+def test_at_the_limit(limit: str, entry_point: str, directory: str) -> None:
     reach, options, kind, _ = LIMITS[limit]
     with ExitStack() as stack:
-        here = start(way, directory, replace(STEADY, **options), stack)
+        here = start(entry_point, directory, replace(STEADY, **options), stack)
         refused, free = reach(Setup(here, directory, stack))
         error = until(lambda: limit in str(found := error_of(refused)) and found, f"an error that names {limit}")
         assert type(error) is kind
@@ -185,15 +187,15 @@ def handles(here: coord.Coordinator) -> dict[str, Action]:
     }
 
 
-@pytest.mark.parametrize("way", ["connect", "open"])
-def test_at_max_sessions(way: str, directory: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("entry_point", ["connect", "open"])
+def test_at_max_sessions(entry_point: str, directory: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.engine.session._RETRY_SECONDS", 0.02)
     options, address = replace(STEADY, max_sessions=16), address_in(directory)
     with ExitStack() as stack:
         first = start("open", directory, options, stack)
         others = [stack.enter_context(coord.connect(address, options=options)) for _ in range(14)]
         assert all(other.wait_ready() for other in others)
-        if way == "open":
+        if entry_point == "open":
             here = coord.open("a", data_dir=directory, bind=address, options=options, registry=None)
         else:
             here = coord.connect(address, options=options)

@@ -1,4 +1,4 @@
-"""A client whose cache hears of changes later than its callers hear answers. It must not go back behind an answer."""
+"""A client's cache may get updates later than its callers get responses. Reads must never be older than a response."""
 
 from __future__ import annotations
 
@@ -33,17 +33,17 @@ def client(node, directory, request):
 
 
 @pytest.fixture
-def hears(client, monkeypatch):
-    """The cache gets the home's messages only once this is set."""
-    hearing, subscriptions = threading.Event(), client._caller.view.remote.subscriptions
+def deliver_updates(client, monkeypatch):
+    """An event. The cache's updates are dropped until it is set."""
+    delivering, subscriptions = threading.Event(), client._caller.view.remote.subscriptions
     (number,), on_changes = subscriptions._streams, subscriptions.on_changes
 
     def filtered(message):
-        if hearing.is_set() or message.number != number:
+        if delivering.is_set() or message.number != number:
             on_changes(message)
 
     monkeypatch.setattr(subscriptions, "on_changes", filtered)
-    return hearing
+    return delivering
 
 
 def is_cached(client):
@@ -103,14 +103,14 @@ DELETED = {
 
 
 @pytest.mark.parametrize("call", CHANGED)
-def test_it_does_not_read_a_value_that_it_knows_is_changed(node, client, hears, call):
+def test_a_value_that_is_known_to_have_changed_is_not_read_from_the_cache(node, client, deliver_updates, call):
     node.config.put("db/k", 2, ephemeral=True)
     assert client.config["db/k"] == 1, "it may lag while it knows no better"
     CHANGED[call](client.config)
     assert client.config["db/k"] == 2
 
 
-def test_nor_after_a_conflict_whose_value_was_fetched(node, client, hears, monkeypatch):
+def test_the_cache_is_bypassed_after_a_conflict_whose_value_was_fetched(node, client, deliver_updates, monkeypatch):
     monkeypatch.setattr(state_machine, "REPLY_VALUE_BYTES_MAX", 0)
     node.config["db/k"] = 2
     conflict(client.config)
@@ -118,7 +118,7 @@ def test_nor_after_a_conflict_whose_value_was_fetched(node, client, hears, monke
 
 
 @pytest.mark.parametrize("news", ["comes", "is lost"])
-def test_it_reads_what_the_last_holder_of_its_lock_wrote(node, client, hears, news, monkeypatch):
+def test_a_lock_holder_reads_the_writes_of_the_previous_holder(node, client, deliver_updates, news, monkeypatch):
     if news == "is lost":
         monkeypatch.setitem(engine._HANDLERS, LockUpdate, lambda remote, message: None)
     with node.lock("l"):
@@ -129,7 +129,7 @@ def test_it_reads_what_the_last_holder_of_its_lock_wrote(node, client, hears, ne
 
 
 @pytest.mark.parametrize("call", DELETED)
-def test_it_does_not_read_a_key_that_it_knows_is_deleted(node, client, hears, call):
+def test_a_key_that_is_known_to_be_deleted_is_not_read_from_the_cache(node, client, deliver_updates, call):
     del node.config["db/k"]
     DELETED[call](client.config)
     assert "db/k" not in client.config
@@ -137,12 +137,12 @@ def test_it_does_not_read_a_key_that_it_knows_is_deleted(node, client, hears, ca
     caches = client._caller.view.caches
     until(lambda: caches._dated_to >= caches._answered_at.value, "the revision")
     assert not is_cached(client)
-    hears.set()
+    deliver_updates.set()
     until(lambda: is_cached(client), "the copy has caught up")
     assert "db/k" not in client.config
 
 
-def test_it_reads_what_an_older_watch_has_reported(node, client, hears):
+def test_a_read_is_at_least_as_new_as_a_watch_event(node, client, deliver_updates):
     with client.config.watch("db/", initial=False, timeout=MAX_WAIT) as events:
         until(lambda: is_cached(client), "the copy is known to be up to date")
         node.config["db/k"] = 2
@@ -150,12 +150,12 @@ def test_it_reads_what_an_older_watch_has_reported(node, client, hears):
 
 
 @pytest.mark.parametrize("client", [""], indirect=True)
-def test_it_does_not_pass_a_barrier_that_the_cache_has_not_heard_of(node, client, hears):
+def test_a_barrier_that_is_missing_from_the_cache_still_blocks(node, client, deliver_updates):
     node.barrier("b").create()
     assert not client.barrier("b").wait(timeout=1.0)
 
 
-def test_update_after_a_write_that_the_cache_has_not_heard_of(node, client, hears):
+def test_update_retries_after_a_write_that_is_missing_from_the_cache(node, client, deliver_updates):
     def one_more(value):
         if value == 1:
             node.config["db/k"] = 10

@@ -1,5 +1,4 @@
-"""A client of a real group: its life, what it says when nobody answers, what it reads, and what it holds while members
-come and go."""
+"""A client of a real group: its lifecycle, errors and reads, and its locks while members fail."""
 
 from __future__ import annotations
 
@@ -15,7 +14,7 @@ import pytest
 
 import coord
 from coord.system.clock import clock
-from remote.group import ClientGroup, LabClient
+from remote.group import ClientGroup, PartitionableClient
 from support.node_group import QUICK, await_renewal
 from support.safety import never
 from support.waiting import MAX_WAIT, until
@@ -45,12 +44,12 @@ def test_one_address_is_enough(three: ClientGroup) -> None:
     assert client.config.get("k", linearizable=True, timeout=MAX_WAIT) == 1, "it knows of no other member"
 
 
-def test_when_nobody_answers_it_says_what_was_tried() -> None:
-    began = time.monotonic()
+def test_the_error_lists_the_addresses_if_no_member_responds() -> None:
+    started = time.monotonic()
     with pytest.raises(coord.Unavailable, match=NOWHERE) as caught:
         coord.connect([NOWHERE, "ipc:///nowhere/at/all"], timeout=1.0)
     assert "ipc:///nowhere/at/all" in str(caught.value)
-    assert time.monotonic() - began < MAX_WAIT
+    assert time.monotonic() - started < MAX_WAIT
     assert not [thread for thread in threading.enumerate() if thread.name.startswith("coord-vm")]
 
 
@@ -76,12 +75,12 @@ def test_another_groups_members_are_an_identity_error(three: ClientGroup) -> Non
         ({"cache": ["k" * 600]}, "cache"),
     ],
 )
-def test_what_cannot_be_is_refused_at_once(arguments: dict[str, Any], says: str) -> None:
+def test_invalid_arguments_are_rejected(arguments: dict[str, Any], says: str) -> None:
     with pytest.raises(coord.ConfigurationError, match=says):
         coord.Client(**{"addresses": [NOWHERE], **arguments})
 
 
-def test_it_starts_once_and_stops_as_often_as_wanted(three: ClientGroup) -> None:
+def test_start_works_once_and_stop_is_idempotent(three: ClientGroup) -> None:
     client = three.client()
     with pytest.raises(coord.ConfigurationError, match="already"):
         client.start()
@@ -95,13 +94,13 @@ def test_it_starts_once_and_stops_as_often_as_wanted(three: ClientGroup) -> None
         unstarted.config.get("k")
 
 
-def test_stop_returns_whatever_hangs(three: ClientGroup) -> None:
+def test_stop_returns_during_a_partition(three: ClientGroup) -> None:
     client = three.client()
     assert client.lock("l").acquire(timeout=MAX_WAIT)
     client.cut_off()
-    began = time.monotonic()
+    started = time.monotonic()
     client.stop(timeout=0.5)
-    assert time.monotonic() - began < MAX_WAIT / 2
+    assert time.monotonic() - started < MAX_WAIT / 2
 
 
 def test_stop_ends_the_session_and_frees_what_was_held(three: ClientGroup) -> None:
@@ -112,7 +111,7 @@ def test_stop_ends_the_session_and_frees_what_was_held(three: ClientGroup) -> No
     assert hold is not None, "it was kept back, as if its holder had died"
 
 
-def test_it_has_one_thread_and_leaves_signals_alone(three: ClientGroup) -> None:
+def test_a_client_has_one_thread_and_installs_no_signal_handlers(three: ClientGroup) -> None:
     three.leader()
     handlers = [signal.getsignal(number) for number in signal.valid_signals()]
     before = set(threading.enumerate())
@@ -123,7 +122,7 @@ def test_it_has_one_thread_and_leaves_signals_alone(three: ClientGroup) -> None:
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
-def test_a_forked_child_is_told_so(three: ClientGroup) -> None:
+def test_a_forked_child_gets_forked_error(three: ClientGroup) -> None:
     client = three.client()
     client.config["k"] = 1
     hold = client.lock("l").acquire(timeout=MAX_WAIT)
@@ -151,7 +150,7 @@ def test_two_clients_of_one_name_do_not_end_each_other(three: ClientGroup) -> No
         assert [holder.owner for holder in holders] == ["twin"], "users see what is none of their business"
 
 
-def _holders(client: LabClient, name: str) -> tuple[coord.Holder, ...]:
+def _holders(client: PartitionableClient, name: str) -> tuple[coord.Holder, ...]:
     return client.lock(name).describe().holders
 
 
@@ -171,7 +170,7 @@ def test_status_and_members(three: ClientGroup) -> None:
     assert client.session.state in (client.session.VALID, client.session.SUSPENDED)
 
 
-def test_leadership_is_handed_over_for_it(three: ClientGroup) -> None:
+def test_a_client_transfers_leadership(three: ClientGroup) -> None:
     leader = three.leader()
     client = three.client()
     to = three.followers()[0].name
@@ -182,7 +181,7 @@ def test_leadership_is_handed_over_for_it(three: ClientGroup) -> None:
     assert leader.name != to
 
 
-def test_members_are_changed_for_it(three: ClientGroup, directory: str) -> None:
+def test_a_client_changes_the_membership(three: ClientGroup, directory: str) -> None:
     three.leader()
     client = three.client()
     client.cluster.add("d", f"ipc://{directory}/d", learner=True, timeout=MAX_WAIT)
@@ -240,7 +239,7 @@ def test_a_large_map_is_read_in_pages_at_one_revision(three: ClientGroup) -> Non
     assert len(client.config) == 600 and len(client.config.snapshot()) == 600
 
 
-def test_reads_never_go_back_whatever_the_home(three: ClientGroup) -> None:
+def test_reads_are_monotonic_across_members(three: ClientGroup) -> None:
     leader, client = three.leader(), three.client()
     done, problems = threading.Event(), []
 
@@ -272,13 +271,13 @@ def test_reads_never_go_back_whatever_the_home(three: ClientGroup) -> None:
     assert len(homes) > 1
 
 
-def test_it_sees_its_own_writes_at_once_at_any_home(three: ClientGroup) -> None:
+def test_a_client_reads_its_own_writes_on_every_member(three: ClientGroup) -> None:
     three.leader()
     client = three.client()
     for number in range(60):
         client.config["k"] = number
         if number % 5 == 0:
-            client.leave_home()
+            client.detach()
         assert client.config["k"] == number
 
 
@@ -300,7 +299,7 @@ def test_keys_come_without_their_values(three: ClientGroup, monkeypatch: pytest.
     assert [len(value) for value in client.config.values("large/")] == [60_000] * 8
 
 
-def test_what_is_cached_is_read_here_and_is_not_behind_what_was_written(three: ClientGroup) -> None:
+def test_cached_reads_are_local_and_include_own_writes(three: ClientGroup) -> None:
     leader = three.leader()
     leader.config["db/url"] = "one"
     leader.config["other"] = 1
@@ -340,7 +339,7 @@ def test_age_and_max_age(three: ClientGroup) -> None:
 # Members come and go.
 
 
-def test_a_hold_survives_its_home_and_the_leader(make_clients: Callable[..., ClientGroup]) -> None:
+def test_a_hold_survives_the_loss_of_the_attached_member(make_clients: Callable[..., ClientGroup]) -> None:
     three = make_clients(session_ttl=20.0)
     client = three.client()
     hold = client.lock("l").acquire(timeout=MAX_WAIT)
@@ -355,7 +354,7 @@ def test_a_hold_survives_its_home_and_the_leader(make_clients: Callable[..., Cli
     assert three.leader().lock("l").acquire(timeout=MAX_WAIT)
 
 
-def test_it_goes_back_to_its_first_home(three: ClientGroup) -> None:
+def test_a_client_returns_to_its_first_member(three: ClientGroup) -> None:
     """What a client holds stays held, and no call of it fails."""
     client = three.client()
     own = client.home
@@ -377,7 +376,7 @@ def test_it_goes_back_to_its_first_home(three: ClientGroup) -> None:
     assert client._caller.view.remote.connection.selector.settled
 
 
-def test_who_waits_for_a_lock_keeps_its_place_over_a_change_of_home(three: ClientGroup) -> None:
+def test_a_waiter_keeps_its_place_when_the_client_changes_members(three: ClientGroup) -> None:
     holder = three.leader().lock("l").acquire(timeout=MAX_WAIT)
     assert holder is not None
     client = three.client()
@@ -395,7 +394,7 @@ def test_who_waits_for_a_lock_keeps_its_place_over_a_change_of_home(three: Clien
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_cut_off_it_holds_no_more_before_anybody_else_is_granted(three: ClientGroup) -> None:
+def test_a_partitioned_holder_stops_before_the_lock_is_granted_again(three: ClientGroup) -> None:
     client = three.client()
     hold = client.lock("l", lock_delay=0.0).acquire(timeout=MAX_WAIT)
     assert hold is not None
@@ -413,7 +412,7 @@ def test_cut_off_it_holds_no_more_before_anybody_else_is_granted(three: ClientGr
     assert client.lock("l").acquire(timeout=MAX_WAIT)
 
 
-def test_a_watch_goes_on_at_the_next_home_without_a_gap(three: ClientGroup) -> None:
+def test_a_watch_resumes_on_another_member_without_a_gap(three: ClientGroup) -> None:
     client = three.client()
     writer = three.client("writer")
     client.config["n"] = 0
@@ -422,13 +421,13 @@ def test_a_watch_goes_on_at_the_next_home_without_a_gap(three: ClientGroup) -> N
     for number in range(1, 121):
         writer.config["n"] = number
         if number % 30 == 0:
-            client.leave_home()
+            client.detach()
     until(lambda: len(seen) >= 121, "all events")
     assert seen == list(range(121))
     watch.close()
 
 
-def test_a_resume_that_history_no_longer_covers_is_the_difference(make_clients: Callable[..., ClientGroup]) -> None:
+def test_a_watch_that_resumes_after_compaction_reports_the_difference(make_clients: Callable[..., ClientGroup]) -> None:
     three = make_clients(history_revisions=5)
     client, leader = three.client(), three.leader()
     for key in ("kept", "changed", "gone"):
@@ -447,13 +446,13 @@ def test_a_resume_that_history_no_longer_covers_is_the_difference(make_clients: 
     assert found == {"changed": 99, "gone": None}
 
 
-def _collect(client: LabClient, watch: coord.Watch, found: dict[str, Any]) -> bool:
+def _collect(client: PartitionableClient, watch: coord.Watch, found: dict[str, Any]) -> bool:
     event = next(watch)
     found[event.key] = event.value
     return True
 
 
-def test_writes_are_done_once_whatever_becomes_of_homes(three: ClientGroup) -> None:
+def test_writes_happen_once_while_the_client_changes_members(three: ClientGroup) -> None:
     client = three.client()
     rounds = 60
     done = threading.Event()
@@ -477,7 +476,7 @@ def test_writes_are_done_once_whatever_becomes_of_homes(three: ClientGroup) -> N
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_no_quorum_is_said_and_passes(three: ClientGroup) -> None:
+def test_the_loss_of_the_quorum_is_reported(three: ClientGroup) -> None:
     client = three.client()
     client.config["k"] = 1
     keep = client.home or "a"
@@ -511,26 +510,26 @@ def test_an_election_between_clients_and_members(three: ClientGroup) -> None:
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_a_leader_that_is_cut_off_stops_before_another_leads(three: ClientGroup) -> None:
+def test_a_partitioned_leader_stops_before_another_leads(three: ClientGroup) -> None:
     one, other = three.client("one"), three.client("other")
-    story: list[str] = []
+    history: list[str] = []
 
-    def stand(client: LabClient) -> None:
+    def stand(client: PartitionableClient) -> None:
         election = client.election("job", lock_delay=0.0)
-        election.on_elected(lambda leadership: story.append(f"{client.name} begins"))
-        election.on_revoked(lambda leadership, reason: story.append(f"{client.name} ends"))
+        election.on_elected(lambda leadership: history.append(f"{client.name} begins"))
+        election.on_revoked(lambda leadership, reason: history.append(f"{client.name} ends"))
         election.volunteer()
 
     stand(one)
-    until(lambda: story, "the first leader")
+    until(lambda: history, "the first leader")
     stand(other)
     one.cut_off()
-    until(lambda: "other begins" in story, "the next leader")
-    assert story == ["one begins", "one ends", "other begins"]
+    until(lambda: "other begins" in history, "the next leader")
+    assert history == ["one begins", "one ends", "other begins"]
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_a_session_state_is_told_and_a_beat_may_be_owed(three: ClientGroup) -> None:
+def test_a_missed_beat_suspends_the_session(three: ClientGroup) -> None:
     client = three.client()
     until(lambda: client.session.state == client.session.VALID, "a session")
     states: list[str] = []
@@ -541,7 +540,7 @@ def test_a_session_state_is_told_and_a_beat_may_be_owed(three: ClientGroup) -> N
     until(lambda: client.session.state == client.session.VALID, "a session again")
 
 
-def test_ephemeral_keys_go_with_the_client(three: ClientGroup) -> None:
+def test_ephemeral_keys_are_deleted_when_the_client_stops(three: ClientGroup) -> None:
     client = three.client()
     client.config.put("here", 1, ephemeral=True)
     leader = three.leader()
@@ -550,7 +549,7 @@ def test_ephemeral_keys_go_with_the_client(three: ClientGroup) -> None:
     until(lambda: "here" not in leader.config, "its end")
 
 
-def test_an_entry_tells_how_long_it_lives(three: ClientGroup) -> None:
+def test_an_entry_reports_its_remaining_ttl(three: ClientGroup) -> None:
     client = three.client()
     client.config.put("passes", 1, ttl=2 * MAX_WAIT)
     assert until(lambda: client.config.entry("passes").expires, "it knows the group's time") > MAX_WAIT

@@ -1,4 +1,4 @@
-"""A caller that waits sends and reads by itself, and does no harm wherever it is interrupted or stands still."""
+"""Inline calls send and receive on the caller's thread, and are safe wherever that thread is interrupted or paused."""
 
 import itertools
 import os
@@ -27,13 +27,13 @@ LONG = {"timeout": 2 * MAX_WAIT}
 
 @pytest.fixture
 def client(three, monkeypatch):
-    """Its home is a follower. It dials at once, and a slow machine does not make it go the general way."""
+    """A client of a follower. Its timeouts are long, so a slow machine does not push it onto the general path."""
     monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", MAX_WAIT)
     monkeypatch.setattr(remote, "_INLINE_CALL_SECONDS", 3 * MAX_WAIT)
     monkeypatch.setattr(inline_connection, "REDIAL_SECONDS", 0.0)
-    home = three.followers()[0]
-    until(lambda: engine(home).core.membership.protocol == NEWEST, "the version is in force")
-    made = three.client(addresses=three.peers[home.name])
+    member = three.followers()[0]
+    until(lambda: engine(member).core.membership.protocol == NEWEST, "the version is in force")
+    made = three.client(addresses=three.peers[member.name])
     made.config.put("k", 0)
     return made
 
@@ -43,8 +43,8 @@ def engine(coordinator):
 
 
 @contextmanager
-def held_up(coordinator):
-    """Its background thread does nothing meanwhile."""
+def blocked_loop(coordinator):
+    """Block the coordinator's background thread."""
     arrived, go_on = threading.Event(), threading.Event()
     coordinator._caller.running_loop().post(lambda: (arrived.set(), go_on.wait(3 * MAX_WAIT)))
     assert arrived.wait(MAX_WAIT)
@@ -57,9 +57,9 @@ def held_up(coordinator):
 at_line = partial(interruptions.at_line, inside=inline_caller.inline_write)
 
 
-def test_it_needs_no_background_thread(client):
+def test_an_inline_call_needs_no_background_thread(client):
     config = client.config
-    with held_up(client):
+    with blocked_loop(client):
         revision = config.put("k", "x" * 10_000, **LONG)
         with pytest.raises(coord.Conflict) as raised:
             config.compare_and_set("k", 2, revision=revision - 1, **LONG)
@@ -73,20 +73,20 @@ def test_an_answer_of_many_pieces(client, monkeypatch):
     for key, value in written.items():
         client.config[key] = value
     monkeypatch.setattr(client._caller, "default_timeout", 2 * MAX_WAIT)
-    with held_up(client):
+    with blocked_loop(client):
         assert dict(client.config.items("big/")) == written
 
 
-def test_it_reads_its_own_write_past_its_cache(three, client):
+def test_an_inline_write_is_visible_despite_the_cache(three, client):
     cached = three.client("cached", cache=["k"])
     cached.config.put("k", 1)
     until(lambda: cached._caller.view.caches.copy_of("k", 0) is not None, "the cache has it")
-    with held_up(cached):
+    with blocked_loop(cached):
         cached.config.put("k", 2, **LONG)
         assert cached.config.get("k", **LONG) == 2
 
 
-def test_it_comes_after_the_writes_under_way(client):
+def test_an_inline_write_is_ordered_after_pending_writes(client):
     for number in range(50):
         futures = [client.config.put_async("k", -1) for _ in range(3)]
         assert client.config.put("k", number, **LONG) > max(future.result(MAX_WAIT) for future in futures)
@@ -95,7 +95,7 @@ def test_it_comes_after_the_writes_under_way(client):
 def test_a_write_that_was_not_answered_in_time_is_done_once(three, client, monkeypatch):
     monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", 0.01)
     with ThreadPoolExecutor(1) as pool:
-        with held_up(three.leader()):
+        with blocked_loop(three.leader()):
             put = pool.submit(client.config.put, "once", 1, **LONG)
             until(lambda: engine(client).numbering.unanswered(), "the background thread has it")
         put.result(MAX_WAIT)
@@ -103,16 +103,16 @@ def test_a_write_that_was_not_answered_in_time_is_done_once(three, client, monke
 
 
 @pytest.mark.parametrize("who", ["home", "leader"])
-def test_it_does_not_wait_for_a_member_that_is_gone(three, client, who, monkeypatch):
+def test_an_inline_call_does_not_wait_for_a_stopped_member(three, client, who, monkeypatch):
     monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", 1.5 * MAX_WAIT)
-    leader, home = three.leader(), three.nodes[client.home]
+    leader, member = three.leader(), three.nodes[client.member]
     leader.network.deaf = True
     with ThreadPoolExecutor(1) as pool:
         put = pool.submit(client.config.put, "once", 1, **LONG)
         until(
-            lambda: any(known.inline_call for known in list(engine(home).service.clients.values())), "the home has it"
+            lambda: any(known.inline_call for known in list(engine(member).service.clients.values())), "the home has it"
         )
-        (home if who == "home" else leader).stop(0.0)
+        (member if who == "home" else leader).stop(0.0)
         leader.network.deaf = False
         put.result(MAX_WAIT)
     assert client.config.entry("once", linearizable=True).version == 1
@@ -134,7 +134,7 @@ def test_ctrl_c_at_any_line(client):
         assert not numbering._ended and threading.get_ident() not in gil._waiters
     assert number > 100, "it went the general way"
     assert {entry.version for entry in client.config.entries("at/")} == {1}
-    with held_up(client):
+    with blocked_loop(client):
         client.config.put("k", "still a side call", **LONG)
 
 
@@ -179,15 +179,15 @@ def test_a_stop_in_the_middle_does_not_deny_the_write(three, client, monkeypatch
     assert three.leader().config.get("k", linearizable=True) == "done"
 
 
-def test_the_home_tells_it_from_a_direct_connection_and_it_ends_with_the_client(three, client):
+def test_the_inline_connection_is_separate_and_closes_with_the_client(three, client):
     client.config.put("k", 1, **LONG)
-    direct = three.nodes[client.home].network._direct
+    direct = three.nodes[client.member].network._direct
     assert len(direct.accepted) == direct.paired_count + 1
     client.stop()
     until(lambda: len(direct.accepted) == direct.paired_count, "it is closed")
 
 
-def test_a_forked_child_leaves_it_to_the_parent(client):
+def test_a_forked_child_leaves_the_inline_connection_to_its_parent(client):
     client.config.put("k", 1, **LONG)
     (connection,) = client.network.inline_pool._spare
     child = os.fork()

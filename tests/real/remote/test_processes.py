@@ -1,8 +1,6 @@
-"""Clients of a group of real processes, which are killed, stopped and started again under them, at random.
-
-What must hold: nobody is granted a lock that another client still relies on, tokens rise, a counter gets exactly what
-was acknowledged (and what may have happened), a watch misses nothing, and in the end everybody is served again.
-"""
+"""Clients of a group of real processes that are killed, paused and restarted at random. Locks must stay exclusive,
+tokens must increase, a counter must match the acknowledged writes, a watch must be monotonic, and every client must be
+served in the end."""
 
 from __future__ import annotations
 
@@ -18,7 +16,7 @@ import pytest
 
 import coord
 from processes.harness import Group, MemberProcess
-from remote.group import LabClient
+from remote.group import PartitionableClient
 from support.node_group import await_renewal
 from support.safety import never
 from support.waiting import MAX_WAIT, until
@@ -42,8 +40,8 @@ def group(tmp_path: Path, ttl: float) -> Iterator[Group]:
         yield group
 
 
-class Story:
-    """What all clients did, in one order."""
+class History:
+    """The operations of all clients, in one order."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -53,8 +51,8 @@ class Story:
         self.holding: list[coord.Hold] = []
         self.added = self.unknown = self.grants = self.lost = 0
 
-    def counted(self, client: LabClient) -> None:
-        """Add one, again and again."""
+    def counted(self, client: PartitionableClient) -> None:
+        """Increment the counter in a loop."""
         while not self.over.is_set():
             try:
                 client.config.update("n", lambda value: value + 1, default=0, timeout=MAX_WAIT)
@@ -67,8 +65,8 @@ class Story:
                 with self.lock:
                     self.added += 1
 
-    def locked(self, client: LabClient) -> None:
-        """Hold the lock for a moment, again and again, and see that nobody else relies on it."""
+    def locked(self, client: PartitionableClient) -> None:
+        """Acquire the lock in a loop, and check that no other client still holds it."""
         lock = client.lock("lock", lock_delay=0.0)
         while not self.over.is_set():
             hold = lock.acquire(timeout=1.0)
@@ -95,10 +93,10 @@ class Story:
                 self.lost += 1
 
 
-def take_away(group: Group, rng: random.Random, story: Story) -> int:
-    """One member at a time is killed, or stands still, and comes back; until enough was done meanwhile."""
+def inject_faults(group: Group, rng: random.Random, history: History) -> int:
+    """Kill or pause one member at a time and bring it back, until the clients have done enough work."""
     end, count = time.monotonic() + SECONDS, 0
-    while time.monotonic() < end or story.added <= 20 or story.grants <= 5:
+    while time.monotonic() < end or history.added <= 20 or history.grants <= 5:
         assert time.monotonic() < end + MAX_WAIT, "nothing goes on"
         member = rng.choice(list(group.alive))
         count += 1
@@ -114,40 +112,42 @@ def take_away(group: Group, rng: random.Random, story: Story) -> int:
     return count
 
 
-def test_members_are_taken_away_under_clients(group: Group, make: Callable[[str], LabClient]) -> None:
-    story, rng = Story(), random.Random(SEED)
+def test_clients_stay_correct_while_members_are_killed_and_paused(
+    group: Group, make: Callable[[str], PartitionableClient]
+) -> None:
+    history, rng = History(), random.Random(SEED)
     clients = [make(f"client-{number}") for number in range(3)]
     seen: list[int] = []
     watch = clients[0].config.watch("n", callback=lambda event: seen.append(event.value))
-    work = [threading.Thread(target=story.counted, args=(client,)) for client in clients]
-    work += [threading.Thread(target=story.locked, args=(client,)) for client in clients]
+    work = [threading.Thread(target=history.counted, args=(client,)) for client in clients]
+    work += [threading.Thread(target=history.locked, args=(client,)) for client in clients]
     for thread in work:
         thread.start()
     try:
-        count = take_away(group, rng, story)
+        count = inject_faults(group, rng, history)
     finally:
-        story.over.set()
+        history.over.set()
         for thread in work:
             thread.join(MAX_WAIT)
     assert not any(thread.is_alive() for thread in work), "somebody hangs"
-    assert not story.problems, story.problems
-    assert story.tokens == sorted(set(story.tokens)), "tokens do not rise"
+    assert not history.problems, history.problems
+    assert history.tokens == sorted(set(history.tokens)), "tokens do not rise"
     value = clients[0].config.get("n", linearizable=True, timeout=MAX_WAIT)
     never(
-        not story.added <= value <= story.added + story.unknown,
-        f"{value} after {story.added} additions and {story.unknown} that may have happened",
+        not history.added <= value <= history.added + history.unknown,
+        f"{value} after {history.added} additions and {history.unknown} that may have happened",
     )
     until(lambda: seen[-1:] == [value], "the watch to have seen the last change")
     assert seen == sorted(set(seen)), "the watch went back"
     watch.close()
     print(
-        f"\n{count} members taken away: {story.added} additions, {story.unknown} unknown, {story.grants} grants, "
-        f"{story.lost} lost"
+        f"\n{count} members taken away: {history.added} additions, {history.unknown} unknown, {history.grants} grants, "
+        f"{history.lost} lost"
     )
 
 
-def lose_home(group: Group, client: LabClient) -> MemberProcess:
-    """Kill it, and wait until there is another. Returns what was killed."""
+def kill_attached_member(group: Group, client: PartitionableClient) -> MemberProcess:
+    """Kill the client's member, wait until the client has attached to another, and return the killed one."""
     home = next(member for member in group.alive if member.name == client.home)
     home.kill()
     until(lambda: client.home not in (None, home.name), "another home")
@@ -155,13 +155,15 @@ def lose_home(group: Group, client: LabClient) -> MemberProcess:
 
 
 @pytest.mark.parametrize("ttl", [20.0], indirect=True)
-def test_a_hold_outlives_its_home(group: Group, make: Callable[[str], LabClient]) -> None:
+def test_a_hold_survives_killed_members_and_a_paused_leader(
+    group: Group, make: Callable[[str], PartitionableClient]
+) -> None:
     client = make("client")
     hold = client.lock("lock").acquire(timeout=MAX_WAIT)
     assert hold is not None
     token = hold.token
     for _ in range(3):
-        home = lose_home(group, client)
+        home = kill_attached_member(group, client)
         assert hold.held() and hold.token == token
         home.start()
     leader = group.leader()
@@ -174,12 +176,12 @@ def test_a_hold_outlives_its_home(group: Group, make: Callable[[str], LabClient]
 
 
 @pytest.fixture
-def make(group: Group, ttl: float) -> Iterator[Callable[[str], LabClient]]:
-    made: list[LabClient] = []
+def make(group: Group, ttl: float) -> Iterator[Callable[[str], PartitionableClient]]:
+    made: list[PartitionableClient] = []
     options = coord.Options(**{**OPTIONS, "session_ttl": ttl}, default_timeout=MAX_WAIT)
 
-    def make(name: str) -> LabClient:
-        made.append(LabClient(list(group.peers.values()), name=name, options=options, group="coord"))
+    def make(name: str) -> PartitionableClient:
+        made.append(PartitionableClient(list(group.peers.values()), name=name, options=options, group="coord"))
         made[-1].start()
         return made[-1]
 

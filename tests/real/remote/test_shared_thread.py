@@ -1,4 +1,4 @@
-"""All clients of a process have one thread, and none of them suffers from what becomes of another."""
+"""All clients of a process share one thread, and the failure of one client does not affect the others."""
 
 import os
 import select
@@ -37,7 +37,7 @@ def thread_of(client):
     return client._caller.loop.call(threading.current_thread, MAX_WAIT)
 
 
-def test_it_lives_as_long_as_any_client(connect):
+def test_the_thread_runs_as_long_as_any_client(connect):
     clients = [connect() for _ in range(20)]
     (thread,) = set(map(thread_of, clients))
     for client in clients[:-1]:
@@ -52,7 +52,7 @@ def test_idle_clients_renew_their_sessions(connect):
         await_renewal(hold)
 
 
-def test_clients_come_and_go_at_once(connect):
+def test_clients_start_and_stop_concurrently(connect):
     def live(number):
         with connect() as client:
             client.config[f"k/{number}"] = number
@@ -97,7 +97,7 @@ def test_a_client_keeps_its_lock_when_its_direct_connection_ends(connect):
     hold.release()
 
 
-def test_without_epoll_each_has_its_own(connect, monkeypatch):
+def test_without_epoll_each_client_has_its_own_thread(connect, monkeypatch):
     monkeypatch.delattr(select, "epoll")
     one, other = connect(), connect()
     thread = thread_of(one)

@@ -1,4 +1,4 @@
-"""Many who update one key at once: nothing is lost, and everybody has a turn."""
+"""Concurrent updates of one key: none is lost, and no client starves."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from support.safety import never
 from support.waiting import until
 
 #: The lock at which updates of "count" queue.
-TURN = "update:count"
+UPDATE_LOCK = "update:count"
 
 
-def test_among_many_who_update_a_key_everybody_has_a_turn(three: ClientGroup) -> None:
+def test_a_slow_updater_does_not_starve(three: ClientGroup) -> None:
     clients = [three.client(f"client-{number}") for number in range(9)]
     done, over = [0] * len(clients), threading.Event()
 
@@ -44,13 +44,13 @@ def test_among_many_who_update_a_key_everybody_has_a_turn(three: ClientGroup) ->
     never(clients[0].config.get("count", linearizable=True) != sum(done), "an update was lost")
 
 
-def test_who_has_the_turn_and_does_nothing_holds_others_up_for_a_moment_only(
+def test_a_partitioned_holder_of_the_update_lock_delays_others_only_briefly(
     make_clients: Callable[..., ClientGroup],
 ) -> None:
     three = make_clients(options=replace(QUICK, session_ttl=60.0))
     client, silent = three.client(), three.client("silent")
     client.config["count"] = 0
-    silent.lock(TURN).acquire()
+    silent.lock(UPDATE_LOCK).acquire()
     silent.cut_off()
     calls = []
 
@@ -64,7 +64,7 @@ def test_who_has_the_turn_and_does_nothing_holds_others_up_for_a_moment_only(
     assert calls == [0, 10]
 
 
-def test_no_turn_is_left_behind(three: ClientGroup) -> None:
+def test_the_update_lock_is_released_after_an_error(three: ClientGroup) -> None:
     client = three.client()
     client.config["count"] = 0
     calls = []
@@ -74,12 +74,12 @@ def test_no_turn_is_left_behind(three: ClientGroup) -> None:
         if len(calls) == 1:
             three.leader().config["count"] = 10
             return 1
-        assert client.lock(TURN).locked(), "it was beaten, and does not queue"
+        assert client.lock(UPDATE_LOCK).locked(), "it was beaten, and does not queue"
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
         client.config.update("count", add)
-    until(lambda: not client.lock(TURN).locked(), "it is free again")
+    until(lambda: not client.lock(UPDATE_LOCK).locked(), "it is free again")
 
 
 def test_a_key_of_another_session_is_not_waited_for(three: ClientGroup) -> None:

@@ -1,11 +1,11 @@
-"""A watch may begin at a revision that the group has yet to reach."""
+"""A watch may start at a revision that the group has not reached yet."""
 
 from __future__ import annotations
 
 import coord
 
 
-def test_reads_do_not_wait_for_where_a_watch_begins(cfg: coord.ConfigMap) -> None:
+def test_reads_do_not_wait_for_the_start_revision_of_a_watch(cfg: coord.ConfigMap) -> None:
     revision = cfg.put("k", 1)
     watch = cfg.watch("k", from_revision=revision + 1000, timeout=0.5)
     assert list(watch) == []
@@ -14,5 +14,5 @@ def test_reads_do_not_wait_for_where_a_watch_begins(cfg: coord.ConfigMap) -> Non
     assert cfg.get("k", linearizable=True) == 1
 
 
-def test_a_key_that_cannot_be_is_absent(cfg: coord.ConfigMap) -> None:
+def test_an_invalid_key_is_absent(cfg: coord.ConfigMap) -> None:
     assert cfg.get(5) is None

@@ -171,12 +171,12 @@ def check(here: coord.Coordinator, *, only_voter: bool = False, etcd: bool = Fal
     assert not here.double_barrier("pair", 2).enter(0)
 
 
-@pytest.mark.parametrize("way", ["node", "process", "open", "connect"])
+@pytest.mark.parametrize("entry_point", ["node", "process", "open", "connect"])
 @pytest.mark.parametrize("aio", [False, True])
-def test_calls(way: str, aio: bool, directory: str) -> None:
+def test_calls(entry_point: str, aio: bool, directory: str) -> None:
     with ExitStack() as stack:
-        here = stack.enter_context(interface(start(way, directory, STEADY, stack), aio))
-        check(here, only_voter=way == "node")
+        here = stack.enter_context(interface(start(entry_point, directory, STEADY, stack), aio))
+        check(here, only_voter=entry_point == "node")
         assert here.registers() == here.registers(decisions=True) == []
 
 
@@ -197,9 +197,9 @@ def test_calls_on_a_follower_and_without_a_quorum() -> None:
         sequencer = here.lock("other").acquire().sequencer
         group.partition([here], [node for node in group.running if node is not here])
         for name, call in (writes(here) | requests_to_members(here) | reads(here, sequencer) | states(here)).items():
-            began = group.now
+            started = group.now
             outcome(call)
-            assert group.now - began < 0.01, name
+            assert group.now - started < 0.01, name
         group.run(5.0)
         assert not here.wait_ready(0)
 
@@ -209,13 +209,13 @@ def test_calls_that_continue_in_the_background() -> None:
         here = group.followers()[0]
         config, barrier = here.config, here.double_barrier("alone", 1)
         assert barrier.enter()
-        began = group.now
+        started = group.now
         futures = [
             config.put_async("k", 1, timeout=0),
             config.compare_and_set_async("new", 1, revision=coord.ABSENT, timeout=0),
             config.delete_async("k", timeout=0),
         ]
-        assert not barrier.leave(0) and group.now == began
+        assert not barrier.leave(0) and group.now == started
         assert all(future.result() for future in futures)
         group.run(1.0)
         assert config.keys("k") == [] and config["new"] == 1 and barrier.enter()
@@ -228,8 +228,8 @@ def test_resolving_a_register_write() -> None:
         group.partition([group.leader()], group.followers())
         with pytest.raises(coord.RegisterUnknown) as raised:
             register.set(2, timeout=0.5)
-        began = group.now
-        assert isinstance(outcome(raised.value.resolve), coord.RegisterUnknown) and group.now == began
+        started = group.now
+        assert isinstance(outcome(raised.value.resolve), coord.RegisterUnknown) and group.now == started
 
 
 def test_starting_and_stopping(directory: str) -> None:

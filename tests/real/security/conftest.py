@@ -10,19 +10,19 @@ from typing import Any
 import pytest
 
 import coord
-from security.locked import Locked
+from security.secure_group import SecureGroup
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
+def directory() -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="coord") as path:
         yield Path(path)
 
 
 @pytest.fixture
-def locked(folder: Path) -> Iterator[Locked]:
+def locked(directory: Path) -> Iterator[SecureGroup]:
     """A group of three with a key for each, started."""
-    group = Locked(folder)
+    group = SecureGroup(directory)
     try:
         for name in group.peers:
             group.start(name)

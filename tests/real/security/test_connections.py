@@ -1,4 +1,4 @@
-"""Groups with keys: who gets in, who does not, and what can be read on the way. Real members, real sockets."""
+"""Authentication and encryption, with real members and sockets."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ import coord
 from coord.raft.messages import TimeoutNow
 from coord.security.keys import generate
 from coord.wire.peer_codec import encode
-from security.locked import Locked
+from security.secure_group import SecureGroup
 from support.node_group import QUICK
 from support.ports import free_port
 from support.waiting import until
@@ -27,7 +27,7 @@ Connect = Callable[..., coord.Client]
 CANARY = b"canary-in-plain-text"
 
 
-def test_a_group_whose_members_have_keys_is_a_group(locked: Locked, connect: Connect) -> None:
+def test_a_group_with_a_key_for_each_member_works(locked: SecureGroup, connect: Connect) -> None:
     for name, node in locked.nodes.items():
         node.config[name] = name
     client = connect(list(locked.peers.values()), group="locked", name="worker-1", keys=locked.keys("worker"))
@@ -36,9 +36,9 @@ def test_a_group_whose_members_have_keys_is_a_group(locked: Locked, connect: Con
         assert hold.held()
 
 
-def test_all_may_have_one_key(folder: Path, connect: Connect) -> None:
-    generate(str(folder / "group.key"))
-    keys = coord.Keys.load(folder / "group.key")
+def test_members_and_clients_may_share_one_key(directory: Path, connect: Connect) -> None:
+    generate(str(directory / "group.key"))
+    keys = coord.Keys.load(directory / "group.key")
     ports = [free_port(), free_port()]
     peers = {name: f"tcp://127.0.0.1:{port}" for name, port in zip("ab", ports, strict=True)}
     nodes = [
@@ -55,11 +55,11 @@ def test_all_may_have_one_key(folder: Path, connect: Connect) -> None:
 
 
 @pytest.mark.parametrize("who", ["no key", "an unknown key"])
-def test_a_stranger_is_told_so_at_once_and_the_group_goes_on(
-    locked: Locked, connect: Connect, who: str, folder: Path
+def test_an_unknown_client_is_rejected_immediately(
+    locked: SecureGroup, connect: Connect, who: str, directory: Path
 ) -> None:
-    generate(str(folder / "stranger.key"))
-    keys = {"no key": None, "an unknown key": coord.Keys.load(folder / "stranger.key", locked.allowed)}
+    generate(str(directory / "stranger.key"))
+    keys = {"no key": None, "an unknown key": coord.Keys.load(directory / "stranger.key", locked.allowed)}
     why = {"no key": "only one end of the connection has keys", "an unknown key": "it does not know this process's key"}
     with pytest.raises(coord.AuthenticationError, match=f"do not trust each other's keys.*{why[who]}"):
         connect(list(locked.peers.values()), group="locked", keys=keys[who], timeout=60)
@@ -68,7 +68,7 @@ def test_a_stranger_is_told_so_at_once_and_the_group_goes_on(
         assert sum(locked.dropped(name, "unknown_key") for name in "abc") >= 1
 
 
-def test_a_wrong_key_for_the_members_is_named_as_a_possible_cause(locked: Locked, connect: Connect) -> None:
+def test_a_wrong_key_for_the_members_is_named_as_a_possible_cause(locked: SecureGroup, connect: Connect) -> None:
     """The members close the connection without a reply, as a faulty network would, so the client keeps trying."""
     wrong = dict.fromkeys("abc", coord.Keys("17" * 32).public.hex())
     keys = coord.Keys(locked.keys("worker").secret.hex(), members=wrong)
@@ -125,9 +125,11 @@ class HangsUpFirst(socketserver.BaseRequestHandler):
 
 
 @pytest.mark.parametrize("mechanism", [b"CURVE", b"NULL"])
-def test_keys_at_one_end_only_are_told_whoever_notices_first(folder: Path, connect: Connect, mechanism: bytes) -> None:
-    generate(str(folder / "key"))
-    keys = None if mechanism == b"CURVE" else coord.Keys.load(folder / "key")
+def test_keys_at_only_one_end_are_reported_if_the_server_closes_first(
+    directory: Path, connect: Connect, mechanism: bytes
+) -> None:
+    generate(str(directory / "key"))
+    keys = None if mechanism == b"CURVE" else coord.Keys.load(directory / "key")
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), HangsUpFirst) as server:
         server.mechanism = mechanism
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
@@ -138,7 +140,7 @@ def test_keys_at_one_end_only_are_told_whoever_notices_first(folder: Path, conne
             server.shutdown()
 
 
-def test_a_key_of_one_name_does_not_speak_as_another(locked: Locked) -> None:
+def test_a_key_cannot_be_used_under_another_name(locked: SecureGroup) -> None:
     """Here a worker's key claims to be member b's, and tells a to take over the leadership."""
     keys, victim = locked.keys("worker"), locked.nodes["a"]
     assert victim._caller.loop is not None
@@ -160,7 +162,7 @@ def test_a_key_of_one_name_does_not_speak_as_another(locked: Locked) -> None:
     assert victim.status().term < 1000
 
 
-def test_a_connection_does_not_inherit_the_key_of_an_earlier_one_with_its_routing_id(locked: Locked) -> None:
+def test_a_connection_does_not_inherit_the_key_of_an_earlier_one_with_its_routing_id(locked: SecureGroup) -> None:
     loop = locked.nodes["a"]._caller.running_loop()
     until(lambda: loop.engine.core.leader, "a leader")
     from_b = encode(loop.engine.identity._replace(name="b"), "a", TimeoutNow(0, 0), version=1)
@@ -182,7 +184,7 @@ def test_a_connection_does_not_inherit_the_key_of_an_earlier_one_with_its_routin
     until(lambda: send("worker", lambda: locked.dropped("a", "forged")), "a drops it with a worker's key")
 
 
-def test_a_member_changes_its_key_while_the_others_run(locked: Locked) -> None:
+def test_a_member_changes_its_key_while_the_others_run(locked: SecureGroup) -> None:
     locked.nodes["a"].config["k"] = 1
     locked.lines.append(f"member b {locked.make_key('b-new')}")
     locked.write_list()
@@ -194,7 +196,7 @@ def test_a_member_changes_its_key_while_the_others_run(locked: Locked) -> None:
     renewed.config["k"] = 2  # b is needed for a majority, so its connections stand
 
 
-def test_a_key_that_is_struck_from_the_list_is_worth_nothing_at_once(locked: Locked, connect: Connect) -> None:
+def test_a_revoked_key_stops_working_on_open_connections(locked: SecureGroup, connect: Connect) -> None:
     client = connect(list(locked.peers.values()), group="locked", name="worker-1", keys=locked.keys("worker"))
     client.config["k"] = 1
     locked.lines = [line for line in locked.lines if not line.startswith("client")]
@@ -207,7 +209,7 @@ def test_a_key_that_is_struck_from_the_list_is_worth_nothing_at_once(locked: Loc
     assert locked.nodes["a"].config.get("k", linearizable=True) == 2
 
 
-def test_a_member_says_why_there_is_no_leader(locked: Locked) -> None:
+def test_a_member_reports_a_wrong_key_as_the_cause_of_having_no_leader(locked: SecureGroup) -> None:
     """All that b and c know of a is that its key is another one than that in the list."""
     for name in "abc":
         locked.nodes[name].stop()
@@ -227,11 +229,11 @@ def test_a_member_says_why_there_is_no_leader(locked: Locked) -> None:
         node.config.put("k", 1, timeout=0.5)
 
 
-def test_processes_of_a_host_share_a_member_with_keys(locked: Locked) -> None:
+def test_processes_of_a_host_share_a_member_with_keys(locked: SecureGroup) -> None:
     """They attach through a directory that is theirs alone, and show no key there."""
     locked.nodes["c"].stop()
     arguments: dict[str, Any] = {
-        "data_dir": locked.folder / "c",
+        "data_dir": locked.directory / "c",
         "bind": locked.peers["c"],
         "peers": locked.peers,
         "group": "locked",
@@ -246,16 +248,16 @@ def test_processes_of_a_host_share_a_member_with_keys(locked: Locked) -> None:
 
 @contextmanager
 def eavesdropper(address: str) -> Iterator[tuple[str, bytearray]]:
-    """An address that leads to that one, and all that goes by."""
+    """Yield the address of a proxy to `address`, and the bytes that pass through it."""
     host, port = address.removeprefix("tcp://").split(":")
-    heard = bytearray()
+    captured = bytearray()
     server = socket.create_server(("127.0.0.1", 0))
     sockets = [server]
 
     def relay(source: socket.socket, target: socket.socket) -> None:
         try:
             while data := source.recv(65536):
-                heard.extend(data)
+                captured.extend(data)
                 target.sendall(data)
         except OSError:
             return
@@ -273,24 +275,24 @@ def eavesdropper(address: str) -> Iterator[tuple[str, bytearray]]:
 
     threading.Thread(target=accept, daemon=True).start()
     try:
-        yield f"tcp://127.0.0.1:{server.getsockname()[1]}", heard
+        yield f"tcp://127.0.0.1:{server.getsockname()[1]}", captured
     finally:
         for each in sockets:
             each.close()
 
 
 @pytest.mark.parametrize("with_keys", [True, False])
-def test_nobody_on_the_way_can_read_it(folder: Path, connect: Connect, with_keys: bool) -> None:
-    generate(str(folder / "group.key"))
-    keys = coord.Keys.load(folder / "group.key") if with_keys else None
+def test_traffic_is_encrypted_only_with_keys(directory: Path, connect: Connect, with_keys: bool) -> None:
+    generate(str(directory / "group.key"))
+    keys = coord.Keys.load(directory / "group.key") if with_keys else None
     address = f"tcp://127.0.0.1:{free_port()}"
     with (
         coord.Node("a", bind=address, peers={"a": address}, keys=keys, options=QUICK, registry=None),
-        eavesdropper(address) as (tapped, heard),
+        eavesdropper(address) as (tapped, captured),
     ):
         client = connect([tapped], keys=keys)
         client.config["secret"] = CANARY
         assert client.config["secret"] == CANARY
         client.stop()
-        assert len(heard) > 1000
-        assert (CANARY in heard) is not with_keys
+        assert len(captured) > 1000
+        assert (CANARY in captured) is not with_keys

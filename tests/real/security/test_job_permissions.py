@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from coord.api import job_cleanup
 from coord.api.once import records
-from security.test_permissions import enter  # noqa: F401
+from security.test_permissions import restricted_client  # noqa: F401
 
 
-def test_a_restricted_client_deletes_its_oldest_periods(enter, monkeypatch):  # noqa: F811
+def test_a_restricted_client_deletes_its_oldest_periods(restricted_client, monkeypatch):  # noqa: F811
     monkeypatch.setattr(job_cleanup, "PERIODS_MAX", 1)
     monkeypatch.setattr(job_cleanup, "_PERIODS_PER_CLEANUP", 1)
     prefixes = ("coord/once/report/", "coord/once-newest/report", "coord/once-rests/report/")
-    client = enter("jobs", "lock=once:report", *(f"write={prefix}" for prefix in prefixes))
+    client = restricted_client("jobs", "lock=once:report", *(f"write={prefix}" for prefix in prefixes))
     for key in "12345":
         assert client.once("report", key=key, on_busy="wait")(lambda: True)()
     assert [record.key for record in records(client.config, "report")] == [*"345"]

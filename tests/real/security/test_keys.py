@@ -1,4 +1,4 @@
-"""Files of keys: what is taken, what is refused, and that no secret is ever shown."""
+"""Key files: which are accepted, which are rejected, and that secrets are never displayed."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from coord.security.keys import generate
 A_KEY = "ab" * 32
 
 
-def test_keygen_writes_a_file_that_nobody_else_reads(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    path = folder / "a.key"
+def test_keygen_writes_a_private_file(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    path = directory / "a.key"
     old = os.umask(0)
     try:
         assert main(["keygen", str(path)]) == 0
@@ -30,12 +30,12 @@ def test_keygen_writes_a_file_that_nobody_else_reads(folder: Path, capsys: pytes
     assert main(["keygen", str(path)]) == 1
     assert "already exists" in capsys.readouterr().err
     assert path.read_text() == before
-    assert main(["keygen", str(folder / "nowhere" / "a.key")]) == 1
+    assert main(["keygen", str(directory / "nowhere" / "a.key")]) == 1
 
 
-def test_no_secret_is_shown(folder: Path) -> None:
-    generate(str(folder / "a.key"))
-    keys = coord.Keys.load(folder / "a.key")
+def test_no_secret_is_shown(directory: Path) -> None:
+    generate(str(directory / "a.key"))
+    keys = coord.Keys.load(directory / "a.key")
     secret = keys.secret.hex()
     shown = [repr(keys), str(keys), f"{keys}"]
     for wrong in (secret + "0", secret[1:], f"x{secret[1:]}"):
@@ -68,10 +68,10 @@ def write(text: str, mode: int = 0o600) -> Callable[[Path], None]:
         (lambda path: None, "cannot be read"),
     ],
 )
-def test_what_is_no_secret(folder: Path, make: Callable[[Path], None], complaint: str) -> None:
-    make(folder / "a.key")
+def test_an_invalid_secret_file_is_rejected(directory: Path, make: Callable[[Path], None], complaint: str) -> None:
+    make(directory / "a.key")
     with pytest.raises(coord.ConfigurationError, match=complaint):
-        coord.Keys.load(folder / "a.key")
+        coord.Keys.load(directory / "a.key")
 
 
 @pytest.mark.parametrize(
@@ -90,18 +90,18 @@ def test_what_is_no_secret(folder: Path, make: Callable[[Path], None], complaint
         ),
     ],
 )
-def test_what_is_no_list_of_keys(folder: Path, make: Callable[[Path], None], complaint: str) -> None:
-    generate(str(folder / "a.key"))
-    make(folder / "allowed")
+def test_an_invalid_list_of_keys_is_rejected(directory: Path, make: Callable[[Path], None], complaint: str) -> None:
+    generate(str(directory / "a.key"))
+    make(directory / "allowed")
     with pytest.raises(coord.ConfigurationError, match=complaint):
-        coord.Keys.load(folder / "a.key", folder / "allowed")
+        coord.Keys.load(directory / "a.key", directory / "allowed")
 
 
-def test_a_list_that_breaks_later_changes_nothing(folder: Path, caplog: pytest.LogCaptureFixture) -> None:
-    generate(str(folder / "a.key"))
-    allowed = folder / "allowed"
+def test_a_list_that_breaks_later_changes_nothing(directory: Path, caplog: pytest.LogCaptureFixture) -> None:
+    generate(str(directory / "a.key"))
+    allowed = directory / "allowed"
     allowed.write_text(f"member a {A_KEY}\n")
-    keys = coord.Keys.load(folder / "a.key", allowed)
+    keys = coord.Keys.load(directory / "a.key", allowed)
     allowed.write_text("member a, I think\n")
     keys.refresh()
     assert keys.of_member("a") == [bytes.fromhex(A_KEY)]
@@ -113,9 +113,9 @@ def test_a_list_that_breaks_later_changes_nothing(folder: Path, caplog: pytest.L
     assert (keys.of_member("a"), keys.of_member("b")) == ([], [bytes.fromhex(A_KEY)])
 
 
-def test_who_may_speak_as_whom(folder: Path) -> None:
-    generate(str(folder / "x.key"))
-    secret = coord.Keys.load(folder / "x.key").secret.hex()
+def test_which_names_each_key_may_use(directory: Path) -> None:
+    generate(str(directory / "x.key"))
+    secret = coord.Keys.load(directory / "x.key").secret.hex()
     member, worker, stranger = (bytes([number]) * 32 for number in (1, 2, 3))
     keys = coord.Keys(secret, members={"a": member.hex()}, clients={"worker-*": [worker.hex(), A_KEY]})
     assert [key for key in (member, worker, stranger) if keys.admits(key)] == [member, worker]
@@ -131,9 +131,9 @@ def test_who_may_speak_as_whom(folder: Path) -> None:
     ]
 
 
-def test_a_node_whose_key_is_not_its_own_is_refused(folder: Path) -> None:
-    public = generate(str(folder / "a.key"))
-    keys = coord.Keys(coord.Keys.load(folder / "a.key").secret.hex(), members={"a": public, "b": A_KEY})
+def test_a_node_whose_key_is_not_its_own_is_refused(directory: Path) -> None:
+    public = generate(str(directory / "a.key"))
+    keys = coord.Keys(coord.Keys.load(directory / "a.key").secret.hex(), members={"a": public, "b": A_KEY})
     coord.Node("a", bind="tcp://0.0.0.0:7400", peers={"a": "tcp://192.0.2.1:7400"}, keys=keys)
     with pytest.raises(coord.ConfigurationError, match=f"member b {public}"):
         coord.Node("b", keys=keys)

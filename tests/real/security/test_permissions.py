@@ -1,4 +1,4 @@
-"""What clients may do by their keys: each in its own part of the map, and nobody but an admin with the members."""
+"""The permissions of client keys: access by prefix, and membership changes only for admins."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from coord.wire import client_codec
 from coord.wire.client_messages import CLIENT, Hello
 from coord.wire.frame import Identity
 from coord.wire.version import NEWEST
-from security.locked import Locked
+from security.secure_group import SecureGroup
 from support.waiting import MAX_WAIT, until
 
 Connect = Callable[..., coord.Client]
 
 
 @pytest.fixture
-def enter(locked: Locked, connect: Connect) -> Callable[..., coord.Client]:
+def restricted_client(locked: SecureGroup, connect: Connect) -> Callable[..., coord.Client]:
     """A client by that name, with a key and these rights."""
 
-    def make(name: str, *rights: str) -> coord.Client:
-        locked.lines.append(" ".join(["client", name, locked.make_key(name), *rights]))
+    def make(name: str, *permissions: str) -> coord.Client:
+        locked.lines.append(" ".join(["client", name, locked.make_key(name), *permissions]))
         locked.write_list()
         return connect(list(locked.peers.values()), group="locked", name=name, keys=locked.keys(name))
 
@@ -39,9 +39,11 @@ def refused(what: str, call: Callable[[], object]) -> None:
         call()
 
 
-def test_each_has_its_own_part_of_the_map(locked: Locked, enter: Callable[..., coord.Client]) -> None:
+def test_access_to_the_map_is_limited_by_prefix(
+    locked: SecureGroup, restricted_client: Callable[..., coord.Client]
+) -> None:
     locked.nodes["a"].config["config/url"] = "x"
-    jobs = enter("jobs", "read=config/", "write=jobs/")
+    jobs = restricted_client("jobs", "read=config/", "write=jobs/")
     config = jobs.config
     config["jobs/1"] = 1
     assert config["config/url"] == "x" and config["jobs/1"] == 1
@@ -74,8 +76,10 @@ def test_each_has_its_own_part_of_the_map(locked: Locked, enter: Callable[..., c
     assert locked.nodes["a"].config.entry("other", linearizable=True) is None
 
 
-def test_rights_still_apply_after_many_other_connections(locked: Locked, enter: Callable[..., coord.Client]) -> None:
-    config = enter("jobs", "write=jobs/").config
+def test_permissions_still_apply_after_many_other_connections(
+    locked: SecureGroup, restricted_client: Callable[..., coord.Client]
+) -> None:
+    config = restricted_client("jobs", "write=jobs/").config
     config["jobs/1"] = 1
     for node in locked.nodes.values():
         loop = node._caller.running_loop()
@@ -90,7 +94,7 @@ def test_rights_still_apply_after_many_other_connections(locked: Locked, enter: 
     refused("write 'other'", lambda: config.put("other", 1))
 
 
-def test_a_hello_whose_key_is_no_longer_cached_gets_no_rights(locked: Locked) -> None:
+def test_a_hello_whose_key_is_no_longer_cached_is_not_admitted(locked: SecureGroup) -> None:
     """The rate limiter may hold a frame while the cache of keys overflows."""
     loop = next(iter(locked.nodes.values()))._caller.running_loop()
     sender = Identity("late~1", 1, 0)
@@ -99,8 +103,8 @@ def test_a_hello_whose_key_is_no_longer_cached_gets_no_rights(locked: Locked) ->
     assert b"forgotten" not in loop.engine.service.clients
 
 
-def test_locks_and_elections(enter: Callable[..., coord.Client]) -> None:
-    one = enter("one", "lock=reports/")
+def test_locks_and_elections(restricted_client: Callable[..., coord.Client]) -> None:
+    one = restricted_client("one", "lock=reports/")
     with one.lock("reports/nightly") as hold:
         assert hold.held()
     with one.election("reports/leader").lead(timeout=MAX_WAIT):
@@ -113,15 +117,15 @@ def test_locks_and_elections(enter: Callable[..., coord.Client]) -> None:
     refused("write 'k'", lambda: one.config.put("k", 1))
 
 
-def _await_newest(locked: Locked) -> None:
+def _await_newest(locked: SecureGroup) -> None:
     replicas = [node._caller.running_loop().engine for node in locked.nodes.values()]
     until(lambda: all(one.machine.protocol == NEWEST for one in replicas), "all members are known to speak it")
 
 
-def test_registers_and_decisions(locked: Locked, enter: Callable[..., coord.Client]) -> None:
+def test_registers_and_decisions(locked: SecureGroup, restricted_client: Callable[..., coord.Client]) -> None:
     _await_newest(locked)
     locked.nodes["a"].register("config/url").set("x")
-    jobs = enter("jobs", "read=config/", "write=jobs/")
+    jobs = restricted_client("jobs", "read=config/", "write=jobs/")
     assert (jobs.register("jobs/count").increment(), jobs.decide("jobs/1", "me")) == (1, "me")
     refused("write 'config/url'", lambda: jobs.register("config/url").set("y"))
     refused("write 'config/url'", jobs.register("config/url").delete)
@@ -132,7 +136,7 @@ def test_registers_and_decisions(locked: Locked, enter: Callable[..., coord.Clie
     assert jobs.register("config/url").get() == "x"
 
 
-def test_two_phase_commits(locked: Locked, enter: Callable[..., coord.Client], tmp_path: Path) -> None:
+def test_two_phase_commits(locked: SecureGroup, restricted_client: Callable[..., coord.Client], tmp_path: Path) -> None:
     def order(client: coord.Client, key: str) -> None:
         with client.transaction() as tx:
             tx.enlist(database, name="orders")
@@ -140,7 +144,10 @@ def test_two_phase_commits(locked: Locked, enter: Callable[..., coord.Client], t
             tx.put(key, 1)
 
     _await_newest(locked)
-    may, may_not = enter("may", "write=jobs/", "lock=coord/transactions/"), enter("not", "write=jobs/")
+    may, may_not = (
+        restricted_client("may", "write=jobs/", "lock=coord/transactions/"),
+        restricted_client("not", "write=jobs/"),
+    )
     with closing(sqlite3.connect(tmp_path / "orders.db")) as database:
         database.execute("CREATE TABLE orders (key)")
         order(may, "jobs/1")
@@ -152,15 +159,17 @@ def test_two_phase_commits(locked: Locked, enter: Callable[..., coord.Client], t
     refused("lock 'coord/transactions/'", may_not.transactions.in_doubt)
 
 
-def test_one_who_only_reads_observes(locked: Locked, enter: Callable[..., coord.Client]) -> None:
+def test_a_read_only_client_observes_locks_and_elections(
+    locked: SecureGroup, restricted_client: Callable[..., coord.Client]
+) -> None:
     node = locked.nodes["a"]
     node.config["k"] = 1
-    observer, one = enter("observer", "read="), enter("one", "read=reports/")
+    observer, one = restricted_client("observer", "read="), restricted_client("one", "read=reports/")
     with node.lock("reports/nightly") as hold, node.election("boss").lead(timeout=MAX_WAIT):
-        for looks in (observer, one):
+        for reader in (observer, one):
             # From here on it is shown nothing older than the two grants, whichever member it is attached to.
-            looks.config.get("reports/x", linearizable=True)
-            assert [holder.token for holder in looks.lock("reports/nightly").describe().holders] == [hold.token]
+            reader.config.get("reports/x", linearizable=True)
+            assert [holder.token for holder in reader.lock("reports/nightly").describe().holders] == [hold.token]
         leader = observer.election("boss").leader()
         assert leader is not None and leader.name == "a"
         refused("lock 'election:boss'", one.election("boss").leader)
@@ -170,8 +179,8 @@ def test_one_who_only_reads_observes(locked: Locked, enter: Callable[..., coord.
     refused("transfer leadership or change the membership", lambda: observer.cluster.remove("c"))
 
 
-def test_only_an_admin_changes_the_members(locked: Locked, enter: Callable[..., coord.Client]) -> None:
-    usual, admin = enter("usual"), enter("admin", "admin")
+def test_only_an_admin_changes_the_members(locked: SecureGroup, restricted_client: Callable[..., coord.Client]) -> None:
+    usual, admin = restricted_client("usual"), restricted_client("admin", "admin")
     usual.config["anything"] = 1
     assert [member.name for member in usual.cluster.members()] == ["a", "b", "c"]
     refused("transfer leadership or change the membership", lambda: usual.cluster.remove("c"))
@@ -182,8 +191,10 @@ def test_only_an_admin_changes_the_members(locked: Locked, enter: Callable[..., 
     assert [member.name for member in admin.cluster.members()] == [each for each in "abc" if each != name]
 
 
-def test_rights_are_taken_back_while_it_is_attached(locked: Locked, enter: Callable[..., coord.Client]) -> None:
-    one = enter("one")
+def test_permissions_are_revoked_while_the_client_is_attached(
+    locked: SecureGroup, restricted_client: Callable[..., coord.Client]
+) -> None:
+    one = restricted_client("one")
     one.config["k"] = 1
     locked.lines[-1] += " read="
     locked.write_list()
@@ -199,7 +210,7 @@ def test_rights_are_taken_back_while_it_is_attached(locked: Locked, enter: Calla
     assert one.config["k"] in (1, 2)
 
 
-def test_how_they_are_written() -> None:
+def test_parsing_permissions() -> None:
     assert parse_permissions([]) == DEFAULT_PERMISSIONS
     assert parse_permissions(["admin"]) == DEFAULT_PERMISSIONS._replace(admin=True)
     assert parse_permissions(["write=a/", "write=b/", "lock="]) == Permissions((), ("a/", "b/"), ("",), False)
@@ -208,11 +219,11 @@ def test_how_they_are_written() -> None:
             parse_permissions([wrong])
 
 
-def test_only_an_admin_ends_sessions(locked: Locked, enter: Callable[..., coord.Client]) -> None:
+def test_only_an_admin_ends_sessions(locked: SecureGroup, restricted_client: Callable[..., coord.Client]) -> None:
     node = locked.nodes["a"]
-    for name, rights in {"usual": (), "writer": ("write=",), "one": ("write=coord/",)}.items():
-        config, cluster = (client := enter(name, *rights)).config, client.cluster
+    for name, permissions in {"usual": (), "writer": ("write=",), "one": ("write=coord/",)}.items():
+        config, cluster = (client := restricted_client(name, *permissions)).config, client.cluster
         refused(r"end a session \(requires admin\)", lambda cluster=cluster: cluster.end_session(node.session.id))
         config["coord/other"] = "coord/ending/ as a value"
-    enter("operator", "admin").cluster.end_session(7)
+    restricted_client("operator", "admin").cluster.end_session(7)
     assert node.config.keys("coord/ending/", linearizable=True) == [f"coord/ending/{7:016x}"]

@@ -1,4 +1,4 @@
-"""Secrets are planted wherever a user can put some, and everything that a group says is searched for them."""
+"""Plants secrets in every user input, and searches all errors, logs and metrics for them."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ import pytest
 import coord
 from coord.opening import Opened
 from coord.transports.curve import new_secret, public_of
-from security.locked import Locked
+from security.secure_group import SecureGroup
 
 #: In values, and in what is too large, of the wrong type, or not as somebody expects it.
 CANARY = "canary-5fb1a0c2"
 
 
 def shown(act: Callable[[], object]) -> str:
-    """What a user sees, and may well log, when that fails."""
+    """Return the traceback with which `act` fails."""
     try:
         act()
     except Exception:
@@ -56,38 +56,40 @@ def conflict(config: coord.ConfigMap) -> None:
         transaction.put("k", CANARY)
 
 
-def test_no_secret_is_said(locked: Locked, caplog: pytest.LogCaptureFixture) -> None:
+def test_no_secret_appears_in_errors_logs_or_metrics(locked: SecureGroup, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     node = locked.nodes["a"]
-    said = {what: shown(act) for what, act in failures(node).items()}
+    outputs = {what: shown(act) for what, act in failures(node).items()}
     node.stop()
-    said["after the end"] = shown(lambda: node.config.put("k", CANARY))
+    outputs["after the end"] = shown(lambda: node.config.put("k", CANARY))
     # Somebody whose key nobody knows, and a member that comes back with another's.
     stranger = locked.make_key("stranger")
     assert stranger
-    said["a stranger"] = shown(
+    outputs["a stranger"] = shown(
         lambda: coord.connect(locked.peers["b"], group="locked", keys=locked.keys("stranger"), timeout=1)
     )
     registry = prometheus_client.CollectorRegistry()
-    with coord.Node(data_dir=locked.folder / "alone", registry=registry, keys=locked.keys("a"), name="a") as alone:
+    with coord.Node(data_dir=locked.directory / "alone", registry=registry, keys=locked.keys("a"), name="a") as alone:
         alone.config["k"] = CANARY
-        said["metrics"] = prometheus_client.generate_latest(registry).decode()
-        said["reprs"] = repr([alone, alone.config, alone.session, alone.status(), alone.lock("l"), alone._caller.loop])
+        outputs["metrics"] = prometheus_client.generate_latest(registry).decode()
+        outputs["reprs"] = repr(
+            [alone, alone.config, alone.session, alone.status(), alone.lock("l"), alone._caller.loop]
+        )
     locked.close()
-    said["log"] = caplog.text + "".join(repr((record.msg, record.args)) for record in caplog.records)
-    assert "leader" in said["log"]
+    outputs["log"] = caplog.text + "".join(repr((record.msg, record.args)) for record in caplog.records)
+    assert "leader" in outputs["log"]
     secrets = {CANARY}
-    for path in locked.folder.glob("*.key"):
+    for path in locked.directory.glob("*.key"):
         secret = coord.Keys.load(path).secret
         secrets |= {secret.hex(), repr(secret)[2:-1]}
     assert len(secrets) == 1 + 2 * 5
-    assert not [(what, secret) for what, text in said.items() for secret in secrets if secret in text]
+    assert not [(what, secret) for what, text in outputs.items() for secret in secrets if secret in text]
 
 
-def test_no_secret_is_given_to_a_process_where_others_see_it(folder: Path) -> None:
+def test_no_secret_appears_in_the_arguments_environment_or_files_of_a_helper_process(directory: Path) -> None:
     secret = new_secret()
     keys = coord.Keys(secret.hex(), members={"a": public_of(secret).hex()})
-    here: Any = coord.open("a", data_dir=folder / "d", keys=keys, mode="process", registry=None)
+    here: Any = coord.open("a", data_dir=directory / "d", keys=keys, mode="process", registry=None)
     with here:
         assert isinstance(here, Opened) and here._backend._host is not None
         process = here._backend._host.member._process
@@ -95,6 +97,6 @@ def test_no_secret_is_given_to_a_process_where_others_see_it(folder: Path) -> No
         for name in ("cmdline", "environ"):
             text = Path(f"/proc/{process.pid}/{name}").read_bytes()
             assert text and secret.hex().encode() not in text
-        files = [path for path in (folder / "d").rglob("*") if path.is_file()]
+        files = [path for path in (directory / "d").rglob("*") if path.is_file()]
         assert files and not [path for path in files if secret.hex().encode() in path.read_bytes()]
-        assert os.stat(folder / "d").st_mode & 0o077 == 0
+        assert os.stat(directory / "d").st_mode & 0o077 == 0

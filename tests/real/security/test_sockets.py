@@ -1,4 +1,4 @@
-"""Who may connect without a key: whoever may open the socket. So that is for one user, whatever the umask is."""
+"""Local sockets need no key, so only their owner may open them, whatever the umask is."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import coord
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
+def directory() -> Iterator[Path]:
     """One that others may enter, with a short path."""
     with tempfile.TemporaryDirectory(prefix="coord") as path:
         os.chmod(path, 0o777)
@@ -22,8 +22,8 @@ def folder() -> Iterator[Path]:
 
 
 @pytest.mark.parametrize("umask", [0, 0o27])
-def test_nobody_else_may_open_what_a_member_makes(folder: Path, umask: int) -> None:
-    data, bind = folder / "data", folder / "group.sock"
+def test_the_files_of_a_member_are_private_to_its_user(directory: Path, umask: int) -> None:
+    data, bind = directory / "data", directory / "group.sock"
     data.mkdir()
     data.chmod(0o777)
     before = os.umask(umask)

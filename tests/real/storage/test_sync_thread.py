@@ -1,4 +1,5 @@
-"""The sync thread: off the caller's path, in order, final in failure, and never in the way of an end."""
+"""The sync thread: it does not block callers, keeps writes in order, stops after a failure, and never blocks
+`close`."""
 
 from __future__ import annotations
 
@@ -109,7 +110,7 @@ def open_auto(files: OsFiles, path: Path, segment_bytes: int = 20_000) -> DiskSt
     return storage
 
 
-def test_a_quick_disk_is_synced_by_who_asks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_fast_disk_is_synced_inline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", MAX_WAIT)
     storage = open_auto(OsFiles(), tmp_path, segment_bytes=5000)
     progress = Progress(storage)
@@ -152,7 +153,7 @@ def test_only_the_first_sync_that_hangs_holds_the_caller(
 
 
 @pytest.mark.parametrize(("usual", "pause", "here"), [(2, 3, True), (2, 0, False), (6, 30, False)])
-def test_a_slower_disk_is_synced_by_who_asks_after_a_pause(tmp_path, monkeypatch, usual, pause, here):
+def test_a_slower_disk_is_synced_inline_after_a_pause(tmp_path, monkeypatch, usual, pause, here):
     monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", MAX_WAIT)
     storage = open_auto(OsFiles(), tmp_path)
     storage._average_seconds, storage._written_at = usual * MAX_WAIT, disk_module.time.monotonic() - pause * MAX_WAIT
@@ -177,7 +178,9 @@ def test_waiting_for_a_cpu_does_not_count_as_a_slow_disk(tmp_path, monkeypatch, 
     storage.close()
 
 
-def test_nobody_overtakes_the_thread(files: GatedFiles, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_inline_sync_does_not_overtake_the_thread(
+    files: GatedFiles, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", 0.0)
     storage = open_auto(files, tmp_path)
     progress = Progress(storage)
@@ -193,7 +196,7 @@ def test_nobody_overtakes_the_thread(files: GatedFiles, tmp_path: Path, monkeypa
     assert [kept.first for kept in open_storage(files, f"{tmp_path}/m").recover().batches] == [1, 2]
 
 
-def test_what_was_synced_here_is_marked_by_the_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_thread_marks_inline_syncs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", MAX_WAIT)
     marked = threading.Event()
     mark = WriteAheadLog.mark
@@ -255,7 +258,7 @@ def test_the_next_segment_is_prepared_ahead(tmp_path: Path, monkeypatch: pytest.
     assert (storage.durable(), storage.segment_count) == (2, 2)
 
 
-def test_when_idle_it_writes_down_what_is_on_disk(files: GatedFiles, tmp_path: Path) -> None:
+def test_the_idle_thread_marks_the_durable_position(files: GatedFiles, tmp_path: Path) -> None:
     storage = open_threaded(files, tmp_path)
     marked = threading.Event()
     write = files.write
@@ -291,7 +294,7 @@ def test_trap_37_a_failed_sync_in_the_thread_is_terminal(files: GatedFiles, tmp_
     assert files.writes == writes
 
 
-def test_a_bug_in_the_thread_is_heard_of(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_exception_in_the_thread_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     storage = open_threaded(OsFiles(), tmp_path)
     progress = Progress(storage)
     seen: list[BaseException | None] = []

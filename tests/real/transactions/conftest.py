@@ -1,4 +1,4 @@
-"""A PostgreSQL and a group of one for each file of tests."""
+"""A PostgreSQL server for each test module, and a single-member group for each test."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A PostgreSQL on a port of its own, and connections of each driver."""
+"""A temporary PostgreSQL server, and connections through each driver."""
 
 from __future__ import annotations
 
@@ -50,10 +50,10 @@ def read(connection, key):
     return bool(run(connection, f"SELECT 1 FROM rows WHERE key = '{key}'"))
 
 
-def make_sqlite(folder, journal="wal"):
-    with closing(connect("sqlite", folder)) as connection:
+def make_sqlite(directory, journal="wal"):
+    with closing(connect("sqlite", directory)) as connection:
         connection.executescript(f"PRAGMA journal_mode={journal}; {TABLE}")
-    return str(folder)
+    return str(directory)
 
 
 def make_server_directory():

@@ -6,8 +6,8 @@ from contextlib import ExitStack, closing
 
 from transactions.databases import Postgres
 from transactions.pgbouncer import PgBouncer
+from transactions.proxy import Proxy
 from transactions.standby import Standby
-from transactions.wire import Wire
 
 
 class Deployment(ExitStack):
@@ -22,7 +22,7 @@ class Deployment(ExitStack):
             self.port = self.primary.port
             if replicated:
                 # Like a virtual IP address, it moves to the new primary.
-                self._address = stack.enter_context(closing(Wire(self.port)))
+                self._address = stack.enter_context(closing(Proxy(self.port)))
                 self.port = self._address.port
             if pooled:
                 self.pgbouncer = stack.enter_context(PgBouncer(self.port))

@@ -1,4 +1,4 @@
-"""Django is set up once in a process, so its checks have one of their own."""
+"""Checks of the Django participant. They run in a subprocess, because a process can set Django up only once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Children that are forked within a block, and leave it in each way, touch none of its connections."""
+"""A child that is forked inside a transaction block must not use its connections, however it leaves the block."""
 
 from __future__ import annotations
 

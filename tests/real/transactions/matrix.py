@@ -21,7 +21,7 @@ from support.safety import never
 from support.waiting import MAX_WAIT, until
 from transactions.databases import DRIVERS, connect, make_sqlite, read
 from transactions.deployment import Deployment
-from transactions.wire import Wire
+from transactions.proxy import Proxy
 
 GRACE = 2.0
 #: A lasting fault gives recovery time to take over.
@@ -128,13 +128,13 @@ class Harness(ExitStack):
             self.servers.replace_standby()
         if not worker.alive:
             worker.start()
-        with closing(Wire(self.place)) as wire:
+        with closing(Proxy(self.place)) as proxy:
             worker.call("reset")
-            running = worker.ask("run", key=key, stop=hook, place=wire.port if self.servers else self.place)
+            running = worker.ask("run", key=key, stop=hook, place=proxy.port if self.servers else self.place)
             id = worker.call("reached")
-            self._lead_up(then, worker, wire, id)
-            with self._fault(fault, wire, id):
-                wire.mend()
+            self._lead_up(then, worker, proxy, id)
+            with self._fault(fault, proxy, id):
+                proxy.heal()
                 if worker.alive:
                     worker.ask("go")
                 if worker.alive and fault not in ("SIGSTOP", "group cut"):
@@ -155,12 +155,12 @@ class Harness(ExitStack):
                 found[name] = read(connection, key)
         return found
 
-    def _lead_up(self, then, worker, wire, id):
+    def _lead_up(self, then, worker, proxy, id):
         status = partial(self.here.transactions.status, id)
         if then in ("request", "answer"):
-            wire.hold(then)
+            proxy.hold(then)
             worker.call("go")
-            assert wire.holds.wait(MAX_WAIT)
+            assert proxy.holds.wait(MAX_WAIT)
         elif then == "decided":
             until(lambda: status().state != "undecided", "the decision")
         elif then == "forgotten":
@@ -170,7 +170,7 @@ class Harness(ExitStack):
             until(lambda: not status().attended, "the end of the session")
 
     @contextmanager
-    def _fault(self, fault, wire, id):
+    def _fault(self, fault, proxy, id):
         """Start the fault, let the caller resume the transaction coordinator, and end the fault."""
         worker, servers = self.worker, self.servers
         match fault:
@@ -197,7 +197,7 @@ class Harness(ExitStack):
                 yield
                 server.start()
             case "PostgreSQL cut":
-                wire.cut()
+                proxy.cut()
                 yield
             case "failover":
                 servers.fail_over()

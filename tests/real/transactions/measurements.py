@@ -1,4 +1,4 @@
-"""What a commit costs beside its parts, measured in turns at the leader of three processes."""
+"""Measures the latency of a commit and of its parts, interleaved, on the leader of three processes."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from transactions.databases import DRIVERS, Postgres, connect, make_sqlite, writ
 ROUNDS = 1000
 
 
-def measure(folder):
+def measure(directory):
     with ExitStack() as stack:
-        postgres, group = stack.enter_context(Postgres(fsync="on")), stack.push(Group(folder))
+        postgres, group = stack.enter_context(Postgres(fsync="on")), stack.push(Group(directory))
         group.start("b", "c")
-        here = stack.enter_context(coord.Node("a", bind=group.peers["a"], peers=group.peers, data_dir=folder / "a"))
+        here = stack.enter_context(coord.Node("a", bind=group.peers["a"], peers=group.peers, data_dir=directory / "a"))
         here.config["ready"] = True
         if here.cluster.leader() != "a":
             stack.enter_context(coord.connect(group.peers)).cluster.transfer_leadership("a")
         print("| p50, ms | database | put | transaction | more, in puts | with its block |\n|---|--:|--:|--:|--:|--:|")
         for driver, mode in DRIVERS.items():
-            place = make_sqlite(folder) if driver == "sqlite" else postgres.port
+            place = make_sqlite(directory) if driver == "sqlite" else postgres.port
             here.transactions.register(driver, connect=partial(connect, driver, place), mode=mode)
             with closing(connect(driver, place)) as connection:
                 raw, put, both, block = _medians(here, connection, driver, mode)
@@ -56,8 +56,8 @@ def _medians(here, connection, driver, mode):
         for kind in (raw, put, both):
             entered = time.perf_counter()
             commit = kind(secrets.token_hex(8))
-            began = time.perf_counter()
+            started = time.perf_counter()
             commit()
-            commits[kind].append(time.perf_counter() - began)
+            commits[kind].append(time.perf_counter() - started)
             blocks[kind].append(time.perf_counter() - entered)
     return [1000 * statistics.median(times) for times in (*commits.values(), blocks[both])]

@@ -6,7 +6,7 @@ import subprocess
 
 from support.waiting import until
 from transactions.databases import Postgres, program
-from transactions.wire import Wire
+from transactions.proxy import Proxy
 
 _WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 
@@ -17,7 +17,7 @@ class Standby(Postgres):
     def __init__(self, primary, synchronous=True):
         super().__init__(**primary.settings)
         self.primary, self._synchronous = primary, synchronous
-        self._link = Wire(primary.port)
+        self._link = Proxy(primary.port)
         self.settings["primary_conninfo"] = f"host=127.0.0.1 port={self._link.port} user=root sslmode=disable"
         self.settings["wal_retrieve_retry_interval"] = "100ms"
 
@@ -56,7 +56,7 @@ class Standby(Postgres):
 
     def resume_replication(self):
         self._link.target = self.primary.port
-        self._link.mend()
+        self._link.heal()
 
     def catch_up(self):
         """Wait until queries here see all that the primary has committed."""

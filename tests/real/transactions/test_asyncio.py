@@ -94,13 +94,13 @@ def in_event_loop(test):
 
 
 @modes
-def test_async_session_with_psycopg_passes_the_kit(postgres, mode):
+def test_check_participant_passes_with_an_async_psycopg_session(postgres, mode):
     sessions = async_sessionmaker(engine_of("psycopg", postgres.port, poolclass=NullPool))
     check_participant(sessions, write=write, read=read, mode=mode)
 
 
 @modes
-def test_async_session_with_asyncpg_passes_the_kit_behind_pgbouncer(pgbouncer, mode):
+def test_check_participant_passes_with_an_asyncpg_session_behind_pgbouncer(pgbouncer, mode):
     sessions = async_sessionmaker(engine_of("asyncpg", pgbouncer.port, poolclass=NullPool, connect_args=POOLED))
     check_participant(sessions, write=write, read=read, mode=mode)
 

@@ -1,4 +1,4 @@
-"""What a program may do to a transaction by mistake, or by its framework's habits."""
+"""Misuse of a transaction by an application or its framework."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_a_forked_child_leaves_the_transaction_to_its_parent(tmp_path, on_fork):
 
 
 @on("psycopg-marker", "psycopg2-marker", "sqlite")
-def test_a_decision_that_may_not_be_written_is_not_worth_a_retry(here, database, key):
+def test_a_read_only_transaction_is_not_retryable(here, database, key):
     connection = database.open()
     sql = "PRAGMA query_only=ON" if database.driver == "sqlite" else "SET TRANSACTION READ ONLY"
     with pytest.raises(coord.TransactionAborted) as caught:
@@ -49,7 +49,7 @@ def test_a_decision_that_may_not_be_written_is_not_worth_a_retry(here, database,
 
 
 @on("psycopg", "psycopg2")
-def test_a_flush_that_loses_a_race_is_worth_a_retry(here, database, key):
+def test_a_serialization_failure_in_a_flush_is_retryable(here, database, key):
     write(other := database.open(), key)
     other.commit()
     with orm.Session(engine_of(database)) as session:
@@ -64,7 +64,7 @@ def test_a_flush_that_loses_a_race_is_worth_a_retry(here, database, key):
 
 
 @on("sqlite")
-def test_a_commit_that_sqlite_was_never_asked_for_is_not_in_doubt(here, database, key):
+def test_a_commit_that_never_reached_sqlite_is_not_in_doubt(here, database, key):
     connection, cursors = database.open(), []
     unread = partial(connection.execute, "INSERT INTO rows VALUES ('a'), ('b') RETURNING key")
     with pytest.raises(coord.TransactionAborted, match="in progress"):
@@ -73,7 +73,7 @@ def test_a_commit_that_sqlite_was_never_asked_for_is_not_in_doubt(here, database
 
 
 @on("psycopg", "psycopg2")
-def test_nor_is_one_on_a_connection_that_was_closed(here, database, key):
+def test_a_commit_on_a_closed_connection_is_not_in_doubt(here, database, key):
     connection = database.open()
     with pytest.raises(coord.TransactionAborted, match="closed"):
         transact(here, connection, key, then=connection.close, alone=True)
@@ -88,7 +88,7 @@ def test_sqlite_that_is_committed_and_closed_in_the_block(here, database, key):
 
 
 @on_postgres
-def test_a_rollback_names_all_that_have_committed(here, database, key):
+def test_a_rollback_lists_every_participant_that_has_committed(here, database, key):
     tx = here.transaction()
     with closing(connect(database.driver, database.place, "two")) as two:
         for connection in (tx.enlist(database.open(), name="one", mode=database.mode), tx.enlist(two, name="two")):
@@ -101,8 +101,8 @@ def test_a_rollback_names_all_that_have_committed(here, database, key):
 
 @on("sqlite")
 def test_a_session_that_reaches_a_second_database(here, database, tmp_path, key):
-    (folder := tmp_path / "second").mkdir()
-    first, second = engine_of(database), sqlalchemy.create_engine(f"sqlite:///{make_sqlite(folder)}/one.db")
+    (directory := tmp_path / "second").mkdir()
+    first, second = engine_of(database), sqlalchemy.create_engine(f"sqlite:///{make_sqlite(directory)}/one.db")
     database.callback(second.dispose)
 
     class Routing(orm.Session):
@@ -148,7 +148,7 @@ def test_resolve_leaves_the_session_of_its_thread_alone(here, database, key, cal
     assert database.has("mine")
 
 
-def test_a_task_that_is_cancelled_again_and_again_waits_for_its_commit(here, caplog):
+def test_a_repeatedly_cancelled_task_waits_for_its_commit(here, caplog):
     entered, go = threading.Event(), threading.Event()
 
     def commit():
@@ -192,7 +192,7 @@ def test_a_task_ends_its_transaction_itself(here):
     assert here.config.keys() == ["commit"]
 
 
-def test_the_look_for_a_recovering_worker_keeps_to_the_timeout(tmp_path, monkeypatch):
+def test_the_check_for_a_recovering_worker_respects_the_timeout(tmp_path, monkeypatch):
     ask, given = RemoteView.query, []
 
     def unanswered(view, question, *arguments, **keywords):

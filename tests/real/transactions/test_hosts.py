@@ -1,4 +1,4 @@
-"""Transactions on each kind of coordinator, with asyncio and ORMs, and as an operator sees them."""
+"""Transactions on each kind of coordinator, with asyncio and ORMs, and through `coord txn`."""
 
 from __future__ import annotations
 
@@ -19,9 +19,7 @@ from sqlalchemy import orm
 
 import coord
 import coord.aio
-from cli.harness import error_line
-from cli.harness import output
-from cli.harness import parsed
+from cli.harness import error_line, output, parsed
 from coord.testing.participants import HookedParticipant
 from coord.transactions.participants.adapt import adapt
 from support.waiting import MAX_WAIT, until
@@ -79,7 +77,7 @@ def test_a_client_waits_for_a_held_key(database, tmp_path, key, mode):
 
 
 @on_sqlite
-def test_what_an_operator_sees_and_does(database, tmp_path):
+def test_an_operator_lists_and_resolves_a_transaction_in_doubt(database, tmp_path):
     registry, at = CollectorRegistry(), ("-d", str(tmp_path / "d"))
     with coord.Node(data_dir=at[1], registry=registry) as here:
         id = leave_in_doubt(here, database, "a\x1bkey")

@@ -1,4 +1,4 @@
-"""Each driver passes the kit, and none of its own habits makes a transaction half done in silence."""
+"""Each driver passes `check_participant`, and no driver behaviour causes an unreported partial commit."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def transact(here, connection, key, *, mode=None, then=lambda: None, alone=False
     return tx
 
 
-def test_the_kit(database):
+def test_check_participant_passes(database):
     check_participant(database.connect, write=write, read=read, mode=database.mode)
 
 
@@ -45,7 +45,7 @@ def test_the_kit(database):
     [("psycopg", Prepared, "tpc_prepare"), ("sqlite", SQLite, "mark")],
     indirect=["database"],
 )
-def test_the_kit_finds_a_step_that_does_nothing(database, kind, method, monkeypatch):
+def test_check_participant_detects_a_step_that_does_nothing(database, kind, method, monkeypatch):
     monkeypatch.setattr(kind, method, lambda *arguments: None)
     with pytest.raises(AssertionError, match=r"only the .* has the write"):
         check_participant(database.connect, write=write, read=read)
@@ -101,7 +101,7 @@ def test_an_error_aborts_and_the_connection_stays_usable(here, database, key, al
 
 @on("psycopg", "psycopg2")
 @pytest.mark.parametrize("sql", ["CREATE TEMP TABLE t (n int)", "NOTIFY news"])
-def test_what_cannot_be_prepared(here, database, key, sql):
+def test_a_transaction_that_cannot_be_prepared_aborts(here, database, key, sql):
     connection = database.open()
     with pytest.raises(coord.TransactionAborted, match="cannot PREPARE"):
         transact(here, connection, key, then=lambda: run(connection, sql))
@@ -118,7 +118,7 @@ def test_a_commit_in_the_block(here, database, key):
     assert key not in here.config
 
 
-def test_a_server_that_prepares_nothing(here, postgres, key):
+def test_a_server_without_prepared_transactions_needs_marker_mode(here, postgres, key):
     with Postgres(prepared=0) as server, psycopg.connect(dsn(server.port), row_factory=psycopg.rows.dict_row) as one:
         with pytest.raises(coord.ConfigurationError, match=r'"max_prepared_transactions = 100" in postgresql.conf'):
             transact(here, one, key)
@@ -176,7 +176,7 @@ def test_sqlite_commits_early(here, database, key, early):
 
 @on("sqlite")
 @pytest.mark.parametrize("pragma", ["synchronous=NORMAL", "journal_mode=MEMORY"])
-def test_sqlite_that_may_forget_is_refused(here, database, key, pragma):
+def test_sqlite_without_durable_commits_is_refused(here, database, key, pragma):
     run(connection := database.open(), f"PRAGMA {pragma}")
     with pytest.raises(coord.ConfigurationError, match=pragma.partition("=")[0]):
         transact(here, connection, key)
@@ -196,7 +196,7 @@ def test_a_branch_that_belongs_to_another_role(here, postgres, database, key):
     assert (database.has(key), run(connection, "SELECT current_user")) == (True, ["app"])
 
 
-def test_a_connection_is_as_before_when_the_callbacks_of_another_run(here, database, key):
+def test_a_connection_is_restored_before_the_callbacks_of_another_participant_run(here, database, key):
     connection, first = database.open(), Database("first", "1", markable=False).connect()
     if database.driver != "sqlite":
         connection.autocommit = True
@@ -208,7 +208,7 @@ def test_a_connection_is_as_before_when_the_callbacks_of_another_run(here, datab
 
 
 @on("psycopg", "sqlite")
-def test_best_effort_refuses_what_commits_by_itself(here, database, key):
+def test_best_effort_refuses_autocommit(here, database, key):
     connection = database.open()
     setattr(connection, *(("isolation_level", None) if database.driver == "sqlite" else ("autocommit", True)))
     with pytest.raises(coord.ConfigurationError, match="autocommit"):

@@ -15,8 +15,8 @@ from coord.transactions.participants.base import FORMAT_ID
 from support.waiting import until
 from transactions.databases import Postgres, connect, dsn, read, run, write
 from transactions.pgbouncer import PgBouncer
+from transactions.proxy import Proxy
 from transactions.test_participants import on, on_postgres, transact
-from transactions.wire import Wire
 
 SETTINGS = "SELECT name || '=' || setting FROM pg_settings UNION ALL SELECT current_user"
 
@@ -256,12 +256,12 @@ def test_a_cached_identity_is_checked_in_the_transaction(here, postgres, databas
 def test_a_branch_that_is_missing_from_another_server_does_not_count_as_finished(postgres, key):
     with (
         Postgres() as other,
-        closing(Wire(postgres.port)) as wire,
-        PgBouncer(wire.port, pool_size=1) as pooler,
+        closing(Proxy(postgres.port)) as proxy,
+        PgBouncer(proxy.port, pool_size=1) as pooler,
         closing(connect("psycopg", pooler.port)) as connection,
     ):
         participant, xid = prepare(connection, key)
-        wire.target = other.port
+        proxy.target = other.port
         pooler.ask("PAUSE")
         pooler.ask("RESUME")
         with pytest.raises(ConnectionError, match="another database"):

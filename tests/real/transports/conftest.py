@@ -1,4 +1,4 @@
-"""The transport tests' fixtures: the ways to connect members, and members in processes of their own."""
+"""Fixtures for each kind of transport, and for members in subprocesses."""
 
 from __future__ import annotations
 
@@ -7,26 +7,26 @@ from pathlib import Path
 
 import pytest
 
-from support.transport_harness import Lab, OtherProcess
+from support.transport_harness import OtherProcess, TransportHarness
 
 
 @pytest.fixture(params=["tcp", "ipc", "tcp direct", "ipc direct", "memory"])
-def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Lab]:
-    made = Lab(request.param, tmp_path)
+def harness(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[TransportHarness]:
+    made = TransportHarness(request.param, tmp_path)
     yield made
     made.close()
 
 
 @pytest.fixture(params=["tcp", "ipc", "tcp direct", "ipc direct"])
-def socket_lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Lab]:
-    made = Lab(request.param, tmp_path)
+def socket_harness(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[TransportHarness]:
+    made = TransportHarness(request.param, tmp_path)
     yield made
     made.close()
 
 
 @pytest.fixture
-def tcp_lab(tmp_path: Path) -> Iterator[Lab]:
-    made = Lab("tcp", tmp_path)
+def tcp_harness(tmp_path: Path) -> Iterator[TransportHarness]:
+    made = TransportHarness("tcp", tmp_path)
     yield made
     made.close()
 

@@ -13,14 +13,14 @@ import pytest
 
 from coord.transports import curve, direct
 from coord.transports.zeromq import ZeroMQTransport
-from support.transport_harness import Lab, Member, until
+from support.transport_harness import Member, TransportHarness, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only there")
 
 
 @pytest.fixture(params=["tcp direct", "ipc direct"])
-def lab(request, tmp_path):
-    made = Lab(request.param, tmp_path)
+def harness(request, tmp_path):
+    made = TransportHarness(request.param, tmp_path)
     yield made
     made.close()
 
@@ -64,41 +64,41 @@ def has_ended(raw):
         return error.errno == errno.ECONNRESET
 
 
-def test_also_after_a_restart(lab, tmp_path):
-    a, b = lab.pair()
+def test_a_direct_connection_is_used_again_after_a_restart(harness, tmp_path):
+    a, b = harness.pair()
     assert goes_directly(a, b)
     b.transport.close()
     assert not a.transport.send("b", b"too late")
-    b = lab.start("b")
+    b = harness.start("b")
     until(lambda: a.kinds("b").count("up") == 2, a, b)
     assert goes_directly(a, b)
     assert all(stat.S_IMODE(path.stat().st_mode) == 0o600 for path in tmp_path.glob("*.direct"))
-    lab.close()
+    harness.close()
     assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize(("name", "answer"), [("user_of", os.geteuid() + 1), ("has_spare_descriptors", False)])
-def test_none_with_another_user_or_with_few_descriptors(lab, dial, monkeypatch, name, answer):
+def test_none_with_another_user_or_with_few_descriptors(harness, dial, monkeypatch, name, answer):
     monkeypatch.setattr(direct, name, lambda *_: answer)
-    a, b = lab.pair()
+    a, b = harness.pair()
     assert a.transport._links["b"].direct is None
-    raw = dial(lab.address("b"))
+    raw = dial(harness.address("b"))
     raw.sendall(framed(b"let me in"))
     until(lambda: has_ended(raw), b)
     assert b.frames == []
     assert not goes_directly(a, b)
 
 
-def test_libzmq_takes_over_if_nobody_can_be_accepted(lab, monkeypatch):
+def test_libzmq_takes_over_if_nobody_can_be_accepted(harness, monkeypatch):
     def accept(listener):
         raise OSError(errno.EMFILE, "too many")
 
     monkeypatch.setattr(socket.socket, "accept", accept)
-    assert not goes_directly(*lab.pair())
+    assert not goes_directly(*harness.pair())
 
 
-def test_libzmq_takes_over_when_descriptors_run_short(lab, monkeypatch):
-    a, b = lab.pair()
+def test_libzmq_takes_over_when_descriptors_run_short(harness, monkeypatch):
+    a, b = harness.pair()
     assert goes_directly(a, b)
     monkeypatch.setattr(direct, "_CROWDED", 0.0)
     until(lambda: not b.transport._direct.accepted and not b.transport._direct.readable, a, b)
@@ -108,36 +108,36 @@ def test_libzmq_takes_over_when_descriptors_run_short(lab, monkeypatch):
 
 def test_a_file_of_that_name_is_left_alone(tmp_path):
     (tmp_path / "b.sock.direct").write_text("mine")
-    lab = Lab("ipc direct", tmp_path)
-    assert not goes_directly(*lab.pair())
-    lab.close()
+    harness = TransportHarness("ipc direct", tmp_path)
+    assert not goes_directly(*harness.pair())
+    harness.close()
     assert (tmp_path / "b.sock.direct").read_text() == "mine"
 
 
-def test_frames_that_are_cut_anywhere(lab, dial):
-    b = lab.start("b")
-    raw, frames = dial(lab.address("b")), [b"one", b"", framed(b"inner"), b"last"]
+def test_frames_that_are_cut_anywhere(harness, dial):
+    b = harness.start("b")
+    raw, frames = dial(harness.address("b")), [b"one", b"", framed(b"inner"), b"last"]
     stream = b"".join(map(framed, frames))
     for cut in range(1, len(stream)):
         raw.sendall(stream[:cut])
-        b.turn(0.0, limit=1)
+        b.iterate(0.0, limit=1)
         raw.sendall(stream[cut:])
         until(lambda: len(b.frames) >= len(frames), b)
         assert b.frames == frames
         b.frames.clear()
 
 
-def test_a_frame_that_is_too_long_ends_the_connection(lab, dial):
-    b = lab.start("b")
-    raw = dial(lab.address("b"))
+def test_a_frame_that_is_too_long_ends_the_connection(harness, dial):
+    b = harness.start("b")
+    raw = dial(harness.address("b"))
     raw.sendall(framed(b"fine") + struct.pack("<I", (1 << 20) + 1) + framed(b"behind it"))
     until(lambda: has_ended(raw), b)
     assert (b.frames, b.transport.dropped()["oversize"]) == ([b"fine"], 1)
 
 
-def test_a_flood_keeps_nobody_else_waiting_and_loses_nothing(lab, dial):
-    b = lab.start("b")
-    flood, other = dial(lab.address("b")), dial(lab.address("b"))
+def test_a_flood_delays_no_other_peer_and_loses_nothing(harness, dial):
+    b = harness.start("b")
+    flood, other = dial(harness.address("b")), dial(harness.address("b"))
     flood.sendall(framed(b"") * 10_000)
     flood.close()
     other.sendall(framed(b"me too"))

@@ -1,4 +1,4 @@
-"""GONE is proof, never a guess: the process ended, and its system says that nobody listens there any more."""
+"""A peer is reported as GONE only on evidence: its operating system refuses a new connection."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from coord.transports import link, probe
 from coord.transports.address import Target
 from coord.transports.zeromq import ZeroMQTransport
-from support.transport_harness import GREETING, READY_ROUTER, Lab, Member, OtherProcess, turns_for, until
+from support.transport_harness import GREETING, READY_ROUTER, Member, OtherProcess, TransportHarness, poll_for, until
 from support.waiting import MAX_WAIT
 
 Start = Callable[..., OtherProcess]
@@ -22,9 +22,9 @@ Start = Callable[..., OtherProcess]
 
 @pytest.fixture
 def watcher(request: pytest.FixtureRequest) -> Iterator[Member]:
-    """A member that misses a silent peer only if the test says after how many seconds."""
-    patience = getattr(request, "param", MAX_WAIT)
-    transport = ZeroMQTransport(None, heartbeat_interval=patience / 5, heartbeat_timeout=patience)
+    """A member whose heartbeat timeout is long, unless the test passes one."""
+    timeout = getattr(request, "param", MAX_WAIT)
+    transport = ZeroMQTransport(None, heartbeat_interval=timeout / 5, heartbeat_timeout=timeout)
     transport.start()
     yield Member(transport)
     transport.close()
@@ -70,7 +70,7 @@ def test_a_stopped_process_is_down_but_not_gone(watcher: Member, listen_at: str,
     watch(watcher, process)
     process.process.send_signal(signal.SIGSTOP)
     until(lambda: "down" in watcher.kinds("b"), watcher)
-    turns_for(1.2, watcher)  # all probes take 0.63 s
+    poll_for(1.2, watcher)  # all probes take 0.63 s
     assert watcher.kinds("b") == ["up", "down"]
     process.process.send_signal(signal.SIGCONT)
     until(lambda: watcher.kinds("b")[-1] == "up", watcher)
@@ -103,7 +103,7 @@ def test_a_listener_without_its_connection_is_not_gone(watcher: Member) -> None:
         until(lambda: relay.pump() and watcher.kinds("b") == ["up"], watcher)
         relay.drop()
         until(lambda: watcher.kinds("b") == ["up", "down"], watcher)
-        turns_for(0.8, watcher)
+        poll_for(0.8, watcher)
         assert watcher.kinds("b") == ["up", "down"]
         peer.close()
 
@@ -147,15 +147,15 @@ def test_a_host_that_does_not_answer_is_not_gone(
     process.process.send_signal(signal.SIGKILL)
     until(lambda: watcher.kinds("b") == ["up", "down"], watcher)
     assert SilentProbe.made == 1
-    turns_for(0.4, watcher)
+    poll_for(0.4, watcher)
     assert SilentProbe.made == 1
     assert watcher.kinds("b") == ["up", "down"]
 
 
-def test_probing_ends_when_the_peer_is_back(tcp_lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_probing_ends_when_the_peer_is_back(tcp_harness: TransportHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """Once it is up, nothing is being proved any more."""
     monkeypatch.setattr(link, "Probe", CountedProbe)
-    watcher = tcp_lab.start("a")
+    watcher = tcp_harness.start("a")
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(0.02)
         watcher.transport.set_peers({"b": f"tcp://127.0.0.1:{listener.getsockname()[1]}"})
@@ -178,7 +178,7 @@ def test_probing_ends_when_the_peer_is_back(tcp_lab: Lab, monkeypatch: pytest.Mo
         until(lambda: welcome() and watcher.kinds("b") == ["up", "down", "up"], watcher)
         made = CountedProbe.made
         assert made >= 1
-        turns_for(0.5, watcher)
+        poll_for(0.5, watcher)
         assert CountedProbe.made == made
         for connection in connections:
             connection.close()
@@ -238,10 +238,10 @@ def test_no_descriptor_left_is_no_evidence(monkeypatch: pytest.MonkeyPatch) -> N
     assert probe.Probe(Target("tcp://127.0.0.1:9", socket.AF_INET, ("127.0.0.1", 9))).verdict is probe.NO_EVIDENCE
 
 
-def test_gone_is_reported_to_everybody_who_was_connected(socket_lab: Lab) -> None:
-    members = [socket_lab.start(name) for name in "abc"]
+def test_gone_is_reported_to_every_connected_member(socket_harness: TransportHarness) -> None:
+    members = [socket_harness.start(name) for name in "abc"]
     for member, name in zip(members, "abc", strict=True):
-        member.transport.set_peers({other: socket_lab.address(other) for other in "abc" if other != name})
+        member.transport.set_peers({other: socket_harness.address(other) for other in "abc" if other != name})
     until(lambda: all(len(member.events) == 2 for member in members), *members)
     members[2].transport.close()
     until(lambda: all(m.kinds("c") == ["up", "down", "gone"] for m in members[:2]), *members[:2])

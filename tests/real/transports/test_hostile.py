@@ -1,4 +1,4 @@
-"""Strangers at the port: whatever they send, members go on talking, and nothing malformed gets through."""
+"""Whatever unknown peers send, members keep communicating, and no malformed frame is delivered."""
 
 from __future__ import annotations
 
@@ -18,7 +18,16 @@ import zmq
 from coord.transports import incoming
 from coord.transports.poller import wait_readable
 from coord.transports.zeromq import REJECTIONS_CHECK_SECONDS, REJECTIONS_PER_CHECK, ZeroMQTransport
-from support.transport_harness import GREETING, READY_DEALER, READY_ROUTER, Lab, Member, shake_hands, turns_for, until
+from support.transport_harness import (
+    GREETING,
+    READY_DEALER,
+    READY_ROUTER,
+    Member,
+    TransportHarness,
+    handshake,
+    poll_for,
+    until,
+)
 from support.waiting import MAX_WAIT
 
 MORE, LONG = 1, 2
@@ -35,9 +44,9 @@ def dial(member: Member) -> socket.socket:
 
 
 def dial_past_handshake(member: Member) -> socket.socket:
-    stranger = dial(member)
-    shake_hands(stranger, READY_DEALER)
-    return stranger
+    intruder = dial(member)
+    handshake(intruder, READY_DEALER)
+    return intruder
 
 
 def long_frame(flags: int, claimed: int, body: bytes) -> bytes:
@@ -45,9 +54,9 @@ def long_frame(flags: int, claimed: int, body: bytes) -> bytes:
 
 
 @pytest.fixture
-def victim(tcp_lab: Lab) -> tuple[Member, Member]:
+def victim(tcp_harness: TransportHarness) -> tuple[Member, Member]:
     """The member attacked, and a peer of it."""
-    a, b = tcp_lab.pair()
+    a, b = tcp_harness.pair()
     return b, a
 
 
@@ -73,41 +82,41 @@ def resident_bytes() -> int:
 
 def test_the_raw_handshake_of_these_tests_is_right(victim: tuple[Member, Member]) -> None:
     member, peer = victim
-    with dial_past_handshake(member) as stranger:
-        stranger.sendall(b"\x00\x05hello")
+    with dial_past_handshake(member) as intruder:
+        intruder.sendall(b"\x00\x05hello")
         until(lambda: member.frames == [b"hello"], member)
         assert_serves(member, peer)
 
 
 def test_an_http_request(victim: tuple[Member, Member]) -> None:
     member, peer = victim
-    with dial(member) as stranger:
-        stranger.sendall(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        turns_for(0.1, member)
+    with dial(member) as intruder:
+        intruder.sendall(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        poll_for(0.1, member)
         assert_serves(member, peer)
     assert len(member.frames) == 1
 
 
 def test_random_bytes_in_every_phase(victim: tuple[Member, Member]) -> None:
     member, peer = victim
-    chance = random.Random(7)
+    rng = random.Random(7)
     for round_number in range(60):
         opening = (b"", GREETING[:11], GREETING, GREETING + READY_DEALER[:5])[round_number % 4]
-        with dial(member) as stranger:
-            stranger.sendall(opening + chance.randbytes(chance.randrange(1, 3000)))
-        member.turn()
+        with dial(member) as intruder:
+            intruder.sendall(opening + rng.randbytes(rng.randrange(1, 3000)))
+        member.iterate()
     # Some of it is taken for an old, unversioned peer, and comes through as frames: their content protects the rest.
     assert_serves(member, peer)
 
 
 def test_a_flood_of_silent_connections(victim: tuple[Member, Member]) -> None:
     member, peer = victim
-    strangers = [dial(member) for _ in range(150)]
-    turns_for(0.1, member, peer)
+    intruders = [dial(member) for _ in range(150)]
+    poll_for(0.1, member, peer)
     assert_serves(member, peer)
-    for stranger in strangers:
-        stranger.close()
-    turns_for(0.1, member, peer)
+    for intruder in intruders:
+        intruder.close()
+    poll_for(0.1, member, peer)
     assert_serves(member, peer)
 
 
@@ -115,9 +124,9 @@ def test_a_frame_that_claims_a_gigabyte(victim: tuple[Member, Member]) -> None:
     """It is refused on its claim, before memory is set aside, and the connection with it."""
     member, peer = victim
     before = resident_bytes()
-    with dial_past_handshake(member) as stranger:
-        stranger.sendall(long_frame(0, 1 << 30, b"x" * 1000))
-        while stranger.recv(4096):
+    with dial_past_handshake(member) as intruder:
+        intruder.sendall(long_frame(0, 1 << 30, b"x" * 1000))
+        while intruder.recv(4096):
             continue  # ends when the connection is ended
     assert resident_bytes() - before < 64 << 20
     assert_serves(member, peer)
@@ -130,7 +139,7 @@ def test_a_frame_just_above_the_limit(victim: tuple[Member, Member], dealer: zmq
     until(lambda: len(member.frames) == 1, member)
     dealer.send(b"x" * ((1 << 20) + 1))
     dealer.send(b"behind it")
-    turns_for(0.2, member)
+    poll_for(0.2, member)
     assert b"x" * ((1 << 20) + 1) not in member.frames
     assert_serves(member, peer)
 
@@ -159,19 +168,19 @@ def test_a_message_of_many_parts_is_dropped_whole(
     assert_serves(member, peer)
 
 
-def test_throwing_parts_away_takes_turns(victim: tuple[Member, Member], dealer: zmq.Socket[bytes]) -> None:
+def test_discarding_parts_is_spread_over_iterations(victim: tuple[Member, Member], dealer: zmq.Socket[bytes]) -> None:
     """A million parts must not keep the loop from everything else."""
     member, peer = victim
     dealer.connect(member.transport.address)
     dealer.send_multipart([b"x"] * 5000)
     dealer.send(b"behind them")
-    turns = 0
+    iterations = 0
     while b"behind them" not in member.frames:
         member.transport.poll(1.0)
         member.frames += [frame for _, frame in member.transport.receive(10)]
-        turns += 1
-        assert turns < 10_000
-    assert turns > 5000 / 40 / 2
+        iterations += 1
+        assert iterations < 10_000
+    assert iterations > 5000 / 40 / 2
     assert_serves(member, peer)
 
 
@@ -179,38 +188,38 @@ def test_throwing_parts_away_takes_turns(victim: tuple[Member, Member], dealer: 
 @pytest.mark.parametrize("kind", ["tcp", "ipc"])
 def test_a_message_without_end(tmp_path: Path, kind: str, spoke_before: bool) -> None:
     """libzmq would keep all of it; who sends it is hung up on, and nobody else."""
-    lab = Lab(kind, tmp_path)
+    harness = TransportHarness(kind, tmp_path)
     try:
-        peer, member = lab.pair()
+        peer, member = harness.pair()
         part = long_frame(MORE, 1024, b"x" * 1024)
-        with dial_past_handshake(member) as stranger:
+        with dial_past_handshake(member) as intruder:
             if spoke_before:
-                stranger.sendall(b"\x00\x05hello")
+                intruder.sendall(b"\x00\x05hello")
                 until(lambda: b"hello" in member.frames, member)
 
             def send() -> None:
                 with contextlib.suppress(OSError):
                     while True:
-                        stranger.sendall(part * 64)
+                        intruder.sendall(part * 64)
 
             sender = threading.Thread(target=send)
             sender.start()
             try:
                 until(lambda: member.transport.dropped()["endless"] == 1, member)
-                while stranger.recv(4096):
+                while intruder.recv(4096):
                     continue  # ends when the connection is ended
             finally:
                 with contextlib.suppress(OSError):
-                    stranger.shutdown(socket.SHUT_RDWR)
+                    intruder.shutdown(socket.SHUT_RDWR)
                 sender.join()
         assert_serves(member, peer)
         assert member.transport.dropped()["parts"] == 0
         assert len(member.frames) == 1 + spoke_before
     finally:
-        lab.close()
+        harness.close()
 
 
-def test_who_sends_much_is_not_taken_for_who_never_ends(
+def test_a_large_stream_is_not_mistaken_for_an_endless_message(
     victim: tuple[Member, Member], dealer: zmq.Socket[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However often it is looked at, and however late what it sent is taken."""
@@ -230,7 +239,7 @@ def test_who_sends_much_is_not_taken_for_who_never_ends(
     assert_serves(member, peer)
 
 
-def test_who_floods_a_member_delays_no_peer(victim: tuple[Member, Member], dealer: zmq.Socket[bytes]) -> None:
+def test_a_flood_delays_no_peer(victim: tuple[Member, Member], dealer: zmq.Socket[bytes]) -> None:
     """What a peer says is taken in turn with what is waiting of others, and not behind it: a heartbeat is not late."""
     member, peer = victim
     dealer.setsockopt(zmq.SNDHWM, 0)
@@ -245,31 +254,31 @@ def test_who_floods_a_member_delays_no_peer(victim: tuple[Member, Member], deale
     assert not member.transport.dropped()["flood"]
 
 
-def test_heartbeats_are_no_message() -> None:
+def test_heartbeats_are_not_an_endless_message() -> None:
     """They come for days over a connection that has nothing to say; and so may a message without end."""
     days = 86_400.0
     for bytes_per_second, ends in ((100, False), (1000, True)):
         caller = incoming._IncomingConnection(0.0, is_unix=False)
-        looks = [caller.in_endless_message(int(at * bytes_per_second), at, 4 << 20) for at in (1.0, days, 10 * days)]
-        assert looks == [False, ends, ends]
+        checks = [caller.in_endless_message(int(at * bytes_per_second), at, 4 << 20) for at in (1.0, days, 10 * days)]
+        assert checks == [False, ends, ends]
 
 
 def test_a_socket_that_libzmq_has_no_time_for_is_left_alone() -> None:
     """Each look finds more on its way, on a busy machine also of one that sends little."""
     for grows, ends in ((0, False), (2 << 20, True)):
         caller = incoming._IncomingConnection(0.0, is_unix=True)
-        looks = [caller.in_endless_message(1, 0.02 * look, 4 << 20, 1 + look * grows) for look in range(6)]
-        assert looks[-1] is ends
-        assert not any(looks[:3])
+        checks = [caller.in_endless_message(1, 0.02 * check, 4 << 20, 1 + check * grows) for check in range(6)]
+        assert checks[-1] is ends
+        assert not any(checks[:3])
 
 
-def test_who_did_not_get_in_is_counted(victim: tuple[Member, Member], dealer: zmq.Socket[bytes]) -> None:
+def test_failed_handshakes_are_counted(victim: tuple[Member, Member], dealer: zmq.Socket[bytes]) -> None:
     member, peer = victim
     dropped = member.transport.dropped()
     for words in (b"", GREETING, GREETING + b"\xff" * 100):
         before = dropped["handshake"]
-        with dial(member) as stranger:
-            stranger.sendall(words)
+        with dial(member) as intruder:
+            intruder.sendall(words)
         until(lambda: dropped["handshake"] == before + 1, member)  # noqa: B023
     dealer.connect(member.transport.address)
     dealer.send(b"hello")
@@ -289,21 +298,21 @@ def test_descriptors_are_left_to_the_rest_of_the_process(
     with socket.socket() as newest:
         allowed = newest.fileno() + 250
     monkeypatch.setattr(resource, "getrlimit", lambda which: (allowed, allowed))
-    strangers = []
+    intruders = []
     for _ in range(100):  # each has an end here, too
-        strangers.append(dial(member))
-        member.turn(timeout=0.0)
+        intruders.append(dial(member))
+        member.iterate(timeout=0.0)
     until(lambda: member.transport.dropped()["descriptors"] > 10, member)
-    assert strangers[0].recv(1 << 16) is not None
-    strangers[0].settimeout(MAX_WAIT)
-    while strangers[0].recv(1 << 16):
+    assert intruders[0].recv(1 << 16) is not None
+    intruders[0].settimeout(MAX_WAIT)
+    while intruders[0].recv(1 << 16):
         continue
     assert_serves(member, peer)
-    for stranger in strangers:
-        stranger.close()
+    for intruder in intruders:
+        intruder.close()
 
 
-def test_a_listener_that_is_no_member_is_never_up() -> None:
+def test_a_listener_that_is_not_a_member_is_never_up() -> None:
     """Something else took the peer's port: it accepts and says nothing, or says goodbye."""
     transport = ZeroMQTransport(None)
     transport.start()
@@ -315,16 +324,16 @@ def test_a_listener_that_is_no_member_is_never_up() -> None:
             accepted, _ = listener.accept()
             accepted.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n" * 10)
             accepted.close()
-            member.turn()
+            member.iterate()
         assert not transport.send("b", b"x")
-    turns_for(0.2, member)
+    poll_for(0.2, member)
     assert member.events == []
     transport.close()
 
 
-def test_a_peer_that_talks_back_gains_nothing(tcp_lab: Lab) -> None:
+def test_a_peer_that_talks_back_gains_nothing(tcp_harness: TransportHarness) -> None:
     """What a hostile ROUTER answers to our DEALER is read a little at a time, and the rest is bounded."""
-    a = tcp_lab.start("a")
+    a = tcp_harness.start("a")
     with zmq.Context() as context, context.socket(zmq.ROUTER) as router:
         router.setsockopt(zmq.LINGER, 0)
         router.setsockopt(zmq.SNDHWM, 10)
@@ -334,21 +343,21 @@ def test_a_peer_that_talks_back_gains_nothing(tcp_lab: Lab) -> None:
         assert a.transport.send("b", b"hello")
         identity, _ = router.recv_multipart()
         refused = False
-        began = time.monotonic()
+        started = time.monotonic()
         for _ in range(2000):
             try:
                 router.send_multipart([identity, b"x" * 4000], zmq.NOBLOCK)
             except zmq.Again:
                 refused = True
                 break
-            a.turn(timeout=0.0)
-        turns_for(0.1, a)
-        looked = 1 + (time.monotonic() - began) / REJECTIONS_CHECK_SECONDS
-        assert 0 < len(a.frames) <= looked * REJECTIONS_PER_CHECK
+            a.iterate(timeout=0.0)
+        poll_for(0.1, a)
+        checks = 1 + (time.monotonic() - started) / REJECTIONS_CHECK_SECONDS
+        assert 0 < len(a.frames) <= checks * REJECTIONS_PER_CHECK
         assert refused or a.kinds("b")[-1] in ("up", "down")
 
 
-def test_a_peer_that_comes_and_goes_while_nobody_looks() -> None:
+def test_close_returns_after_a_flapping_peer_has_filled_the_monitor_queue() -> None:
     """Its events fill the monitor's queue, and libzmq's thread waits for room, holding a lock that `close` needs."""
     transport = ZeroMQTransport(None, reconnect_interval=0.001, reconnect_interval_max=0.001)
     transport.start()
@@ -363,14 +372,14 @@ def test_a_peer_that_comes_and_goes_while_nobody_looks() -> None:
         except TimeoutError:
             pass  # libzmq's thread waits for room
         assert 100 < connections < 5000
-        begun = time.monotonic()
+        started = time.monotonic()
         transport.close()
-        assert time.monotonic() - begun < MAX_WAIT / 2
+        assert time.monotonic() - started < MAX_WAIT / 2
 
 
-def _welcome(listener: socket.socket, patience: float) -> None:
+def _welcome(listener: socket.socket, timeout: float) -> None:
     """Shake hands with whoever dials, and hang up."""
-    listener.settimeout(patience)
+    listener.settimeout(timeout)
     accepted, _ = listener.accept()
     with accepted:
-        shake_hands(accepted, READY_ROUTER, patience)
+        handshake(accepted, READY_ROUTER, timeout)

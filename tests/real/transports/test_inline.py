@@ -1,4 +1,4 @@
-"""A side connection, whatever its other end does; and who gets it."""
+"""Inline connections: invalid responses, and the pool that lends the connections."""
 
 import socket
 import time
@@ -30,7 +30,7 @@ def ends(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("said", "answer"),
+    ("received", "answer"),
     [
         (LENGTH.pack(2) + b"ok", b"ok"),
         (b"", None),
@@ -40,34 +40,34 @@ def ends(monkeypatch):
     ],
     ids=["whole", "hangs up", "hangs up half way", "says more", "too long"],
 )
-def test_only_one_whole_frame_is_an_answer(ends, said, answer):
+def test_only_one_whole_frame_is_an_answer(ends, received, answer):
     connection = inline_connection.InlineConnectionPool(LONGEST, time.monotonic).take("home", "")
-    ends[0].sendall(said)
+    ends[0].sendall(received)
     ends[0].shutdown(socket.SHUT_WR)
     assert connection.exchange(b"?", MAX_WAIT) == answer
 
 
-def test_one_caller_has_it_and_one_that_is_lost_is_dialled_anew(ends):
+def test_a_connection_has_one_borrower_and_is_redialled_if_never_returned(ends):
     now = 0.0
-    lender = inline_connection.InlineConnectionPool(LONGEST, lambda: now)
-    first = lender.take("home", "")
-    assert lender.take("home", "") is None
-    lender.put_back(first)
-    assert lender.take("home", "") is first
+    pool = inline_connection.InlineConnectionPool(LONGEST, lambda: now)
+    first = pool.take("home", "")
+    assert pool.take("home", "") is None
+    pool.put_back(first)
+    assert pool.take("home", "") is first
     now += inline_connection.REDIAL_SECONDS
-    assert lender.take("home", "") not in (first, None)
+    assert pool.take("home", "") not in (first, None)
 
 
-def test_that_to_a_former_home_is_closed(ends):
-    lender = inline_connection.InlineConnectionPool(LONGEST, time.monotonic)
-    lender.put_back(lender.take("former", ""))
-    assert lender.take("home", "").main_connection == "home"
+def test_the_connection_to_a_former_member_is_closed(ends):
+    pool = inline_connection.InlineConnectionPool(LONGEST, time.monotonic)
+    pool.put_back(pool.take("former", ""))
+    assert pool.take("home", "").main_connection == "home"
     assert ends[0].recv(1, socket.MSG_DONTWAIT) == b""
 
 
-def test_one_that_comes_back_after_the_end_is_closed(ends):
-    lender = inline_connection.InlineConnectionPool(LONGEST, time.monotonic)
-    taken = [lender.take("home", "")]
-    lender.close()
-    lender.put_back(taken.pop())
+def test_a_connection_that_is_returned_to_a_closed_pool_is_closed(ends):
+    pool = inline_connection.InlineConnectionPool(LONGEST, time.monotonic)
+    taken = [pool.take("home", "")]
+    pool.close()
+    pool.put_back(taken.pop())
     assert ends[0].recv(1, socket.MSG_DONTWAIT) == b""

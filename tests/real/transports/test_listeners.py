@@ -118,7 +118,7 @@ def test_listening_resumes_after_file_descriptors_ran_out(start, path, monkeypat
         patch.setattr(socket.socket, "accept", accept)
         waiting.connect(str(path))
         until(lambda: failures, server)
-        server.turn(0.0)
+        server.iterate(0.0)
         assert len(failures) == 1, "the loop spins"
     server.transport.rebind()
     check_delivery(server, connect(start, server, path))
@@ -161,7 +161,7 @@ def test_a_stream_that_arrives_byte_by_byte(server, raw):
     ping, multipart = b"\x04\x0a\x04PING\x00\x28abc", b"\x01\x01a\x01\x01b\x00\x01c"
     for byte in GREETING + READY_DEALER + b"\x00\x03one" + ping + multipart + b"\x02" + bytes(7) + b"\x03two":
         raw.sendall(bytes([byte]))
-        server.turn(0.0)
+        server.iterate(0.0)
     until(lambda: len(server.frames) == 2, server)
     assert (server.frames, server.transport.dropped()["parts"]) == ([b"one", b"two"], 1)
     assert raw.recv(4096).endswith(b"\x04\x08\x04PONGabc")

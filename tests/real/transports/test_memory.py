@@ -1,4 +1,4 @@
-"""The network in memory: the same seed gives the same faults, and each fault does what it says."""
+"""The in-memory network: a seed determines the faults, and each fault has its documented effect."""
 
 from __future__ import annotations
 
@@ -248,14 +248,14 @@ def test_members_learn_of_each_other() -> None:
     assert events_by(network, 3.1) == [("a", UP, "b"), ("b", UP, "a")]
 
 
-def test_what_the_dead_sent_before_still_arrives() -> None:
+def test_frames_sent_before_a_kill_still_arrive() -> None:
     network = network_of("ab", faults=LinkFaults(delay=0.1))
     network.send(2.0, "a", "b", b"last words")
     network.kill(2.0, "a")
     assert frames_by(network, 3.0) == [b"last words"]
 
 
-def test_nothing_meant_for_an_earlier_life_arrives() -> None:
+def test_a_restarted_member_gets_no_frames_from_before_its_restart() -> None:
     network = network_of("ab", faults=LinkFaults(delay=1.0))
     network.send(2.0, "a", "b", b"for the first")
     network.kill(2.1, "b")
@@ -342,7 +342,7 @@ def test_a_killed_transport_is_dead_and_harmless() -> None:
         member.transport.set_peers({peer: ""})
     network.kill(0.0, "b")
     clock[0] = 1.0
-    a.turn(0.0)
+    a.iterate(0.0)
     assert a.kinds("b")[-2:] == [DOWN, GONE]
     assert not b.transport.send("a", b"from the dead")
     successor = MemoryTransport(network, "b", lambda: clock[0])
@@ -350,7 +350,7 @@ def test_a_killed_transport_is_dead_and_harmless() -> None:
     # The old one's close is not the new one's.
     b.transport.close()
     assert network.alive("b")
-    a.turn(0.0)
+    a.iterate(0.0)
     assert a.kinds("b")[-1] == UP
     assert a.transport.send("b", b"x")
     successor.poll(0.0)
@@ -370,7 +370,7 @@ def test_an_inbox_holds_so_many_frames() -> None:
     assert b.receive(10) == [(b"a", b"x"), (b"a", b"x")]
 
 
-def test_a_frame_under_way_ends_a_sleep_when_it_is_due() -> None:
+def test_a_frame_in_flight_ends_a_sleep_when_it_is_due() -> None:
     network = MemoryNetwork(faults=LinkFaults(delay=0.05))
     a, b = MemoryTransport(network, "a"), MemoryTransport(network, "b")
     for transport, peer in ((a, "b"), (b, "a")):
@@ -381,15 +381,15 @@ def test_a_frame_under_way_ends_a_sleep_when_it_is_due() -> None:
     until(lambda: member.frames == [b"x"], member)
 
 
-def test_random_meddling_never_breaks_it() -> None:
-    chance = random.Random(4)
+def test_random_faults_keep_the_invariants() -> None:
+    rng = random.Random(4)
     network = MemoryNetwork(4, faults=WILD, queue_frames=20)
     names = "abcd"
     now = 0.0
     for _ in range(5000):
-        now += chance.random() * 0.01
-        one, other = chance.sample(names, 2)
-        match chance.randrange(9):
+        now += rng.random() * 0.01
+        one, other = rng.sample(names, 2)
+        match rng.randrange(9):
             case 0:
                 (network.kill if network.alive(one) else network.join)(now, one)
             case 1:
@@ -397,9 +397,9 @@ def test_random_meddling_never_breaks_it() -> None:
             case 2:
                 network.heal()
             case 3:
-                network.clog(one, other, now + chance.random())
+                network.clog(one, other, now + rng.random())
             case 4:
-                network.partition(chance.sample(names, 2), chance.sample(names, 1))
+                network.partition(rng.sample(names, 2), rng.sample(names, 1))
             case _:
                 network.send(now, one, other, b"x")
         before = network.next_due()

@@ -1,4 +1,4 @@
-"""Calls that keep the interpreter, and those that stand in for them: on each supported Python."""
+"""System calls that do not release the GIL, and their fallbacks. These tests run on each supported Python."""
 
 import gc
 import os
@@ -65,13 +65,13 @@ def test_frames_by_libzmq(dealers):
         assert other.recv() == frame
 
 
-def test_what_is_not_there_is_not_found():
+def test_a_missing_library_or_function_is_not_found():
     assert nonblocking.find("no such library", "send") is nonblocking.find(None, "no_such_function") is None
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the usual calls stand in")
 @pytest.mark.skipif(not getattr(sys, "_is_gil_enabled", lambda: True)(), reason="there is no lock to keep")
-def test_no_other_thread_gets_the_interpreter(pair, dealers):
+def test_the_calls_do_not_release_the_gil(pair, dealers):
     dealers[0].connect("inproc://other")
     send, receive = link.sender(dealers[0]), nonblocking.receiver()
     go, ran, usual = threading.Event(), [], sys.getswitchinterval()

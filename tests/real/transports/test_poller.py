@@ -1,4 +1,4 @@
-"""The sleep and the wake-up, with an eventfd and, as on systems without one, with a pipe."""
+"""Sleeping and waking, with an eventfd and with the fallback to a pipe."""
 
 from __future__ import annotations
 
@@ -61,12 +61,12 @@ def test_a_handler_forgotten_by_an_earlier_one_does_not_run(poller: Poller) -> N
 
 def test_no_wake_is_lost_and_many_are_one(poller: Poller) -> None:
     rounds = 3000
-    turn = [0]
+    latest = [0]
     done = threading.Semaphore(0)
 
     def waker() -> None:
         for number in range(rounds):
-            turn[0] = number + 1
+            latest[0] = number + 1
             poller.wake()
             if number % 3 == 0:
                 assert done.acquire(timeout=MAX_WAIT)
@@ -78,10 +78,10 @@ def test_no_wake_is_lost_and_many_are_one(poller: Poller) -> None:
     while seen < rounds:
         poller.poll(MAX_WAIT * 3)
         polls += 1
-        for number in range(seen, turn[0]):
+        for number in range(seen, latest[0]):
             if number % 3 == 0:
                 done.release()
-        seen = turn[0]
+        seen = latest[0]
     thread.join()
     assert polls <= rounds + 1
 
@@ -104,9 +104,9 @@ class WokenWhileParking(Poller):
 
 def test_a_wake_in_the_worst_moment() -> None:
     poller = WokenWhileParking()
-    begun = time.monotonic()
+    started = time.monotonic()
     poller.poll(MAX_WAIT * 3)
-    assert time.monotonic() - begun < MAX_WAIT
+    assert time.monotonic() - started < MAX_WAIT
     poller.close()
 
 
@@ -117,12 +117,12 @@ def test_waking_a_sleeper_that_is_full_of_wake_ups(poller: Poller) -> None:
         poller.wake()
     poller._parked = False
     poller._woken = False
-    begun = time.monotonic()
+    started = time.monotonic()
     poller.poll(MAX_WAIT * 3)
-    assert time.monotonic() - begun < MAX_WAIT
+    assert time.monotonic() - started < MAX_WAIT
 
 
-def test_a_thread_that_stands_still_keeps_no_other_from_waking(poller: Poller, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_paused_waker_does_not_block_other_wakers(poller: Poller, monkeypatch: pytest.MonkeyPatch) -> None:
     """As one does that a signal handler has interrupted just there."""
     stands, go_on, write = threading.Event(), threading.Event(), nonblocking.write
 

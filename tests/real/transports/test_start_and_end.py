@@ -1,4 +1,4 @@
-"""What can go wrong at start, said so that it can be put right; and nothing left behind at the end."""
+"""Errors at startup explain their remedy, and closing a transport leaks nothing."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from coord.errors import ConfigurationError
 from coord.system import logs
 from coord.transports import link, poller
 from coord.transports.zeromq import ZeroMQTransport
-from support.transport_harness import Lab, Member, OtherProcess, turns_for, until
+from support.transport_harness import Member, OtherProcess, TransportHarness, poll_for, until
 from support.waiting import MAX_WAIT
 
 
@@ -177,18 +177,20 @@ def has_ipv6() -> bool:
     return True
 
 
-def test_a_libzmq_with_known_holes_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_libzmq_with_known_vulnerabilities_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(zmq, "zmq_version_info", lambda: (4, 3, 2))
     assert "4.3.3" in start_error("tcp://127.0.0.1:0")
 
 
-def test_a_peer_that_nobody_could_dial_is_left_out(socket_lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_peer_with_an_invalid_address_is_skipped(
+    socket_harness: TransportHarness, caplog: pytest.LogCaptureFixture
+) -> None:
     """Other members say where they are, and may say nonsense: that costs the connection to them, and no other."""
-    a, b = socket_lab.pair()
-    c = socket_lab.start("c")
+    a, b = socket_harness.pair()
+    c = socket_harness.start("c")
     nonsense = dict(zip("defgh", ("tcp://10.0.0.1", "", "tcp://*:1", "ipc://", "ipc://" + "x" * 200), strict=True))
     for _ in range(2):
-        a.transport.set_peers({"b": socket_lab.address("b"), "c": socket_lab.address("c"), **nonsense})
+        a.transport.set_peers({"b": socket_harness.address("b"), "c": socket_harness.address("c"), **nonsense})
     until(lambda: a.kinds("c") == ["up"], a, b, c)
     assert a.transport.send("b", b"x")
     assert not any(a.transport.send(peer, b"x") for peer in nonsense)
@@ -199,9 +201,11 @@ def test_a_peer_that_nobody_could_dial_is_left_out(socket_lab: Lab, caplog: pyte
     assert "'tcp://10.0.0.1' has no port" in said[0]
 
 
-def test_without_descriptors_a_peer_is_tried_again(tcp_lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_descriptors_a_peer_is_tried_again(
+    tcp_harness: TransportHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The host app may have used up all of them for a while."""
-    a, b = tcp_lab.start("a"), tcp_lab.start("b")
+    a, b = tcp_harness.start("a"), tcp_harness.start("b")
     failures = [0]
 
     def fail(*_: object) -> None:
@@ -212,7 +216,7 @@ def test_without_descriptors_a_peer_is_tried_again(tcp_lab: Lab, monkeypatch: py
         patch.setattr(zmq.Context, "socket", fail)
         patch.setattr(link, "RESOLVE_PAUSE_MAX", 0.05)
         patch.setattr(link, "RESOLVE_PAUSE", 0.02)
-        a.transport.set_peers({"b": tcp_lab.address("b")})
+        a.transport.set_peers({"b": tcp_harness.address("b")})
         until(lambda: failures[0] >= 3, a)
         assert not a.transport.send("b", b"x")
     until(lambda: a.kinds("b") == ["up"], a, b)
@@ -226,13 +230,13 @@ def test_start_without_descriptors(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "Too many open files" in start_error("tcp://127.0.0.1:0")
 
 
-def test_a_wake_before_start_is_not_lost(tcp_lab: Lab) -> None:
-    transport = tcp_lab.make("a")
+def test_a_wake_before_start_is_not_lost(tcp_harness: TransportHarness) -> None:
+    transport = tcp_harness.make("a")
     transport.wake()
     transport.start()
-    begun = time.monotonic()
+    started = time.monotonic()
     transport.poll(MAX_WAIT * 2)
-    assert time.monotonic() - begun < MAX_WAIT
+    assert time.monotonic() - started < MAX_WAIT
 
 
 def test_many_starts_leave_nothing_behind(tmp_path: Path) -> None:
@@ -266,7 +270,7 @@ def counted() -> tuple[int, int]:
 
 
 @pytest.mark.parametrize("ending", ["del transport; gc.collect()", "pass", "raise SystemExit(0)"])
-def test_a_transport_nobody_closed_does_not_hang_the_process(ending: str) -> None:
+def test_an_unclosed_transport_does_not_hang_the_process(ending: str) -> None:
     script = (
         "import gc\n"
         "from coord.transports.zeromq import ZeroMQTransport\n"
@@ -295,7 +299,7 @@ def test_a_child_that_abandons_disturbs_nobody(tmp_path: Path) -> None:
         assert process.ask("fork") == "0 descriptors of ours left"
         assert watcher.send("a", b"after the fork")
         assert process.ask("receive") == "after the fork"
-        turns_for(0.1, member)
+        poll_for(0.1, member)
         assert member.kinds("a") == ["up"]
         watcher.close()
     finally:

@@ -1,4 +1,4 @@
-"""A proxy before a database that can hold back what goes either way, and end its connections."""
+"""A TCP proxy for a database. It can delay traffic in either direction, and close its connections."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import threading
 from contextlib import suppress
 
 
-class Wire:
+class Proxy:
     def __init__(self, port):
         #: The port to which new connections are forwarded. None: they are closed.
         self.target = port
@@ -17,14 +17,14 @@ class Wire:
         self._ends = []
         #: Something is being held back.
         self.holds = threading.Event()
-        self.mend()
+        self.heal()
         threading.Thread(target=self._accept, daemon=True).start()
 
     def hold(self, way):
         self.holds.clear()
         self._open[way].clear()
 
-    def mend(self):
+    def heal(self):
         for gate in self._open.values():
             gate.set()
 
@@ -38,7 +38,7 @@ class Wire:
         with self._listener, suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)
         self.cut()
-        self.mend()
+        self.heal()
 
     def _accept(self):
         with suppress(OSError):

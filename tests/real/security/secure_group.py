@@ -1,4 +1,4 @@
-"""A group whose members have keys, in this process, over real sockets."""
+"""A group with keys, in this process, over real sockets."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from support.waiting import until
 SETTLED = replace(QUICK, session_ttl=60.0)
 
 
-class Locked:
-    """Three members and the clients "worker-*", each with a key of its own, and one list of them all."""
+class SecureGroup:
+    """Three members and the clients "worker-*". Each has its own key, and all share one list of allowed keys."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.allowed = folder / "allowed"
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.allowed = directory / "allowed"
         ports = [free_port() for _ in range(3)]
         self.peers = {name: f"tcp://127.0.0.1:{port}" for name, port in zip("abc", ports, strict=True)}
         self.nodes: dict[str, coord.Node] = {}
@@ -29,26 +29,26 @@ class Locked:
         self.write_list()
 
     def make_key(self, name: str) -> str:
-        """A new key in the file of that name; returns its public half."""
-        return generate(str(self.folder / f"{name}.key"))
+        """Write a new key to the file of that name, and return its public key."""
+        return generate(str(self.directory / f"{name}.key"))
 
     def keys(self, name: str) -> coord.Keys:
-        return coord.Keys.load(self.folder / f"{name}.key", self.allowed)
+        return coord.Keys.load(self.directory / f"{name}.key", self.allowed)
 
     def write_list(self) -> None:
-        """In one step, as an editor does: no member ever reads half of it."""
-        fresh = self.folder / "allowed.new"
+        """Replace the list atomically, so that no member reads half of it."""
+        fresh = self.directory / "allowed.new"
         fresh.write_text("\n".join(self.lines) + "\n")
         fresh.replace(self.allowed)
 
     def start(self, name: str, key: str | None = None) -> coord.Node:
-        """Have the member run, with the key of that file."""
+        """Start the member, with its own key or the one named."""
         node = self.nodes[name] = coord.Node(
             name,
             bind=self.peers[name],
             peers=self.peers,
             group="locked",
-            data_dir=self.folder / name,
+            data_dir=self.directory / name,
             keys=self.keys(key or name),
             options=SETTLED,
             registry=None,
@@ -56,7 +56,7 @@ class Locked:
         return node.start()
 
     def dropped(self, name: str, reason: str) -> int:
-        """What that member's transport has refused for that reason."""
+        """Return how many frames or connections the member's transport has dropped for `reason`."""
         loop = self.nodes[name]._caller.loop
         assert loop is not None
         return loop.transport.dropped()[reason]

@@ -12,7 +12,7 @@ from pathlib import Path
 from statistics import median
 
 import sandbox
-from judge import of_second_primaries
+from checker import of_second_primaries
 from machines import LOOP_WAIT, Cluster, until
 
 STORES = ["coord", "etcd", "raft"]

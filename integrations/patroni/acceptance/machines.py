@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import psycopg2
 
-from judge import Write
+from checker import Write
 
 TTL, LOOP_WAIT, RETRY_TIMEOUT = 20, 2, 8
 #: Ports are fixed, since the run has a network of its own.

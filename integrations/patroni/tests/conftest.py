@@ -1,6 +1,5 @@
-"""Real groups on loopback, reached as Patroni reaches them: through its own loader."""
+"""Real groups on loopback, opened through Patroni's own loader."""
 
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -12,17 +11,17 @@ from support.ports import free_port
 class Group:
     """Three Patronis, a, b and c, without PostgreSQL."""
 
-    def __init__(self, folder, **settings):
-        self.folder, self.settings, self.opened = folder, settings, []
+    def __init__(self, directory, **settings):
+        self.directory, self.settings, self.opened = directory, settings, []
         self.addresses = {name: f"127.0.0.1:{free_port()}" for name in ("a", "b", "c", "d", "spare")}
         self.seeds = [self.addresses[name] for name in "abc"]
 
-    def found(self, names="abc"):
+    def bootstrap(self, names="abc"):
         with ThreadPoolExecutor() as pool:
             return list(pool.map(self.member, names))
 
     def member(self, name, place=None):
-        own = {"bind": self.addresses[place or name], "data_dir": str(self.folder / (place or name))}
+        own = {"bind": self.addresses[place or name], "data_dir": str(self.directory / (place or name))}
         return self.client(name, section={**own, **self.settings})
 
     def client(self, name, section=(), **more):
@@ -46,17 +45,6 @@ def group(tmp_path):
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
     made = Group(tmp_path_factory.mktemp("group"))
-    made.found()
+    made.bootstrap()
     yield made
     made.close()
-
-
-@pytest.fixture
-def until():
-    def wait(condition):
-        deadline = time.monotonic() + 90
-        while not condition():
-            assert time.monotonic() < deadline, "waited in vain"
-            time.sleep(0.05)
-
-    return wait

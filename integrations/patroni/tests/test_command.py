@@ -60,22 +60,22 @@ def test_the_guide_has_a_valid_file_and_all_settings(validate):
         ({"key": "missing.key"}, "missing.key"),
     ],
 )
-def test_a_mistake_is_named(validate, change, words):
-    status, said = validate({"name": "a", "coord": MEMBER | change, "postgresql": {"data_dir": "pg"}})
-    assert status == 1 and words in said and not Path("member").exists()
+def test_an_invalid_setting_is_named_in_the_error(validate, change, words):
+    status, output = validate({"name": "a", "coord": MEMBER | change, "postgresql": {"data_dir": "pg"}})
+    assert status == 1 and words in output and not Path("member").exists()
 
 
 @pytest.mark.parametrize("config", [{"name": "a"}, {"coord": "yes"}, ["coord"], {"coord": MEMBER, "postgresql": 1}])
-def test_what_is_no_configuration_is_refused(validate, config):
+def test_a_malformed_configuration_is_rejected(validate, config):
     assert validate(config)[0] == 1
 
 
 def test_the_other_sections_are_checked_too(validate):
-    status, said = validate({"name": "a", "coord": MEMBER, "raft": {}}, flags=())
-    assert status == 1 and "raft is configured beside coord" in said and re.search("scope +is not defined", said)
+    status, output = validate({"name": "a", "coord": MEMBER, "raft": {}}, flags=())
+    assert status == 1 and "raft is configured beside coord" in output and re.search("scope +is not defined", output)
 
 
-def test_the_environment_wins():
+def test_the_environment_overrides_the_file():
     variables = {"SEEDS": "'x:1', y:2", "LEAVE_ON_STOP": "off", "OPTIONS": "{election_timeout: [1, 2]}"}
     found = settings.read({"name": "a", **MEMBER}, {f"PATRONI_COORD_{name}": text for name, text in variables.items()})
     assert (found.seeds, found.leave_on_stop, found.mode) == (["tcp://x:1", "tcp://y:2"], False, "process")

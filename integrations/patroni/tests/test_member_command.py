@@ -15,7 +15,7 @@ PROGRAMS = Path(sys.executable).parent
 
 def test_patronictl_remove_works_while_all_patronis_are_stopped(group, tmp_path):
     group.settings["mode"] = "thread"
-    patronis = group.found()
+    patronis = group.bootstrap()
     assert patronis[0].initialize(sysid="old")
     commands = []
     try:

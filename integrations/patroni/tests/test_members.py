@@ -1,10 +1,12 @@
-"""The group follows the Patronis as they come and go."""
+"""The group's membership follows the Patronis that start and stop."""
 
 import re
 import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+
+from support.waiting import until
 
 
 def voters(store):
@@ -15,8 +17,8 @@ def names(store):
     return {member.name for member in store.handle.cluster.members()}
 
 
-def test_a_fourth_gets_a_vote_leaves_it_and_gets_it_again(group, until):
-    a, _, _ = group.found()
+def test_a_fourth_member_joins_leaves_and_rejoins_as_a_voter(group):
+    a, _, _ = group.bootstrap()
     for _ in range(2):
         d = group.member("d")
         until(lambda: "d" in voters(a))
@@ -24,8 +26,8 @@ def test_a_fourth_gets_a_vote_leaves_it_and_gets_it_again(group, until):
         until(lambda: "d" not in voters(a))
 
 
-def test_a_duplicate_costs_no_vote_and_a_lost_disk_is_replaced(group, until, tmp_path):
-    a, _, c = group.found()
+def test_a_duplicate_costs_no_vote_and_a_lost_disk_is_replaced(group, tmp_path):
+    a, _, c = group.bootstrap()
     until(lambda: voters(a).get("c"))
     before = voters(a)["c"]
     c.touch_member({"state": "running"})
@@ -40,9 +42,9 @@ def test_a_duplicate_costs_no_vote_and_a_lost_disk_is_replaced(group, until, tmp
     until(lambda: voters(a).get("c") not in (None, 0, before))
 
 
-def test_who_is_gone_is_dismissed_once_three_others_vote_and_may_come_back(group, until, tmp_path):
+def test_a_dead_member_is_dismissed_once_three_others_vote_and_can_rejoin(group, tmp_path):
     group.settings["dismiss_after"] = 5
-    a, _, c = group.found()
+    a, _, c = group.bootstrap()
     c.close()
     group.member("d")
     until(lambda: names(a) == {*"abd"})
@@ -50,12 +52,12 @@ def test_who_is_gone_is_dismissed_once_three_others_vote_and_may_come_back(group
     until(lambda: "c" in voters(a))
 
 
-def test_two_patronis_and_a_witness_are_led_by_the_replica(group, until, tmp_path):
+def test_two_patronis_and_a_witness_are_led_by_the_replica(group, tmp_path):
     seeds = [f"tcp://{seed}" for seed in group.seeds]
     node = f"-m coord node --name witness --group patroni --bind {seeds[2]} --seeds {','.join(seeds)} --expect 3"
     with subprocess.Popen([sys.executable, *node.split(), "--data-dir", tmp_path / "witness"]) as witness:
         try:
-            a, b = group.found("ab")
+            a, b = group.bootstrap("ab")
             assert a.touch_member({}) and b.touch_member({})
             a.take_leader()
             until(lambda: a.handle.cluster.leader() == "b")
@@ -67,7 +69,7 @@ def test_two_patronis_and_a_witness_are_led_by_the_replica(group, until, tmp_pat
             witness.kill()
 
 
-def test_each_has_a_key_of_its_own_and_patronictl_uses_that_of_its_machine(group, tmp_path):
+def test_each_member_has_its_own_key_which_patronictl_also_uses(group, tmp_path):
     def section(name):
         own = {"bind": group.addresses[name], "data_dir": str(tmp_path / name), "mode": "thread"}
         return {**own, "key": str(tmp_path / f"{name}.key"), "allowed": str(tmp_path / "allowed")}
@@ -75,8 +77,8 @@ def test_each_has_a_key_of_its_own_and_patronictl_uses_that_of_its_machine(group
     (tmp_path / "allowed").touch(0o600)
     with open(tmp_path / "allowed", "w") as allowed:
         for name in "abc":
-            said = subprocess.check_output([sys.executable, "-m", "coord", "keygen", section(name)["key"]], text=True)
-            print("member", name, re.search("[0-9a-f]{64}", said)[0], file=allowed)
+            output = subprocess.check_output([sys.executable, "-m", "coord", "keygen", section(name)["key"]], text=True)
+            print("member", name, re.search("[0-9a-f]{64}", output)[0], file=allowed)
     with ThreadPoolExecutor() as pool:
         a, _, _ = pool.map(lambda name: group.client(name, section(name)), "abc")
     assert a.take_leader()

@@ -1,4 +1,4 @@
-"""Patroni 3.0.2, as Debian 12 has it. tox installs it in the folder OLD_PATRONI."""
+"""Patroni 3.0.2, the version in Debian 12. tox installs it in the directory OLD_PATRONI."""
 
 import os
 import subprocess
@@ -27,7 +27,7 @@ assert store.get_cluster().is_unlocked()
 
 
 @pytest.mark.skipif("OLD_PATRONI" not in os.environ, reason="run it by tox -e patroni")
-def test_it_is_linked_and_served(group, tmp_path):
+def test_the_store_works_in_patroni_3_0_2(group, tmp_path):
     old = {"env": {**os.environ, "PYTHONPATH": os.environ["OLD_PATRONI"]}, "cwd": tmp_path, "timeout": 120}
     subprocess.run([Path(sys.executable).with_name("patroni-coord"), "link"], check=True, **old)
     subprocess.run([sys.executable, "-c", PROGRAM, group.seeds[0]], check=True, **old)

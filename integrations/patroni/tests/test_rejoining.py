@@ -11,6 +11,7 @@ from patroni.exceptions import PatroniFatalException
 import coord
 from patroni_coord import joining, store
 from patroni_coord.settings import read
+from support.waiting import until
 
 
 @pytest.fixture
@@ -33,8 +34,8 @@ def incarnation(patroni, name):
     return next((each.incarnation for each in patroni.handle.cluster.members() if each.name == name and each.voter), 0)
 
 
-def test_a_full_disk_makes_a_client_until_there_is_room(group, disks, until):
-    a, b, c = group.found()
+def test_a_full_disk_makes_a_client_until_there_is_room(group, disks):
+    a, b, c = group.bootstrap()
     c.close()
     disks["c"] = errno.EIO
     with pytest.raises(PatroniFatalException, match="cannot be continued"):
@@ -51,8 +52,8 @@ def test_a_full_disk_makes_a_client_until_there_is_room(group, disks, until):
     assert c.update_leader(c.get_cluster(), 1) and a.get_cluster().leader.name == "c"
 
 
-def test_a_full_disk_is_retried_while_the_others_are_not_a_majority(group, disks, until, monkeypatch, caplog):
-    _, b, c = group.found()
+def test_a_full_disk_is_retried_while_the_others_are_not_a_majority(group, disks, monkeypatch, caplog):
+    _, b, c = group.bootstrap()
     b.close()
     c.close()
     monkeypatch.setattr(joining, "_FIRST_LOOK", 0.5)
@@ -65,8 +66,8 @@ def test_a_full_disk_is_retried_while_the_others_are_not_a_majority(group, disks
         assert starting.result().attempt_to_acquire_leader()
 
 
-def test_a_member_dismissed_while_it_runs_rejoins_even_if_the_first_attempt_fails(group, disks, until, monkeypatch):
-    a, _, c = group.found()
+def test_a_member_dismissed_while_it_runs_rejoins_even_if_the_first_attempt_fails(group, disks, monkeypatch):
+    a, _, c = group.bootstrap()
     until(lambda: incarnation(a, "c"))
     before, rejoin = incarnation(a, "c"), joining.rejoin
 
@@ -89,7 +90,7 @@ def test_a_member_dismissed_while_it_runs_rejoins_even_if_the_first_attempt_fail
 
 
 def test_a_dismissed_member_that_is_the_only_seed_keeps_its_data(monkeypatch, group, tmp_path):
-    """With an empty directory it would found a second group, now or at its next start."""
+    """With an empty directory it would bootstrap a second group, now or at its next start."""
     (mark := tmp_path / "a" / "patroni-group").parent.mkdir()
     mark.write_text("id")
     own = {"bind": group.seeds[0], "data_dir": str(mark.parent), "mode": "thread"}
@@ -99,9 +100,9 @@ def test_a_dismissed_member_that_is_the_only_seed_keeps_its_data(monkeypatch, gr
     assert mark.exists()
 
 
-def test_a_rejoining_member_never_founds_a_group(monkeypatch, group, tmp_path):
+def test_a_rejoining_member_never_bootstraps_a_group(monkeypatch, group, tmp_path):
     own = {"bind": group.seeds[0], "data_dir": str(tmp_path / "a"), "mode": "thread"}
     monkeypatch.setattr(joining, "_look", lambda *_: None)
-    monkeypatch.setattr(joining, "_ATTEMPT", 6)  # a founding takes 3 s
+    monkeypatch.setattr(joining, "_ATTEMPT", 6)  # a bootstrap takes 3 s
     with pytest.raises(coord.Unavailable):
         joining.rejoin(read({"name": "a", "seeds": group.seeds[:1], **own})).stop()

@@ -9,6 +9,7 @@ import pytest
 import coord
 from patroni_coord import steward
 from patroni_coord.settings import Settings
+from support.waiting import until
 
 
 class Config(dict):
@@ -92,9 +93,9 @@ def test_dismiss_after_never_prevents_a_replacement(monkeypatch):
     assert leader.removed == ""
 
 
-def test_a_machine_replaced_under_a_new_name_restores_fault_tolerance(group, until):
+def test_a_machine_replaced_under_a_new_name_restores_fault_tolerance(group):
     group.settings["mode"] = "thread"
-    a, b, c = group.found()
+    a, b, c = group.bootstrap()
     until(lambda: steward.ESTABLISHED in a.handle.config)
     c.close()
     group.addresses["d"] = group.addresses["c"]

@@ -1,4 +1,4 @@
-"""Whom the steward dismisses, what a dismissed Patroni does, and what the judge of failovers finds."""
+"""The steward's rules for dismissal, the restart of a dismissed Patroni, and the checker for failovers."""
 
 import math
 from contextlib import nullcontext
@@ -8,7 +8,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 import coord
-from judge import Write, of_second_primaries
+from checker import Write, of_second_primaries
 from patroni_coord import joining, steward
 from patroni_coord.settings import Settings
 
@@ -22,21 +22,21 @@ from patroni_coord.settings import Settings
         ("abc", 3600, 2, math.inf, False),
         ("abc", 3600, 1, 10, False),
     ],
-    ids=["gone", "too early", "too few left", "another led meanwhile", "heard between two looks"],
+    ids=["gone", "too early", "too few left", "another led meanwhile", "heard between two checks"],
 )
-def test_who_is_dismissed(monkeypatch, alive, later, term, last_contact, dismissed):
+def test_when_a_silent_member_is_dismissed(monkeypatch, alive, later, term, last_contact, dismissed):
     members = [coord.Member(name, "", True, name in alive, 0, 0, last_contact, 1) for name in alive + "z"]
     handle, clock = MagicMock(home="a"), Mock()
     monkeypatch.setattr(steward, "time", clock)
-    looking = steward.Steward(Settings("a", []))
+    checking = steward.Steward(Settings("a", []))
     for now, its_term in ((0, 1), (later, term)):
         clock.monotonic.return_value = now
         handle.status.return_value = SimpleNamespace(leader="a", term=its_term, members=members)
-        looking.check(handle)
+        checking.check(handle)
     assert [call.args for call in handle.cluster.remove.call_args_list] == [("z",)] * dismissed
 
 
-def test_the_judge_finds_a_second_primary():
+def test_the_checker_finds_a_second_primary():
     orderly = [Write(0, 1, "a", 1), Write(2, 3, "b", 2), Write(6, 7, "a", 3)]
     assert not of_second_primaries(orderly)
     for wrong in (Write(4, 5, "a", 1), Write(4, 5, "c", 2)):
@@ -46,9 +46,9 @@ def test_the_judge_finds_a_second_primary():
 @pytest.mark.parametrize(
     ("answers", "gets_in"),
     [("UI", True), ("IUI", True), ("II", False)],
-    ids=["dismissed, and the group comes up late", "the group is down in between", "refused for good"],
+    ids=["dismissed, and the group comes up late", "the group is down in between", "refused permanently"],
 )
-def test_a_refusal_is_final_only_after_another_look(monkeypatch, answers, gets_in):
+def test_a_rejection_is_final_only_after_a_second_attempt(monkeypatch, answers, gets_in):
     errors = {"U": coord.Unavailable("no leader"), "I": coord.IdentityError("removed")}
     monkeypatch.setattr(joining, "time", Mock())
     monkeypatch.setattr(joining, "_as_member", Mock(side_effect=[*map(errors.get, answers), "handle"]))
@@ -58,19 +58,19 @@ def test_a_refusal_is_final_only_after_another_look(monkeypatch, answers, gets_i
 
 @pytest.mark.parametrize("inside", ["15/orders/PG_VERSION", "coord.key", "allowed"])
 def test_a_dismissal_moves_away_nothing_that_is_still_needed(monkeypatch, tmp_path, inside):
-    folder = tmp_path / "postgresql"
-    (folder / inside).parent.mkdir(parents=True)
-    (folder / inside).touch()
-    (folder / "patroni-group").write_text("id")
-    files = {"key" if inside == "coord.key" else "allowed": str(folder / inside)} if "/" not in inside else {}
+    directory = tmp_path / "postgresql"
+    (directory / inside).parent.mkdir(parents=True)
+    (directory / inside).touch()
+    (directory / "patroni-group").write_text("id")
+    files = {"key" if inside == "coord.key" else "allowed": str(directory / inside)} if "/" not in inside else {}
     monkeypatch.setattr(Settings, "for_member", lambda self: {})
     monkeypatch.setattr(joining, "_look", lambda *_: SimpleNamespace(members=[], cluster_id="id"))
     with pytest.raises(coord.ConfigurationError, match="nothing was moved"):
-        joining.enter(Settings("a", [], bind="tcp://127.0.0.1:7400", data_dir=str(folder), **files))
-    assert list(tmp_path.iterdir()) == [folder] and (folder / inside).exists()
+        joining.enter(Settings("a", [], bind="tcp://127.0.0.1:7400", data_dir=str(directory), **files))
+    assert list(tmp_path.iterdir()) == [directory] and (directory / inside).exists()
 
 
-def test_a_folder_that_cannot_be_moved_aside_is_refused_with_advice(monkeypatch, tmp_path):
+def test_a_directory_that_cannot_be_moved_aside_is_rejected_with_advice(monkeypatch, tmp_path):
     (tmp_path / "patroni-group").write_text("id")
     monkeypatch.setattr(Settings, "for_member", lambda self: {})
     monkeypatch.setattr(joining, "_look", lambda *_: SimpleNamespace(members=[], cluster_id="id"))

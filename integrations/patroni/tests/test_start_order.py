@@ -10,6 +10,7 @@ from patroni.exceptions import PatroniFatalException
 
 from patroni_coord import start_order
 from patroni_coord.settings import read
+from support.waiting import until
 
 FILES = {"empty": ["lost+found"], "primary": ["PG_VERSION"], "replica": ["PG_VERSION", "standby.signal"]}
 
@@ -91,7 +92,7 @@ def test_a_member_that_was_in_another_cluster_is_awaited(store, node, leftover):
         store.handle.config.delete(key)
 
 
-def test_a_reachable_member_without_a_report_counts_as_a_witness(node, monkeypatch, until):
+def test_a_reachable_member_without_a_report_counts_as_a_witness(node, monkeypatch):
     monkeypatch.setattr(start_order, "_WITNESS_AFTER", 0.2)
     alone = node("a", "empty")
     assert "has not reported" in alone.obstacle()
@@ -115,7 +116,7 @@ def test_a_member_that_stopped_before_its_report_is_awaited(running, store, node
         cluster.remove("d", timeout=60)
 
 
-def test_patroni_gets_its_store_only_after_the_primary_leads(running, store, tmp_path, caplog, until, request):
+def test_patroni_gets_its_store_only_after_the_primary_leads(running, store, tmp_path, caplog, request):
     def start(name, contents):
         postgresql = {"data_dir": str(fill(tmp_path / name, contents))}
         return running.client(name, scope=request.node.name, postgresql=postgresql)

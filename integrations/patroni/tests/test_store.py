@@ -1,4 +1,4 @@
-"""What Patroni relies on in a store."""
+"""The behaviour that Patroni requires of a store."""
 
 import json
 import time
@@ -8,6 +8,7 @@ import pytest
 from patroni.exceptions import DCSError, PatroniFatalException
 
 import coord
+from support.waiting import until
 
 
 @pytest.fixture
@@ -20,7 +21,7 @@ def two(running, request):
     return running.client("two", scope=request.node.name)
 
 
-def test_of_two_that_race_one_leads(one, two):
+def test_exactly_one_of_two_racing_patronis_leads(one, two):
     with ThreadPoolExecutor() as pool:
         for _ in range(10):
             won = list(pool.map(lambda store: store.attempt_to_acquire_leader(), (one, two)))
@@ -31,7 +32,7 @@ def test_of_two_that_race_one_leads(one, two):
             assert winner.update_leader(cluster, None) and winner.delete_leader(cluster.leader)
 
 
-def test_a_leader_that_comes_late_does_not_touch_its_successor(one, two, until):
+def test_an_expired_leader_cannot_affect_its_successor(one, two):
     assert one.attempt_to_acquire_leader()
     stale, began = one.get_cluster(), time.monotonic()
     one.set_ttl(1)
@@ -57,7 +58,7 @@ def test_the_leader_key_outlives_its_patroni(one, two):
     assert not two.attempt_to_acquire_leader()
 
 
-def test_a_member_key_is_renewed_written_again_and_expires(one, two, until):
+def test_a_member_key_is_renewed_written_again_and_expires(one, two):
     one.touch_member({"state": "running"})
     (before,) = two.get_cluster().members
     assert one.touch_member({"state": "running"}) and two.get_cluster().members == [before]
@@ -68,7 +69,7 @@ def test_a_member_key_is_renewed_written_again_and_expires(one, two, until):
     until(lambda: not two.get_cluster().members)
 
 
-def test_all_that_is_written_is_read(one, two):
+def test_every_written_field_is_read_back(one, two):
     assert one.initialize() and not two.initialize() and one.cancel_initialization() and two.initialize()
     two.initialize(False, "4711")
     one.take_leader()
@@ -90,7 +91,7 @@ def test_versions_are_compared(one, two):
     assert two.delete_sync_state(second.version) and one.get_cluster().sync.is_empty
 
 
-def test_removing_a_cluster_spares_one_whose_name_begins_alike(running):
+def test_removing_a_cluster_keeps_one_with_the_same_prefix(running):
     short, long = (running.client("x", scope=scope, patronictl=True) for scope in ("shop", "shop2"))
     assert short.initialize(sysid="1") and long.initialize(sysid="2") and short.delete_cluster()
     assert (short.get_cluster().initialize, long.get_cluster().initialize) == (None, "2")
@@ -102,7 +103,7 @@ def test_the_coordinator_of_citus_sees_its_workers(running):
     assert first.get_cluster().workers[1].leader.name == "n1" and worker.get_mpp_coordinator().leader.name == "n0"
 
 
-def test_what_wakes_the_loop(one, two):
+def test_changes_wake_the_loop(one, two):
     assert two.watch(None, 60), "the watch has begun"
     for change in (
         one.take_leader,
@@ -116,7 +117,7 @@ def test_what_wakes_the_loop(one, two):
         assert two.watch(None, 60)
 
 
-def test_a_watch_that_ends_is_begun_again(running, monkeypatch):
+def test_a_closed_watch_is_restarted(running, monkeypatch):
     watches, begin = [], coord.ConfigMap.watch
     monkeypatch.setattr(coord.ConfigMap, "watch", lambda *a, **k: watches.append(begin(*a, **k)))
     store = running.client("x", scope="again")
@@ -134,7 +135,7 @@ def test_no_call_of_a_leader_waits_until_its_key_has_expired(one):
 
 
 def test_without_a_majority_nothing_is_read_or_renewed(group):
-    a, b, c = group.found()
+    a, b, c = group.bootstrap()
     a.take_leader()
     cluster = a.get_cluster()
     b.close()
@@ -146,7 +147,7 @@ def test_without_a_majority_nothing_is_read_or_renewed(group):
     assert a.touch_member({}) is False and a.set_sync_state_value("{}") is False
 
 
-def test_patronictl_runs_no_member_and_does_not_wait_for_ever(group, tmp_path):
+def test_patronictl_runs_no_member_and_times_out(group, tmp_path):
     own = {"bind": group.seeds[0], "data_dir": str(tmp_path / "a")}
     with pytest.raises(PatroniFatalException, match="coord: "):
         group.client("a", own, patronictl=True, retry_timeout=1)

@@ -8,6 +8,7 @@ import pytest
 import coord
 from patroni_coord import joining, steward
 from patroni_coord.settings import read
+from support.waiting import until
 
 SECTION = {"name": "a", "seeds": "127.0.0.1:7400", "bind": "127.0.0.1:7400", "data_dir": "/state", "voters": 3}
 
@@ -40,12 +41,12 @@ def test_the_steward_removes_no_member(monkeypatch):
     assert not handle.cluster.mock_calls and not handle.config.mock_calls
 
 
-def test_coord_replaces_a_voter_and_takes_it_back_as_a_learner(group, until):
+def test_coord_replaces_a_voter_and_takes_it_back_as_a_learner(group):
     def roles():
         return {member.name: member.voter for member in a.handle.cluster.members()}
 
     group.settings |= {"mode": "thread", "voters": 3}
-    a, _, c = group.found()
+    a, _, c = group.bootstrap()
     assert a.take_leader()
     group.member("d")
     until(lambda: roles() == {"a": True, "b": True, "c": True, "d": False})

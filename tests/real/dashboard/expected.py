@@ -94,7 +94,7 @@ class Expected:
         return {"Schedules": table, "Time overdue": overdue}
 
     def _shards(self) -> dict[str, Series]:
-        """The scenario has no shards, so its other locks must not count. `monitoring/test_shards.py` has some."""
+        """The scenario has no shards, so its other locks must not count. See `monitoring/test_shard_metrics.py`."""
         by_node = dict.fromkeys(("Items owned", "Items waited for", "Item moves"), dict.fromkeys(NODES, ZERO))
         return {"Shard items": {"items": ZERO, "unowned": ZERO}, **by_node}
 
@@ -121,7 +121,7 @@ class Expected:
         status = self.servers.status()
         leader, term = status["leader"], status["term"]
         followers = [node for node in NODES if node != leader]
-        # An overloaded machine causes further elections, but a member stands at most once in each term.
+        # An overloaded machine causes further elections, but a member campaigns at most once in each term.
         changes = Range(len(scenario.RAFT_LEADERS) - 1, term) * self._extrapolation
         elections = self._counted("coord_raft_elections_total", Range(1, term))
         # A member publishes its gauges every 2 s.

@@ -69,10 +69,10 @@ class Servers:
 
     def workers(self, node: str) -> list[Worker]:
         """Return the workers of a machine, once all are ready. One that runs the member comes first."""
-        home = self.data_dir(node).parent
-        until(lambda: len(list(home.glob("*.worker"))) == WORKERS, f"the workers of {node}")
+        directory = self.data_dir(node).parent
+        until(lambda: len(list(directory.glob("*.worker"))) == WORKERS, f"the workers of {node}")
         member = self.member_pid(node)
-        workers = [Worker(node, path) for path in home.glob("*.worker")]
+        workers = [Worker(node, path) for path in directory.glob("*.worker")]
         return sorted(workers, key=lambda one: (one.pid != member, one.pid))
 
     def data_dir(self, node: str) -> Path:

@@ -1,4 +1,4 @@
-"""An ASGI application that begins and ends with its lifespan, and counts its requests."""
+"""An ASGI application that opens its coordinator in the lifespan, and counts its requests."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ here: coord.aio.Coordinator
 
 async def application(scope: dict[str, Any], receive: Receive, send: Send) -> None:
     if scope["type"] == "lifespan":
-        await live(receive, send)
+        await lifespan(receive, send)
         return
     async with here.lock("one at a time"):
         count = await here.config.get("count", 0, linearizable=True) + 1
@@ -27,7 +27,7 @@ async def application(scope: dict[str, Any], receive: Receive, send: Send) -> No
     await send({"type": "http.response.body", "body": body})
 
 
-async def live(receive: Receive, send: Send) -> None:
+async def lifespan(receive: Receive, send: Send) -> None:
     global here
     await receive()
     async with coord.aio.open(data_dir=os.environ["DATA"]) as here:

@@ -1,4 +1,4 @@
-"""A folder with a short path, for Unix sockets."""
+"""A temporary directory whose path is short enough for Unix sockets."""
 
 from __future__ import annotations
 
@@ -10,6 +10,6 @@ import pytest
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
+def directory() -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="coord") as path:
         yield Path(path)

@@ -1,4 +1,4 @@
-"""An application whose workers only read a dict, which a watch from before the fork keeps up to date."""
+"""An application whose workers only read a dict. A watch that was started before the fork keeps the dict current."""
 
 from __future__ import annotations
 

@@ -10,12 +10,12 @@ from frameworks.broker import app_at
 from frameworks.flags import flags
 from support.waiting import until
 
-folder = Path(os.environ["DATA"]).parent
-app = app_at(folder)
+directory = Path(os.environ["DATA"]).parent
+app = app_at(directory)
 
 
 @app.task(name="report")
 def report() -> None:
     until(lambda: flags, "the flag arrives")
-    (folder / "new").write_text(json.dumps({"pid": os.getpid(), "flags": flags}))
-    (folder / "new").rename(folder / "report")
+    (directory / "new").write_text(json.dumps({"pid": os.getpid(), "flags": flags}))
+    (directory / "new").rename(directory / "report")

@@ -1,6 +1,6 @@
-"""An application that a server's parent process has loaded, with coordinators whose life goes on while it forks.
+"""An application that is preloaded by a server's parent process, whose coordinators stay active during each fork.
 
-What a worker finds is what `opening.forking` finds; each worker answers once.
+Each worker serves one request, and returns the result of `opening.forking.use`.
 """
 
 from __future__ import annotations

@@ -13,20 +13,22 @@ from frameworks.broker import app_at
 from frameworks.forked import heres
 from opening.forking import use
 
-folder = Path(os.environ["DATA"]).parent
-app = app_at(folder)
+directory = Path(os.environ["DATA"]).parent
+app = app_at(directory)
 
 
 @worker_process_init.connect
 def outlive_its_thread(**told: object) -> None:
-    """Celery has a worker killed when the thread that forked it ends. Those that replace others are forked by a thread
-    that ends when Celery stops, perhaps before they are told to. Who waits for tasks then dies with the lock on their
-    queue, for which Celery waits for ever, with or without `coord`."""
+    """Prevent a hang in Celery's shutdown, which also happens without coord.
+
+    Celery kills a worker when the thread that forked it ends. Replacement workers are forked by a thread that ends
+    during the shutdown. An idle worker can then die holding the lock of the task queue, and Celery waits forever.
+    """
     set_pdeathsig(0)
 
 
 @app.task(name="find")
 def find(number: int) -> None:
-    (folder / "found").mkdir(exist_ok=True)
-    (folder / f"{number}.new").write_text(json.dumps([os.getpid(), use(heres)]))
-    (folder / f"{number}.new").rename(folder / "found" / str(number))
+    (directory / "found").mkdir(exist_ok=True)
+    (directory / f"{number}.new").write_text(json.dumps([os.getpid(), use(heres)]))
+    (directory / f"{number}.new").rename(directory / "found" / str(number))

@@ -1,6 +1,6 @@
-"""A process whose threads are gevent's greenlets; prints what it found.
+"""Uses coord in a process that gevent has patched, and prints the results.
 
-Run as a program: `python -m gevent.monkey --module hosts.greenlets DIRECTORY`.
+Run it with `python -m gevent.monkey --module frameworks.greenlets DIRECTORY`.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from coord.runtime.shared import SharedBackend
 from support.node_group import QUICK
 from support.waiting import until
 
-#: Seconds for which one greenlet computes, and nobody else runs.
+#: Seconds for which one greenlet is CPU-bound and blocks all others.
 _BUSY_SECONDS = 1.5
 
 
 class Ticks:
-    """A greenlet that only wants to run every now and then."""
+    """A greenlet that counts how often it is scheduled."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -32,8 +32,8 @@ class Ticks:
             gevent.sleep(0.001)
             self.count += 1
 
-    def go_on(self) -> bool:
-        """Whether it has run since it was last asked."""
+    def has_run(self) -> bool:
+        """Return whether the greenlet has run since the last call."""
         before, self.count = self.count, 0
         return before > 0
 
@@ -48,16 +48,16 @@ def main(directory: str) -> None:
     node = coord.Node(data_dir=directory, options=options, registry=None)
     with node:
         assert isinstance(node._backend, SharedBackend)
-        say("while it started, others ran", ticks.go_on())
+        say("while it started, others ran", ticks.has_run())
         for number in range(20):
             node.config["k"] = number
-        say("while it wrote, others ran", ticks.go_on())
+        say("while it wrote, others ran", ticks.has_run())
         hold = node.lock("x").acquire()
         assert hold is not None
-        heir = gevent.spawn(node.lock("x").acquire)
-        say("a greenlet waits for a lock", heir.join(0.1) is None and not heir.ready())
+        waiter = gevent.spawn(node.lock("x").acquire)
+        say("a greenlet waits for a lock", waiter.join(0.1) is None and not waiter.ready())
         hold.release()
-        heir.get(30).release()
+        waiter.get(30).release()
 
         def add() -> None:
             for _ in range(10):
@@ -68,7 +68,7 @@ def main(directory: str) -> None:
 
         gevent.joinall([gevent.spawn(add) for _ in range(10)], raise_error=True)
         say("greenlets excluded each other", node.config["sum"] == 100)
-        # Real threads, as gevent has them for what blocks.
+        # gevent's pool for blocking calls has real threads.
         threads = gevent.get_hub().threadpool
         for thread in [threads.spawn(node.config.update, "sum", lambda value: value + 1) for _ in range(20)]:
             thread.get()
@@ -82,11 +82,11 @@ def main(directory: str) -> None:
         led: list[int] = []
         node.on_leader(lambda leadership: led.append(leadership.token))
         until(lambda: led, "it leads")
-        # QUICK elections are much shorter: on a thread of this process the member would have lost its lead.
+        # The election timeout of QUICK is much shorter, so a member on a thread of this process would lose leadership.
         term, until_then = node.status().term, time.monotonic() + _BUSY_SECONDS
         while time.monotonic() < until_then:
             pass
-        say("a greenlet that computes deposes nobody", node.status().term == term and len(led) == 1)
+        say("a CPU-bound greenlet causes no election", node.status().term == term and len(led) == 1)
     say("stopped", True)
 
 

@@ -45,17 +45,17 @@ def unit_variables(hostname: str) -> dict[str, str]:
 class Machines:
     """Numbers 1 to 3, at 127.0.0.1 to 127.0.0.3."""
 
-    def __init__(self, folder: Path, running: ExitStack) -> None:
+    def __init__(self, directory: Path, running: ExitStack) -> None:
         addresses = free_addresses()
-        self._folder, self._running = folder, running
+        self._directory, self._running = directory, running
         self._ports = {port: next(addresses).rpartition(":")[2] for port in ("7400", "9464")}
-        run_shell(KEY, folder)
+        run_shell(KEY, directory)
         assert PAGE.count("$(tail -n 1 orders.key)") == 2
-        self._secret = run_shell("tail -n 1 orders.key", folder).strip()
+        self._secret = run_shell("tail -n 1 orders.key", directory).strip()
 
     def start(self, number: int, command: list[str], variables: dict[str, str]) -> Server:
         """Start a machine's server. A machine that has run before keeps its data."""
-        place = self._folder / str(number)
+        place = self._directory / str(number)
         place.mkdir(exist_ok=True)
         for code in (MODULE, APP):
             for port, free in self._ports.items():
@@ -64,14 +64,14 @@ class Machines:
         variables = {
             **variables,
             "COORD_SECRET": self._secret,
-            "MEMBERS": self.as_here(variables["MEMBERS"]),
+            "MEMBERS": self.localize(variables["MEMBERS"]),
             "STATE_DIRECTORY": str(place / "state"),
             "PYTHONPATH": os.pathsep.join([str(place), environment()["PYTHONPATH"]]),
         }
         command = [part.replace("0.0.0.0:8000", "unix:{socket}") for part in command]
         return self._running.enter_context(Server(place, *command, variables=variables))
 
-    def as_here(self, text: str) -> str:
+    def localize(self, text: str) -> str:
         """What the page says, with addresses that there are."""
         return text.replace("10.0.0.", "127.0.0.").replace(":7400", f":{self._ports['7400']}")
 

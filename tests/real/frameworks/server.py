@@ -1,4 +1,4 @@
-"""Web servers as their users start them, and requests to them, over a Unix socket."""
+"""Starts web servers as users do, and sends requests to them over a Unix socket."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ _pause = threading.Event()
 
 
 def environment(**variables: str) -> dict[str, str]:
-    """Of a process that finds `coord`, and these tests."""
+    """Return the environment for a process that imports `coord` and the test helpers."""
     return {**os.environ, "PYTHONPATH": search_path(Path(coord.__file__).parent.parent), **variables}
 
 
-def run(*arguments: str, folder: Path | None = None, **variables: str) -> str:
-    """What a Python program prints, which has to end well."""
+def run(*arguments: str, directory: Path | None = None, **variables: str) -> str:
+    """Run a Python program, check that it succeeds, and return its output."""
     done = subprocess.run(
         [sys.executable, *arguments],
         capture_output=True,
         text=True,
         env=environment(**variables),
-        cwd=folder,
+        cwd=directory,
         timeout=2 * MAX_WAIT,
         check=False,
     )
@@ -45,16 +45,16 @@ def run(*arguments: str, folder: Path | None = None, **variables: str) -> str:
 
 
 class Server:
-    """A process group: it ends with its `with` statement."""
+    """A process group, which is killed at the end of the `with` block."""
 
     def __init__(
-        self, folder: Path, *command: str, data: Path | None = None, variables: Mapping[str, str] | None = None
+        self, directory: Path, *command: str, data: Path | None = None, variables: Mapping[str, str] | None = None
     ) -> None:
-        """command: of a Python module; "{socket}" in it stands for where to listen. data: the directory that is shared;
-        None: one in `folder`. variables: of its environment."""
-        self.socket, self.data = folder / "http", data or folder / "data"
-        self._log = folder / "log"
-        #: The errors of requests that were sent and not answered. The application may have seen them all the same.
+        """command: a Python module and its arguments, in which "{socket}" stands for the path to listen on.
+        data: coord's data directory, by default in `directory`. variables: additional environment variables."""
+        self.socket, self.data = directory / "http", data or directory / "data"
+        self._log = directory / "log"
+        #: The errors of requests that were sent but got no response. The application may still have handled them.
         self.lost: list[Exception] = []
         with self._log.open("wb") as log:
             self.process = subprocess.Popen(
@@ -76,7 +76,7 @@ class Server:
             self.process.wait()
 
     def get(self, path: str = "/") -> Any:
-        """The answer, once there is somebody to give it."""
+        """Return the decoded response, retrying until a worker is available."""
         deadline = clock() + MAX_WAIT
         while True:
             connection, sent = _Connection(str(self.socket)), False
@@ -97,8 +97,11 @@ class Server:
                 connection.close()
 
     def ask_all(self, workers: int, seen: set[int] | None = None) -> tuple[set[int], int]:
-        """Ask, several at a time so that no worker can serve them all, until so many have answered who are not in
-        `seen`. Returns those, and how many answers there were. Each request was counted once, a lost one perhaps."""
+        """Send concurrent requests until `workers` workers that are not in `seen` have responded.
+
+        Returns the process ids of all that responded, and the number of responses. Checks that each request was counted
+        once. A lost request may or may not have been counted.
+        """
         found: set[int] = set()
         counts: list[int] = []
         with ThreadPoolExecutor(2 * workers) as callers:
@@ -106,12 +109,12 @@ class Server:
                 answers = list(callers.map(self.get, ["/"] * 2 * workers))
                 found |= {answer["pid"] for answer in answers}
                 counts += [answer["count"] for answer in answers]
-        assert len(set(counts)) == len(counts), "two were given one count"
-        assert max(counts) - min(counts) < len(counts) + len(self.lost), "one was counted twice"
+        assert len(set(counts)) == len(counts), "two requests got the same count"
+        assert max(counts) - min(counts) < len(counts) + len(self.lost), "a request was counted twice"
         return found, len(counts)
 
     def stop(self, number: int = signal.SIGTERM) -> int:
-        """Its exit code."""
+        """Send the signal, and return the exit code."""
         self.process.send_signal(number)
         return self.process.wait(MAX_WAIT)
 

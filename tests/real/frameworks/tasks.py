@@ -1,4 +1,4 @@
-"""What a pool of Celery and its beats do."""
+"""A Celery app with one periodic task."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ app = app_at(
 
 @app.task
 def count() -> None:
-    """Who counts, and how often."""
+    """Count the runs of each process."""
     from frameworks.coordination import here
 
     with here.lock("one at a time"):

@@ -1,4 +1,4 @@
-"""Celery, the real one: a pool whose processes share a member, and several beats of which one sends."""
+"""Real Celery: a pool whose processes share a member, and several beats of which only one sends tasks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from support.waiting import until
 pytest.importorskip("celery")
 
 
-def test_a_pool_works_and_one_beat_sends(folder: Path) -> None:
+def test_a_pool_works_and_one_beat_sends(directory: Path) -> None:
     scheduler = "coord.contrib.celery.LeaderScheduler"
     beat = ["celery", "-A", "frameworks.tasks", "beat", "-S", scheduler, "--loglevel", "info", "--pidfile", ""]
     worker = [
@@ -29,25 +29,25 @@ def test_a_pool_works_and_one_beat_sends(folder: Path) -> None:
         "--without-gossip",
         "--without-mingle",
     ]
-    with coord.open(data_dir=folder / "data", registry=None) as here, Server(folder, *worker) as pool:
+    with coord.open(data_dir=directory / "data", registry=None) as here, Server(directory, *worker) as pool:
         counts = here.config.items
-        places = [folder / f"beat-{number}" for number in range(3)]
+        places = [directory / f"beat-{number}" for number in range(3)]
         beats = []
         for place in places:
             place.mkdir()
-            # All of one host, and of one broker.
-            beats.append(Server(place, *beat, data=folder / "data"))
+            # All beats share one member and one broker.
+            beats.append(Server(place, *beat, data=directory / "data"))
         try:
             until(lambda: len(counts("count/")) == 2, f"both processes of the pool work\n{pool.log()}{beats[0].log()}")
             leader = until(here.election("celery-beat/jobs").leader, "one beat leads")
             leading = [each for each in beats if leader.name.endswith(f"-{each.process.pid}")]
             assert len(leading) == 1
             os.kill(leading[0].process.pid, signal.SIGKILL)
-            sent = row(here)
-            until(lambda: row(here) > sent + 2, "another one goes on")
+            sent = sent_count(here)
+            until(lambda: sent_count(here) > sent + 2, "another beat takes over")
             until(
                 lambda: sum("elected leader, sending" in each.log() for each in beats) == 2,
-                "it says so, and nobody else",
+                "exactly one other beat logs its election",
             )
             for each in beats:
                 if each is not leading[0]:
@@ -55,10 +55,10 @@ def test_a_pool_works_and_one_beat_sends(folder: Path) -> None:
         finally:
             for each in beats:
                 each.__exit__(None, None, None)
-        # Nothing twice; and of each that led one may be missing, which it had noted, and not sent when it was ended:
-        # Celery ends at a signal wherever it is.
+        # No task runs twice. Each leader may have recorded one task without sending it, because a signal stops Celery
+        # at any point.
         left_out = range(len(beats) + 1)
-        until(lambda: row(here) - sum(count for _, count in counts("count/")) in left_out, "each was done once")
+        until(lambda: sent_count(here) - sum(count for _, count in counts("count/")) in left_out, "each was done once")
         assert pool.stop() == 0, pool.log()
         assert "Traceback" not in pool.log()
 
@@ -76,13 +76,15 @@ scheduler.close()
 """
 
 
-def test_the_coordinator_is_found_in_the_folder_of_the_project(folder: Path) -> None:
-    (folder / "coordinator_of_mine.py").write_text("import coord\nhere = coord.Node('mine', registry=None).start()\n")
-    assert run("-c", FOUND, folder=folder) == "mine\n"
+def test_the_coordinator_is_imported_from_the_project_directory(directory: Path) -> None:
+    (directory / "coordinator_of_mine.py").write_text(
+        "import coord\nhere = coord.Node('mine', registry=None).start()\n"
+    )
+    assert run("-c", FOUND, directory=directory) == "mine\n"
 
 
-def row(here: coord.Client) -> int:
-    """How many tasks were sent, by what the leaders noted."""
+def sent_count(here: coord.Client) -> int:
+    """Return the number of sent tasks that the leaders have recorded."""
     found = here.config.get("celery-beat/jobs/count", linearizable=True)
     assert found is None or json.dumps(found)
     return 0 if found is None else int(found[1])

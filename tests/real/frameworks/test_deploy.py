@@ -26,9 +26,9 @@ SERVICE, PODS, BUDGET = yaml.safe_load_all(blocks(PAGE, "yaml")[0])
 
 
 @pytest.fixture
-def machines(folder: Path) -> Iterator[Machines]:
+def machines(directory: Path) -> Iterator[Machines]:
     with ExitStack() as running:
-        yield Machines(folder, running)
+        yield Machines(directory, running)
 
 
 def check_group(servers: list[Server]) -> None:
@@ -41,29 +41,29 @@ def check_group(servers: list[Server]) -> None:
         assert "Traceback" not in server.log()
 
 
-def test_three_hosts_with_systemd(machines: Machines, folder: Path) -> None:
+def test_three_hosts_with_systemd(machines: Machines, directory: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
-        systemd.bind(str(folder / "notify"))
+        systemd.bind(str(directory / "notify"))
         systemd.settimeout(MAX_WAIT)
         servers = []
         for number in (1, 2, 3):
-            variables = unit_variables(f"web-{number}") | {"NOTIFY_SOCKET": str(folder / "notify")}
+            variables = unit_variables(f"web-{number}") | {"NOTIFY_SOCKET": str(directory / "notify")}
             servers.append(machines.start(number, unit_command(), variables))
         assert unit_setting("Type") == "notify"
         ready = 0
         while ready < 3:
             ready += b"READY=1" in systemd.recv(4096)
     assert unit_setting("StateDirectory") == "orders"
-    save = SAVE.replace("sudo /opt/orders/.venv/bin/", "").replace("/var/lib/orders", str(folder / "1" / "state"))
-    assert "confirmed by a quorum" in run_shell(save, folder)
+    save = SAVE.replace("sudo /opt/orders/.venv/bin/", "").replace("/var/lib/orders", str(directory / "1" / "state"))
+    assert "confirmed by a quorum" in run_shell(save, directory)
     check_group(servers)
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd here")
-def test_systemd_takes_the_unit(folder: Path) -> None:
-    unit = re.sub(r"/opt/\S+/gunicorn", sys.executable, UNIT).replace("/opt/orders", str(folder))
-    (folder / "orders.service").write_text(unit)
-    done = subprocess.run(["systemd-analyze", "verify", folder / "orders.service"], capture_output=True, text=True)
+def test_systemd_accepts_the_unit(directory: Path) -> None:
+    unit = re.sub(r"/opt/\S+/gunicorn", sys.executable, UNIT).replace("/opt/orders", str(directory))
+    (directory / "orders.service").write_text(unit)
+    done = subprocess.run(["systemd-analyze", "verify", directory / "orders.service"], capture_output=True, text=True)
     assert [line for line in done.stderr.splitlines() if "orders.service" in line] == []
 
 

@@ -16,26 +16,26 @@ from support.waiting import until
 EXAMPLES = ROOT / "examples"
 
 
-def copy_example(name, folder):
-    shutil.copytree(EXAMPLES / name, folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("data", "db.sqlite3"))
-    (path,) = [path for path in folder.glob("*.py") if "@here.schedule" in path.read_text()]
+def copy_example(name, directory):
+    shutil.copytree(EXAMPLES / name, directory, dirs_exist_ok=True, ignore=shutil.ignore_patterns("data", "db.sqlite3"))
+    (path,) = [path for path in directory.glob("*.py") if "@here.schedule" in path.read_text()]
     code, replaced = re.subn(r'(@here\.schedule\("[\w/]+"), 5\)', r"\1, 1)", path.read_text())
     assert replaced == 1
     path.write_text(code)
 
 
 @pytest.fixture
-def fastapi_app(folder):
+def fastapi_app(directory):
     pytest.importorskip("fastapi")
-    copy_example("fastapi_app", folder)
-    return folder
+    copy_example("fastapi_app", directory)
+    return directory
 
 
 @pytest.fixture
-def django_app(folder):
+def django_app(directory):
     pytest.importorskip("django")
-    copy_example("django_app", folder)
-    return folder
+    copy_example("django_app", directory)
+    return directory
 
 
 def runs(server):
@@ -70,7 +70,7 @@ def test_fastapi_under_uvicorn(fastapi_app):
 
 @pytest.mark.parametrize("flags", [[], ["--preload"]], ids=["default", "preload"])
 def test_django_under_gunicorn(django_app, flags):
-    run("manage.py", "migrate", folder=django_app)
+    run("manage.py", "migrate", directory=django_app)
     assert not (django_app / "data").exists()
     command = ["gunicorn", "wsgi", "--chdir", str(django_app), "--config", str(django_app / "gunicorn.conf.py")]
     command += ["--bind", "unix:{socket}", "--workers", "3", *flags]
@@ -81,13 +81,13 @@ def test_django_under_gunicorn(django_app, flags):
 
 
 def test_the_tests_of_the_fastapi_example(fastapi_app):
-    printed = run("-m", "pytest", "-p", "no:cacheprovider", folder=fastapi_app, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    printed = run("-m", "pytest", "-p", "no:cacheprovider", directory=fastapi_app, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
     assert "2 passed" in printed
     assert not (fastapi_app / "data").exists()
 
 
 def test_the_tests_of_the_django_example(django_app):
-    assert "Found 2 test(s)" in run("manage.py", "test", folder=django_app)
+    assert "Found 2 test(s)" in run("manage.py", "test", directory=django_app)
     assert not (django_app / "data").exists()
 
 
@@ -110,7 +110,7 @@ assert connection.connection is None
 
 
 def test_a_django_command_declares_no_schedule_and_a_run_closes_its_connection(django_app):
-    assert "ran the job for 2026-01-01" in run("manage.py", "shell", "--command", COMMAND, folder=django_app)
+    assert "ran the job for 2026-01-01" in run("manage.py", "shell", "--command", COMMAND, directory=django_app)
 
 
 def test_the_guide_quotes_the_examples():

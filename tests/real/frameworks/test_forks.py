@@ -1,6 +1,6 @@
-"""Servers that load the application and then fork their workers: whatever its members do in that moment.
+"""Servers that preload the application and then fork workers, while the parent's coordinators are in various states.
 
-COORD_FORKS=50 runs the full form. `opening.test_fork` is the same for a program's own forks.
+COORD_FORKS=50 runs the long version. `opening.test_fork` tests the same for direct calls of `fork`.
 """
 
 from __future__ import annotations
@@ -18,43 +18,43 @@ from opening.forking import CASES, Found, expected, place
 from opening.test_fork import ROUNDS
 from support.waiting import until
 
-#: Ask `ROUNDS` workers what they found.
+#: Returns the results of `ROUNDS` workers.
 Ask = Callable[[], list[Found]]
 
 
-def by_gunicorn(folder: Path) -> tuple[Server, Ask]:
+def by_gunicorn(directory: Path) -> tuple[Server, Ask]:
     """Each worker answers one request, and is replaced."""
     options = ["--preload", "--workers", "2", "--max-requests", "1", "--bind", "unix:{socket}"]
-    server = Server(folder, "gunicorn", "frameworks.forked", *options)
+    server = Server(directory, "gunicorn", "frameworks.forked", *options)
 
     def ask() -> list[Found]:
-        told = [server.get() for _ in range(ROUNDS)]
-        assert all(forked for forked, _ in told)
-        return [found for _, found in told]
+        results = [server.get() for _ in range(ROUNDS)]
+        assert all(forked for forked, _ in results)
+        return [found for _, found in results]
 
     return server, ask
 
 
-def by_celery(folder: Path) -> tuple[Server, Ask]:
+def by_celery(directory: Path) -> tuple[Server, Ask]:
     """Each process of the pool does one task, and is replaced."""
     from frameworks.broker import app_at
 
     options = ["--concurrency", "2", "--max-tasks-per-child", "1", "--without-gossip", "--without-mingle"]
-    server = Server(folder, "celery", "-A", "frameworks.forked_tasks", "worker", *options)
+    server = Server(directory, "celery", "-A", "frameworks.forked_tasks", "worker", *options)
 
     def ask() -> list[Found]:
-        app = app_at(folder)
+        app = app_at(directory)
         for number in range(ROUNDS):
             app.send_task("find", [number])
-        done = folder / "found"
+        done = directory / "found"
 
         def has(count: int) -> bool:
             return done.is_dir() and len(list(done.iterdir())) >= count
 
         for number in range(ROUNDS):
             until(partial(has, number + 1), "one more task is done")
-        told = [json.loads(each.read_text()) for each in done.iterdir()]
-        used = {pid for pid, _ in told}
+        results = [json.loads(each.read_text()) for each in done.iterdir()]
+        used = {pid for pid, _ in results}
         assert len(used) == ROUNDS
 
         def are_replaced() -> bool:
@@ -62,25 +62,27 @@ def by_celery(folder: Path) -> tuple[Server, Ask]:
             workers = {int(pid) for task in tasks for pid in (task / "children").read_text().split()}
             return len(workers) == 2 and not workers & used
 
-        # Celery tells none to end that is forked while it stops, and waits for it for ever.
+        # Celery does not signal a worker that is forked during the shutdown, and then waits for it forever.
         until(are_replaced, "the last workers are replaced")
-        return [found for _, found in told]
+        return [found for _, found in results]
 
     return server, ask
 
 
 def check_parent(here: coord.Client, moment: str) -> None:
-    """It goes on as before."""
+    """Check that the forks did not affect the parent."""
     if moment == "writing":
         before = here.config["busy/0"]
         until(lambda: here.config["busy/0"] != before, "the parent writes")
     assert bool(here.lock("parent's").describe().holders) is (moment == "holding a lock")
 
 
-@pytest.mark.parametrize("way", [by_gunicorn, by_celery])
-def test_what_a_worker_finds(folder: Path, way: Callable[[Path], tuple[Server, Ask]]) -> None:
-    pytest.importorskip(way.__name__.removeprefix("by_"))
-    server, ask = way(folder)
+@pytest.mark.parametrize("start_server", [by_gunicorn, by_celery])
+def test_workers_inherit_coordinators_according_to_on_fork(
+    directory: Path, start_server: Callable[[Path], tuple[Server, Ask]]
+) -> None:
+    pytest.importorskip(start_server.__name__.removeprefix("by_"))
+    server, ask = start_server(directory)
     with server:
         assert ask() == [expected(forked=True)] * ROUNDS, server.log()
         for (moment, on_fork), what in zip(CASES, expected(forked=True), strict=True):
@@ -89,7 +91,7 @@ def test_what_a_worker_finds(folder: Path, way: Callable[[Path], tuple[Server, A
                 check_parent(here, moment)
         assert server.stop() == 0, server.log()
         assert "Traceback" not in server.log()
-    # Nothing is kept by anybody.
+    # No process still holds the lock.
     for case in CASES:
         with coord.open(data_dir=place(str(server.data), *case), registry=None) as here:
             assert here.lock("parent's").acquire(blocking=False)

@@ -1,4 +1,4 @@
-"""gevent, which is worked with, and eventlet, which is refused."""
+"""gevent is supported, and eventlet is rejected."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from frameworks.server import run
 
 
 def available(library: str) -> None:
-    """Skips the test if it is not installed. Imported here, it would object to each fork of the tests that follow."""
+    """Skip the test if `library` is not installed. Importing it would cause a warning at each fork in later tests."""
     if find_spec(library) is None:
         pytest.skip(f"{library} is not installed")
 
 
-def test_gevent(folder: Path) -> None:
+def test_gevent(directory: Path) -> None:
     available("gevent")
-    assert run("-m", "gevent.monkey", "--module", "frameworks.greenlets", str(folder / "d")).splitlines() == [
+    assert run("-m", "gevent.monkey", "--module", "frameworks.greenlets", str(directory / "d")).splitlines() == [
         "while it started, others ran: True",
         "while it wrote, others ran: True",
         "a greenlet waits for a lock: True",
         "greenlets excluded each other: True",
         "threads are served as well: True",
         "a greenlet watches: seen",
-        "a greenlet that computes deposes nobody: True",
+        "a CPU-bound greenlet causes no election: True",
         "stopped: True",
     ]
 

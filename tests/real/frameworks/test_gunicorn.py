@@ -1,4 +1,4 @@
-"""gunicorn, the real one: with and without --preload, reloaded, its workers replaced and killed."""
+"""Real gunicorn, with and without --preload, through a reload and a killed worker."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ pytest.importorskip("gunicorn")
 
 
 @pytest.mark.parametrize(("preload", "kind"), [(True, "sync"), (False, "gthread"), (True, "gevent"), (False, "gevent")])
-def test_its_workers_are_one_member(folder: Path, preload: bool, kind: str) -> None:
+def test_workers_share_one_member(directory: Path, preload: bool, kind: str) -> None:
     options = ["--workers", "3", "--worker-class", kind, "--threads", "1" if kind == "sync" else "4"]
-    # Its gevent workers wait that long for requests that there are none of, if they have just begun.
+    # A gevent worker that has just started waits for this whole timeout, even if it has no requests.
     more = ["--graceful-timeout", "3", *["--preload"] * preload]
-    with Server(folder, "gunicorn", "frameworks.wsgi", "--bind", "unix:{socket}", *options, *more) as server:
+    with Server(directory, "gunicorn", "frameworks.wsgi", "--bind", "unix:{socket}", *options, *more) as server:
         seen, asked = server.ask_all(3)
         # All workers are replaced.
         server.process.send_signal(signal.SIGHUP)
         _, again = server.ask_all(3, seen)
         requests = asked + again
-        # One holds the lock, and is killed; another has it long before a session runs out.
+        # The lock's holder is killed, and another worker acquires the lock long before the session would expire.
         holder = server.get("/hold")
         assert holder["hold"]
         os.kill(holder["pid"], signal.SIGKILL)
@@ -38,4 +38,4 @@ def test_its_workers_are_one_member(folder: Path, preload: bool, kind: str) -> N
         assert "Traceback" not in server.log()
     with coord.open(data_dir=server.data, registry=None) as here:
         assert here.config["count"] == answer["count"]
-        assert here.lock("x").acquire(blocking=False), "who ended politely holds nothing"
+        assert here.lock("x").acquire(blocking=False), "a graceful stop releases the lock"

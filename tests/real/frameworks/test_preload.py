@@ -23,11 +23,11 @@ def set_flag_once_joined(server: Server) -> list[str]:
 
 
 @pytest.mark.parametrize(("module", "kind"), [("flags", "sync"), ("flags", "gevent"), ("flags_patched", "gevent")])
-def test_gunicorn(folder: Path, module: str, kind: str) -> None:
+def test_gunicorn(directory: Path, module: str, kind: str) -> None:
     if not all(map(find_spec, ("gunicorn", "gevent"))):
         pytest.skip("gunicorn or gevent is not installed")
     options = ["--preload", "--worker-class", kind, "--bind", "unix:{socket}"]
-    with Server(folder, "gunicorn", f"frameworks.{module}", *options) as server:
+    with Server(directory, "gunicorn", f"frameworks.{module}", *options) as server:
         worker = server.get()["pid"]
         assert any(name.endswith(f"-{worker}") for name in set_flag_once_joined(server))
         until(lambda: server.get() == {"pid": worker, "flags": {"flags/checkout": "new"}}, "the worker has the flag")
@@ -37,15 +37,15 @@ def test_gunicorn(folder: Path, module: str, kind: str) -> None:
         assert not re.search(r'File ".*/coord/\w+/\w+\.py"|tries again|Retrying in', server.log()), server.log()
 
 
-def test_celery(folder: Path) -> None:
+def test_celery(directory: Path) -> None:
     pytest.importorskip("celery")
     from frameworks.broker import app_at
 
     options = ["--concurrency", "1", "--without-gossip", "--without-mingle"]
-    with Server(folder, "celery", "-A", "frameworks.flags_tasks", "worker", *options) as server:
+    with Server(directory, "celery", "-A", "frameworks.flags_tasks", "worker", *options) as server:
         set_flag_once_joined(server)
-        app_at(folder).send_task("report")
-        until((folder / "report").exists, "the task reports")
-        report = json.loads((folder / "report").read_text())
+        app_at(directory).send_task("report")
+        until((directory / "report").exists, "the task reports")
+        report = json.loads((directory / "report").read_text())
         assert report["flags"] == {"flags/checkout": "new"}
         assert report["pid"] != server.process.pid

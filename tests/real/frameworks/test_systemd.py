@@ -1,4 +1,4 @@
-"""What systemd hears of a service, at a socket as systemd's own."""
+"""The notifications that `coord.contrib.systemd` sends, received on a socket like systemd's."""
 
 from __future__ import annotations
 
@@ -13,14 +13,12 @@ from coord.contrib import systemd
 from support.waiting import MAX_WAIT
 
 
-def hear(listener: socket.socket) -> list[str]:
+def receive(listener: socket.socket) -> list[str]:
     return listener.recv(4096).decode().splitlines()
 
 
 @pytest.mark.parametrize("kind", ["path", "abstract"])
-def test_it_hears_when_the_group_can_be_used_and_then_again_and_again(
-    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_ready_is_followed_by_watchdog_pings(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     address = str(tmp_path / "notify") if kind == "path" else f"@coord-test-{os.getpid()}"
     monkeypatch.setenv("NOTIFY_SOCKET", address)
     monkeypatch.setenv("WATCHDOG_USEC", "20000")
@@ -30,22 +28,22 @@ def test_it_hears_when_the_group_can_be_used_and_then_again_and_again(
         node = coord.Node("a", registry=None)
         systemd.notify(node)
         with node:
-            assert hear(listener) == ["READY=1", "STATUS=a: leads its group", "WATCHDOG=1"]
-            assert hear(listener) == ["WATCHDOG=1"]
-            assert hear(listener) == ["WATCHDOG=1"]
+            assert receive(listener) == ["READY=1", "STATUS=a: leads its group", "WATCHDOG=1"]
+            assert receive(listener) == ["WATCHDOG=1"]
+            assert receive(listener) == ["WATCHDOG=1"]
 
 
-def test_without_a_watchdog_it_hears_news_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_watchdog_only_changes_are_sent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
     monkeypatch.setenv("WATCHDOG_USEC", "20000")
-    monkeypatch.setenv("WATCHDOG_PID", str(os.getppid()))  # who is meant
+    monkeypatch.setenv("WATCHDOG_PID", str(os.getppid()))  # the watchdog is for another process
     monkeypatch.setattr(systemd, "_PAUSE", 0.01)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
         listener.bind(str(tmp_path / "notify"))
         listener.settimeout(MAX_WAIT)
         with coord.Node("a", registry=None) as node:
             systemd.notify(node)
-            assert hear(listener) == ["READY=1", "STATUS=a: leads its group"]
+            assert receive(listener) == ["READY=1", "STATUS=a: leads its group"]
             turns = node._caller.running_loop().engine.counters
             before = turns.turns
             while turns.turns < before + 10:
@@ -55,7 +53,7 @@ def test_without_a_watchdog_it_hears_news_alone(tmp_path: Path, monkeypatch: pyt
                 listener.recv(1)
 
 
-def test_it_is_not_told_where_there_is_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_notify_socket_is_ignored_and_an_invalid_one_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
     systemd.notify(coord.Node("a", registry=None))
     monkeypatch.setenv("NOTIFY_SOCKET", "tcp://10.0.0.1")
@@ -63,7 +61,7 @@ def test_it_is_not_told_where_there_is_none(monkeypatch: pytest.MonkeyPatch) -> 
         systemd.notify(coord.Node("a", registry=None))
 
 
-def test_nobody_at_the_other_end_harms_nobody(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_socket_without_a_listener_does_not_affect_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "nobody"))
     monkeypatch.setattr(systemd, "_PAUSE", 0.0)
     with coord.Node("a", registry=None) as node:

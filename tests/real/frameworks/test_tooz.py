@@ -1,4 +1,4 @@
-"""The driver for tooz, with a few stories. Tooz's own tests for drivers are run by `tox -e tooz`."""
+"""Scenarios for the tooz driver. `tox -e tooz` runs tooz's own driver tests."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ pytestmark = pytest.mark.skipif(importlib.util.find_spec("tooz") is None, reason
 
 
 @pytest.mark.parametrize(
-    "story",
+    "scenario",
     [
-        "nobody_joins_a_group_that_is_deleted",
-        "another_leads_when_the_leader_stops",
-        "a_broken_lock_can_be_had_by_another",
+        "joining_and_deleting_a_group_exclude_each_other",
+        "another_member_leads_when_the_leader_stops",
+        "a_broken_lock_can_be_acquired_by_another_member",
         "a_lock_that_cannot_be_checked_is_not_kept",
-        "many_join_at_once_while_one_looks_whether_the_group_is_empty",
-        "errors_are_those_of_tooz",
+        "concurrent_joins_race_with_a_deletion",
+        "errors_are_translated",
     ],
 )
-def test_driver(story: str) -> None:
+def test_driver(scenario: str) -> None:
     # In a process of its own: tooz imports eventlet, which warns of every fork from then on.
     done = subprocess.run(
-        [sys.executable, "-m", "frameworks.tooz_driver", story],
+        [sys.executable, "-m", "frameworks.tooz_driver", scenario],
         capture_output=True,
         text=True,
         env={**os.environ, "PYTHONPATH": search_path()},

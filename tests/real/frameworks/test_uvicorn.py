@@ -1,4 +1,4 @@
-"""uvicorn, the real one, with several workers that share a member by `coord.aio`."""
+"""Real uvicorn, with several workers that share a member through `coord.aio`."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from frameworks.server import Server
 pytest.importorskip("uvicorn")
 
 
-def test_its_workers_are_one_member(folder: Path) -> None:
-    with Server(folder, "uvicorn", "frameworks.asgi:application", "--uds", "{socket}", "--workers", "3") as server:
+def test_workers_share_one_member(directory: Path) -> None:
+    with Server(directory, "uvicorn", "frameworks.asgi:application", "--uds", "{socket}", "--workers", "3") as server:
         _, requests = server.ask_all(3)
         server.stop()
         assert "Traceback" not in server.log()

@@ -1,4 +1,4 @@
-"""uWSGI, the real one: it forks its workers from a process that has loaded the application, and Python may not know."""
+"""Real uWSGI, which forks workers from a preloaded application and may not run Python's fork hooks."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ pytest.importorskip("pyuwsgi")
 
 
 @pytest.mark.parametrize("option", [(), ("--lazy-apps",), ("--py-call-uwsgi-fork-hooks",)])
-def test_its_workers_are_one_member(folder: Path, option: tuple[str, ...]) -> None:
+def test_workers_share_one_member(directory: Path, option: tuple[str, ...]) -> None:
     options = ["--master", "--processes", "3", "--enable-threads", "--die-on-term", *option]
     with Server(
-        folder, "frameworks.run_uwsgi", "--http-socket", "{socket}", "--module", "frameworks.wsgi", *options
+        directory, "frameworks.run_uwsgi", "--http-socket", "{socket}", "--module", "frameworks.wsgi", *options
     ) as server:
         _, asked = server.ask_all(3)
         assert server.get()["count"] == asked + 1

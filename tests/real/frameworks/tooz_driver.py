@@ -46,7 +46,7 @@ def outcome(result: Any) -> str:
     return "done"
 
 
-def nobody_joins_a_group_that_is_deleted(start: Start) -> None:
+def joining_and_deleting_a_group_exclude_each_other(start: Start) -> None:
     one, other = start("one"), start("other")
     seen = set()
     for _ in range(30):
@@ -62,7 +62,7 @@ def nobody_joins_a_group_that_is_deleted(start: Start) -> None:
     assert seen <= {("done", "not empty"), ("no group", "done")}
 
 
-def another_leads_when_the_leader_stops(start: Start) -> None:
+def another_member_leads_when_the_leader_stops(start: Start) -> None:
     one, other = start("one"), start("other")
     elected: list[bytes] = []
     one.create_group(b"g").get()
@@ -75,7 +75,7 @@ def another_leads_when_the_leader_stops(start: Start) -> None:
     assert elected == [b"one", b"other"] and other.get_leader(b"g").get() == b"other"
 
 
-def a_broken_lock_can_be_had_by_another(start: Start) -> None:
+def a_broken_lock_can_be_acquired_by_another_member(start: Start) -> None:
     one, other = start("one").get_lock(b"l"), start("other").get_lock(b"l")
     assert one.acquire() and one.is_still_owner()
     assert not other.acquire(blocking=False)
@@ -100,7 +100,7 @@ def a_lock_that_cannot_be_checked_is_not_kept(start: Start) -> None:
     assert other.acquire(blocking=False)
 
 
-def many_join_at_once_while_one_looks_whether_the_group_is_empty(start: Start) -> None:
+def concurrent_joins_race_with_a_deletion(start: Start) -> None:
     members = [start(f"m{number}") for number in range(12)]
     members[0].create_group(b"g").get()
     joining = [member.join_group(b"g", number) for number, member in enumerate(members)]
@@ -113,7 +113,7 @@ def many_join_at_once_while_one_looks_whether_the_group_is_empty(start: Start) -
         assert not joined
 
 
-def errors_are_those_of_tooz(start: Start) -> None:
+def errors_are_translated(start: Start) -> None:
     here = start("one")
     assert here.heartbeat() > 0
     with pytest.raises(coordination.ToozConnectionError, match="localhost:1"):

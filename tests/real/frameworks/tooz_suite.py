@@ -20,11 +20,11 @@ from support.ports import free_addresses
 def main(arguments: list[str]) -> int:
     peers = dict(zip("abc", itertools.islice(free_addresses(), 3), strict=True))
     with ExitStack() as stack:
-        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="coord-"))
+        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="coord-"))
         for name, address in peers.items():
-            data_dir = os.path.join(folder, name)
+            data_dir = os.path.join(directory, name)
             stack.enter_context(coord.Node(name, bind=address, peers=peers, data_dir=data_dir, registry=None))
-        settings = os.path.join(folder, "pytest.ini")
+        settings = os.path.join(directory, "pytest.ini")
         Path(settings).write_text("[pytest]\n")
         hosts = [address.removeprefix("tcp://") for address in peers.values()]
         suites = ["tooz.tests.test_coordination", "tooz.tests.test_partitioner"]
@@ -42,7 +42,7 @@ def main(arguments: list[str]) -> int:
                 *suites,
                 *arguments,
             ],
-            cwd=folder,
+            cwd=directory,
             env={**os.environ, "TOOZ_TEST_URL": f"coord://{hosts[0]}?hosts={hosts[1]},{hosts[2]}"},
             check=False,
         ).returncode

@@ -1,4 +1,4 @@
-"""A web application, as simple as they come, that counts its requests and has a lock."""
+"""A minimal WSGI application that counts its requests and can acquire a lock."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def application(environ: dict[str, Any], start_response: Callable[..., object]) 
     path = environ["PATH_INFO"]
     answer: dict[str, Any] = {"pid": os.getpid(), "count": here.config.update("count", _one_more, default=0)}
     if path == "/hold":
-        # Less than gunicorn gives a request.
+        # Shorter than gunicorn's request timeout.
         answer["hold"] = bool(lock.acquire(timeout=25.0))
     start_response("200 OK", [("Content-Type", "application/json")])
     return [json.dumps(answer).encode()]

@@ -1,6 +1,6 @@
-"""Jobs on real processes: whoever runs one is killed at any moment, and it is done all the same.
+"""Jobs in real processes: every period is completed, even if the worker that runs it is killed at a random moment.
 
-COORD_JOB_KILLS=200 runs the full form.
+COORD_JOB_KILLS=200 runs the long version.
 """
 
 from __future__ import annotations
@@ -22,31 +22,31 @@ from support.safety import never
 from support.waiting import until
 
 KILLS = int(os.environ.get("COORD_JOB_KILLS", "12"))
-#: Seconds from the beginning of a run to the kill: before, during and after the work.
+#: The range of seconds from the start of a run to the kill, which covers the time before, during and after the work.
 MOMENTS = (0.0, 0.04)
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
-    (tmp_path / "diary").touch()
+def directory(tmp_path: Path) -> Path:
+    (tmp_path / "journal").touch()
     return tmp_path
 
 
 class Workers:
-    """So many of them, however many are killed."""
+    """Three worker processes. A killed worker is replaced."""
 
-    def __init__(self, folder: Path) -> None:
-        self._command = [sys.executable, str(Path(__file__).with_name("worker.py")), str(folder / "d")]
-        self._diary = folder / "diary"
+    def __init__(self, directory: Path) -> None:
+        self._command = [sys.executable, str(Path(__file__).with_name("worker.py")), str(directory / "d")]
+        self._journal = directory / "journal"
         self.processes = [self._start() for _ in range(3)]
 
     def _start(self) -> subprocess.Popen[bytes]:
-        return subprocess.Popen([*self._command, str(self._diary)])
+        return subprocess.Popen([*self._command, str(self._journal)])
 
-    def said(self, what: str, key: str) -> list[int]:
-        """Which processes said so."""
-        lines = [line.split() for line in self._diary.read_text().splitlines()]
-        return [int(pid) for said, of, pid in lines if (said, of) == (what, key)]
+    def pids(self, kind: str, key: str) -> list[int]:
+        """Return the process ids that have written this event to the journal."""
+        lines = [line.split() for line in self._journal.read_text().splitlines()]
+        return [int(pid) for event, of, pid in lines if (event, of) == (kind, key)]
 
     def kill(self, pid: int) -> None:
         (process,) = [process for process in self.processes if process.pid == pid]
@@ -62,31 +62,31 @@ class Workers:
 
 
 @pytest.fixture
-def workers(folder: Path) -> Iterator[Workers]:
-    made = Workers(folder)
+def workers(directory: Path) -> Iterator[Workers]:
+    made = Workers(directory)
     with contextlib.closing(made):
         yield made
 
 
-def test_whoever_runs_it_is_killed_and_each_period_is_done(folder: Path, workers: Workers) -> None:
-    chance, done = random.Random(KILLS), []
-    with coord.open(data_dir=folder / "d", registry=None) as here:
+def test_each_period_is_completed_once_although_its_worker_is_killed(directory: Path, workers: Workers) -> None:
+    rng, done = random.Random(KILLS), []
+    with coord.open(data_dir=directory / "d", registry=None) as here:
         watch = here.config.watch("coord/once/job/", conflate=False)
         for number in range(KILLS):
             key = here.config["period"] = f"{number:04}"
-            until(lambda key=key: workers.said("begins", key), f"somebody begins {key}")
-            victim = workers.said("begins", key)[0]
-            time.sleep(chance.uniform(*MOMENTS))
+            until(lambda key=key: workers.pids("start", key), f"a worker starts {key}")
+            victim = workers.pids("start", key)[0]
+            time.sleep(rng.uniform(*MOMENTS))
             workers.kill(victim)
             until(
                 lambda key=key: any(run.state == "done" for run in records(here.config, "job") if run.key == key), key
             )
-            assert workers.said("ends", key), "it is noted as done, and was not"
+            assert workers.pids("end", key), "the period is recorded as done, but no run finished"
         states: dict[str, list[tuple[str, int]]] = {}
         while (event := watch.take()) is not None:
-            if event.value is not None and (noted := (event.value["state"], event.value["ended"])):
-                told = states.setdefault(event.key, [])
-                told += [noted] if noted not in told else []
-        done = [[state for state, _ in told].count("done") for told in states.values()]
-        never(max(done) > 1, "a period was noted as done twice")
+            if event.value is not None and (recorded := (event.value["state"], event.value["ended"])):
+                seen = states.setdefault(event.key, [])
+                seen += [recorded] if recorded not in seen else []
+        done = [[state for state, _ in seen].count("done") for seen in states.values()]
+        never(max(done) > 1, "a period was recorded as done twice")
     assert done == [1] * KILLS

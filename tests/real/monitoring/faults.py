@@ -1,4 +1,4 @@
-"""Groups of real members that show their metrics, and what may befall one of them."""
+"""Groups of real members that export metrics, and the faults that can be injected into them."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from campaigns.faults.disk import SmallDisk
 from monitoring.prometheus import ScrapedGroup
 from support.waiting import until
 
-#: The limits of the alerts are made for elections as by default. Locks are lost, and disks full, a little sooner.
+#: The alert thresholds assume the default election timeout. These options make locks expire and disks fill sooner.
 OPTIONS: dict[str, Any] = {"session_ttl": 6.0, "wal_segment_bytes": 256 << 10}
 VALUE_BYTES = 50_000
 
 
-class Watched(ScrapedGroup):
-    """A group of that name, and a client that writes."""
+class LoadedGroup(ScrapedGroup):
+    """A named group, with a client that writes continuously."""
 
     def __init__(self, directory: Path, name: str, addresses: Iterator[str]) -> None:
         directory.mkdir()
@@ -26,12 +26,12 @@ class Watched(ScrapedGroup):
         self.name = name
         for member in self.members.values():
             member.settings["group"] = name
-        #: Member a's own, if `limit_disk` was called.
+        #: The disk of member a, if `limit_disk` was called.
         self.disk: SmallDisk | None = None
         self._done = threading.Event()
         self._writer = threading.Thread(target=self._write)
 
-    def __enter__(self) -> Watched:
+    def __enter__(self) -> LoadedGroup:
         super().__enter__()
         self._writer.start()
         return self
@@ -42,8 +42,10 @@ class Watched(ScrapedGroup):
         super().__exit__(*error)
 
     def limit_disk(self) -> SmallDisk:
-        """Give member a, before its start, a disk of its own in memory, with room for some log files. The caller closes
-        it. PermissionError if this process may not mount any."""
+        """Give member a its own small in-memory disk, before it starts. The caller must close the disk.
+
+        Raises PermissionError if this process may not mount file systems.
+        """
         member, place = self["a"], self["a"].data_dir.with_name("disk")
         self.disk = SmallDisk(place, "64m")
         member.prefix = self.disk.prefix
@@ -56,17 +58,17 @@ class Watched(ScrapedGroup):
                 client.config.put("key", "x" * VALUE_BYTES, timeout=60.0)
 
 
-def kill_leader(group: Watched) -> None:
+def kill_leader(group: LoadedGroup) -> None:
     group.leader().kill()
 
 
-def stop_member(group: Watched) -> None:
-    """Its process stands still: connections to it stay, and nobody answers."""
+def pause_member(group: LoadedGroup) -> None:
+    """Pause a follower, so that its connections stay open but it does not respond."""
     group.followers()[0].pause()
 
 
-def fill_disk(group: Watched) -> None:
-    """The leader's."""
+def fill_disk(group: LoadedGroup) -> None:
+    """Fill the leader's disk."""
     assert group.disk is not None
     member, leader = group["a"], group.leader()
     if leader is not member:
@@ -75,13 +77,13 @@ def fill_disk(group: Watched) -> None:
     until(lambda: "too full for the log" in member.log.read_text(errors="replace"), "the log has no room left")
 
 
-def starve_loop(group: Watched) -> None:
-    """A follower's host calls C again and again, each time for 0.5 s, and the interpreter waits."""
+def starve_loop(group: LoadedGroup) -> None:
+    """Make a follower's application hold the GIL repeatedly, for 0.5 s each time."""
     group.followers()[0].call("toil", threads=0, call=0.5, pause=0.2)
 
 
-def lose_lock(group: Watched) -> None:
-    """Its holder stands still until somebody else has it."""
+def lose_lock(group: LoadedGroup) -> None:
+    """Pause a lock's holder until another member has acquired the lock."""
     holder, other = group.followers()
     holder.call("lock", name="work")
     holder.pause()

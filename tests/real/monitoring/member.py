@@ -1,4 +1,4 @@
-"""A member as `processes.member` is, with all metrics of its process, and whose host may be busy."""
+"""A member like `processes.member` that exports all metrics of its process, and whose application can be CPU-bound."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from campaigns.starved.host import Host
 from processes import member
 
 
-class Served(Host):
-    """What a test may ask of it."""
+class Requests(Host):
+    """The requests that a test can send."""
 
     def lock(self, name: str) -> None:
-        """Hold it from now on, until it is lost."""
+        """Acquire the lock and never release it."""
         self._node.lock(name, fenced=True).acquire(timeout=60.0)
 
 
 if __name__ == "__main__":
-    member.main(prometheus_client.REGISTRY, Served)
+    member.main(prometheus_client.REGISTRY, Requests)

@@ -1,4 +1,4 @@
-"""A real Prometheus, of Debian's package, that scrapes once a second, and members that show it their metrics."""
+"""A real Prometheus (Debian's package) that scrapes once a second, and a group of members for it to scrape."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PROGRAM = shutil.which("prometheus")
 _pause = threading.Event()
 _CONFIG = {"global": {"scrape_interval": "1s", "evaluation_interval": "1s"}}
 
-#: Divides the durations in the rules: ten minutes become 30 s. More is too much, since an election still takes 3 s.
+#: Divides the durations in the rules: ten minutes become 30 s. It cannot be higher, because an election takes 3 s.
 FASTER = 20
 #: These alerts fire, and should, in any group on an overloaded machine.
 SLOW = {"CoordLoopStarved", "CoordCommitSlow", "CoordFsyncSlow", "CoordPeerSlow"}
@@ -34,7 +34,7 @@ def unexpected(alerts: set[str]) -> set[str]:
 
 
 class ScrapedGroup(Group):
-    """Three members. `targets` says where their metrics are."""
+    """Three members. `targets` has the addresses of their metrics."""
 
     def __init__(self, directory: Path, addresses: Iterator[str], **options: Any) -> None:
         super().__init__(directory, addresses=addresses, **options)
@@ -46,23 +46,23 @@ class ScrapedGroup(Group):
 
 
 class Prometheus:
-    """It ends with its `with` statement."""
+    """A Prometheus process, which is killed at the end of the `with` block."""
 
-    def __init__(self, folder: Path, targets: list[str], rules: str = "groups: []\n") -> None:
+    def __init__(self, directory: Path, targets: list[str], rules: str = "groups: []\n") -> None:
         assert PROGRAM is not None
-        (folder / "rules.yml").write_text(rules)
+        (directory / "rules.yml").write_text(rules)
         scrape = {"job_name": "coord", "static_configs": [{"targets": targets}]}
-        # Whatever is JSON is YAML, too.
+        # JSON is valid YAML.
         config = {**_CONFIG, "rule_files": ["rules.yml"], "scrape_configs": [scrape]}
-        (folder / "prometheus.yml").write_text(json.dumps(config))
+        (directory / "prometheus.yml").write_text(json.dumps(config))
         self._address = next(free_addresses()).removeprefix("tcp://")
-        self._log = folder / "prometheus.log"
+        self._log = directory / "prometheus.log"
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(
                 [
                     PROGRAM,
-                    f"--config.file={folder / 'prometheus.yml'}",
-                    f"--storage.tsdb.path={folder / 'tsdb'}",
+                    f"--config.file={directory / 'prometheus.yml'}",
+                    f"--storage.tsdb.path={directory / 'tsdb'}",
                     f"--web.listen-address={self._address}",
                 ],
                 stdout=log,

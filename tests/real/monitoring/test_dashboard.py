@@ -53,7 +53,7 @@ def test_panels_do_not_overlap() -> None:
     assert all(place["x"] + place["w"] <= 24 for place, _ in places)
 
 
-def test_the_command_prints_it(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_command_prints_the_dashboard(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["monitoring", "dashboard"]) == 0
     assert json.loads(capsys.readouterr().out) == DASHBOARD
 

@@ -1,7 +1,6 @@
-"""Which alerts follow a fault: real members, real faults, a real Prometheus, and the rules as they are shipped.
+"""The alerts that each fault fires, with real members, a real Prometheus and the shipped rules.
 
-They happen at once, each to a group of its own: what takes long is the waiting for alerts. Two run every time, all with
-COORD_ALERTS=all.
+The faults are injected concurrently, each into its own group, because most of the time is spent waiting for alerts.
 """
 
 from __future__ import annotations
@@ -14,15 +13,15 @@ import pytest
 
 from coord.metrics.alerts import render
 from monitoring import faults
-from monitoring.faults import Watched
+from monitoring.faults import LoadedGroup
 from monitoring.prometheus import FASTER, PROGRAM, Prometheus, unexpected
 from support.ports import free_addresses
 from support.waiting import until
 
-#: What happens, and what is meant to fire then.
-FAULTS: dict[str, tuple[Callable[[Watched], None], set[str]]] = {
+#: Each fault, and the alerts that it must fire.
+FAULTS: dict[str, tuple[Callable[[LoadedGroup], None], set[str]]] = {
     "leader killed": (faults.kill_leader, {"CoordPeerUnreachable", "CoordNoFailureTolerance"}),
-    "member stopped": (faults.stop_member, {"CoordPeerUnreachable", "CoordNoFailureTolerance"}),
+    "member stopped": (faults.pause_member, {"CoordPeerUnreachable", "CoordNoFailureTolerance"}),
     "disk full": (faults.fill_disk, {"CoordDiskFull", "CoordNoFailureTolerance"}),
     "loop starved": (faults.starve_loop, {"CoordLoopStarved"}),
     "lock lost": (faults.lose_lock, {"CoordLocksLost"}),
@@ -34,15 +33,15 @@ if os.environ.get("COORD_ALERTS") != "all":
 pytestmark = pytest.mark.skipif(PROGRAM is None, reason="needs Debian's package prometheus")
 
 
-class Lab:
-    """A group for each fault, and who watches them all."""
+class MonitoredGroups:
+    """One group for each fault, and the Prometheus that scrapes them all."""
 
-    def __init__(self, groups: dict[str, Watched], prometheus: Prometheus) -> None:
+    def __init__(self, groups: dict[str, LoadedGroup], prometheus: Prometheus) -> None:
         self.groups = groups
         self._prometheus = prometheus
 
     def scraped(self, times: int) -> bool:
-        """Has each member been, so often?"""
+        """Return whether every member has been scraped at least that many times."""
         found = self._prometheus.query(f"count_over_time(coord_up[1h]) >= {times}")
         return len(found) == sum(len(group.targets) for group in self.groups.values())
 
@@ -50,7 +49,7 @@ class Lab:
         return self._alerts(f'ALERTS{{group=~"{group}",alertstate="pending"}}')
 
     def fired(self, group: str = ".*") -> set[str]:
-        """Also what does no more."""
+        """Return the alerts that have fired, including those that have resolved."""
         return self._alerts(f'max_over_time(ALERTS{{group=~"{group}",alertstate="firing"}}[1h])')
 
     def _alerts(self, selected: str) -> set[str]:
@@ -58,9 +57,9 @@ class Lab:
 
 
 @pytest.fixture(scope="module")
-def healthy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+def healthy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredGroups]:
     directory, addresses = tmp_path_factory.mktemp("groups"), free_addresses()
-    groups = {name: Watched(directory / name, name, addresses) for name in FAULTS}
+    groups = {name: LoadedGroup(directory / name, name, addresses) for name in FAULTS}
     with ExitStack() as running:
         if "disk full" in groups:
             try:
@@ -70,26 +69,26 @@ def healthy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
         for group in groups.values():
             running.enter_context(group)
         targets = [target for group in groups.values() for target in group.targets]
-        yield Lab(groups, running.enter_context(Prometheus(directory, targets, render(faster=FASTER))))
+        yield MonitoredGroups(groups, running.enter_context(Prometheus(directory, targets, render(faster=FASTER))))
 
 
 @pytest.fixture(scope="module")
-def faulty(healthy: Lab) -> Lab:
-    until(lambda: healthy.scraped(1), "each is scraped")
+def faulty(healthy: MonitoredGroups) -> MonitoredGroups:
+    until(lambda: healthy.scraped(1), "every member is scraped")
     for name, (fault, _) in FAULTS.items():
         fault(healthy.groups[name])
     return healthy
 
 
-def test_healthy_groups_are_left_alone(healthy: Lab) -> None:
-    until(lambda: healthy.scraped(10), "each is scraped some times")
-    until(lambda: not unexpected(healthy.pending()), "nothing of their start is left")
+def test_healthy_groups_fire_no_alerts(healthy: MonitoredGroups) -> None:
+    until(lambda: healthy.scraped(10), "every member is scraped several times")
+    until(lambda: not unexpected(healthy.pending()), "no alert from the startup is pending")
     assert not unexpected(healthy.fired())
 
 
 @pytest.mark.parametrize("name", FAULTS)
-def test_a_fault_fires_its_own_alerts_and_no_others(faulty: Lab, name: str) -> None:
-    meant = FAULTS[name][1]
-    until(lambda: meant <= faulty.fired(name), f"these fire: {meant}")
-    until(lambda: not unexpected(faulty.pending(name)), "so does whatever else is wrong")
-    assert not unexpected(faulty.fired(name) - meant)
+def test_a_fault_fires_its_own_alerts_and_no_others(faulty: MonitoredGroups, name: str) -> None:
+    expected = FAULTS[name][1]
+    until(lambda: expected <= faulty.fired(name), f"these fire: {expected}")
+    until(lambda: not unexpected(faulty.pending(name)), "no other alert is pending")
+    assert not unexpected(faulty.fired(name) - expected)

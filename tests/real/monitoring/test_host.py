@@ -159,7 +159,7 @@ def test_ten_thousand_lock_names_add_at_most_500_series():
 
 
 def test_an_idle_worker_writes_no_file():
-    turns = "coord_loop_turns_total"
+    iterations = "coord_loop_turns_total"
 
     def versions():
         return {path.name: path.stat().st_mtime_ns for path in host.files()}
@@ -167,7 +167,7 @@ def test_an_idle_worker_writes_no_file():
     def only_the_member_writes():
         before = versions()
         for _ in range(2):
-            await_values(worker.scrape, {turns: above(worker.scrape()[turns])})
+            await_values(worker.scrape, {iterations: above(worker.scrape()[iterations])})
         return len(versions().items() - before.items()) == 1
 
     with new_host() as host:

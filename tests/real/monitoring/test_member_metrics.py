@@ -1,4 +1,4 @@
-"""What members say of themselves is so: figures that alerts go by, of real members in this process."""
+"""The metric values that alerts depend on, read from real members in this process."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from support.waiting import MAX_WAIT, until
 
 
 class SmallDisk(FaultyDisk):
-    """What has room on it can be written; there may be none for more."""
+    """A disk that cannot create files while `full` is set. Existing files can still be written."""
 
     full = False
 
@@ -35,7 +35,7 @@ Members = dict[coord.Node, SmallDisk]
 
 @pytest.fixture
 def members(tmp_path: Path) -> Iterator[Members]:
-    """Three, and the disk of each."""
+    """Three members, each with its disk."""
     peers = dict(zip("abc", free_addresses(), strict=False))
     found: Members = {}
     with ExitStack() as running:
@@ -66,12 +66,12 @@ def leader(members: Members) -> coord.Node:
 
 
 def tolerated(members: Members) -> float | None:
-    """How many more may fail."""
+    """Return how many more members may fail."""
     return metric_values_of(leader(members)._caller.running_loop()).get("failure_tolerance")
 
 
 @pytest.mark.parametrize("leads", [True, False], ids=["the leader", "a follower"])
-def test_a_member_without_room_cannot_stand_in_for_another(members: Members, leads: bool) -> None:
+def test_a_full_disk_reduces_the_failure_tolerance(members: Members, leads: bool) -> None:
     full = next(node for node in members if (node is leader(members)) == leads)
     other = next(node for node in members if node not in (full, leader(members)))
     members[full].full = True
@@ -85,7 +85,7 @@ def test_a_member_without_room_cannot_stand_in_for_another(members: Members, lea
     until(lambda: tolerated(members) == 1, "there is room again")
 
 
-def test_a_follower_notices_that_its_host_keeps_the_interpreter(members: Members) -> None:
+def test_every_member_reports_loop_lag_when_the_application_holds_the_gil(members: Members) -> None:
     ctypes.PyDLL(None).usleep(1_000_000)
     until(
         lambda: all(node._caller.running_loop().engine.counters.loop_lag_max > 0.5 for node in members), "each was late"

@@ -40,7 +40,7 @@ print(generate_latest(registry).decode())
 """
 
 
-def test_the_page_of_all_workers_has_the_node(tmp_path: Path) -> None:
+def test_the_aggregated_page_includes_a_node(tmp_path: Path) -> None:
     environment = {
         **os.environ,
         "PROMETHEUS_MULTIPROC_DIR": str(tmp_path),

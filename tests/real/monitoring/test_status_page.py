@@ -33,7 +33,7 @@ from support.ports import free_addresses, free_port
 from support.waiting import until
 
 BROWSER, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
-#: It asks nobody but the page's server for anything, and shares nothing with another one.
+#: The browser contacts only the page's server, and shares no state with other browsers.
 QUIET = (
     "headless",
     "no-sandbox",
@@ -59,13 +59,13 @@ class Page:
         driver.get(address)
 
     def text(self, selector: str) -> str:
-        """What a reader sees there."""
+        """Return the visible text of an element."""
         self.driver.switch_to.window(self._window)
         found: str = self.driver.find_element(By.CSS_SELECTOR, selector).text
         return found
 
     def rows(self, table: str) -> list[list[str]]:
-        """The cells of each row, all of one moment."""
+        """Return the cells of each row, read atomically."""
         self.driver.switch_to.window(self._window)
         script = (
             "return [...document.querySelectorAll(arguments[0])].map(row => [...row.cells].map(c => c.textContent))"
@@ -100,8 +100,8 @@ def browser(tmp_path: Path) -> Iterator[Any]:
         driver.quit()
 
 
-def test_it_shows_the_group_while_its_leader_is_killed(tmp_path: Path, browser: Any) -> None:
-    # Who leads is killed, which is noticed at once; before that nobody else is to lead, however busy this machine is.
+def test_the_page_shows_the_group_through_a_failover(tmp_path: Path, browser: Any) -> None:
+    # A killed leader is detected immediately. The long timeouts prevent earlier elections on a busy machine.
     group = Group(tmp_path, election_timeout=[5.0, 8.0], session_ttl=20.0, disk_stall_timeout=300.0)
     addresses = dict(zip(group.peers, free_addresses(), strict=False))
     for name, member in group.members.items():
@@ -114,19 +114,19 @@ def test_it_shows_the_group_while_its_leader_is_killed(tmp_path: Path, browser: 
         # Its page shows its own copy, which may be behind that of the client's member.
         assert killed.call("entry", key="limits/19", linearizable=True, timeout=60.0)
         follower = next(name for name in group.peers if name != killed.name)
-        its, others = Page(browser, pages[killed.name]), Page(browser, pages[follower])
+        leader_page, others = Page(browser, pages[killed.name]), Page(browser, pages[follower])
 
-        until(lambda: its.text("#leader") == killed.name, "it has asked")
-        until(lambda: its.text("#up") == "3 of 3", "it has heard from all")
-        assert its.text("#title") == "Group coord"
-        assert {row[0]: row[1] for row in its.rows("members")}[killed.name] == "leader"
-        [[lock, holder, token, *_]] = its.rows("locks")
+        until(lambda: leader_page.text("#leader") == killed.name, "it has asked")
+        until(lambda: leader_page.text("#up") == "3 of 3", "it has heard from all")
+        assert leader_page.text("#title") == "Group coord"
+        assert {row[0]: row[1] for row in leader_page.rows("members")}[killed.name] == "leader"
+        [[lock, holder, token, *_]] = leader_page.rows("locks")
         assert (lock, holder, token) == (HOSTILE, "worker", str(hold.token))
-        assert len(its.rows("keys")) == 20
-        until(lambda: its.text("#late").endswith("s"), "it compares two reports")
+        assert len(leader_page.rows("keys")) == 20
+        until(lambda: leader_page.text("#late").endswith("s"), "it compares two reports")
 
         client.decide(HOSTILE, 1, timeout=60.0)
-        until(lambda: its.rows("registers") == [[HOSTILE, "decision", "1"]], "it shows the decision")
+        until(lambda: leader_page.rows("registers") == [[HOSTILE, "decision", "1"]], "it shows the decision")
         with client.transaction(timeout=60.0) as tx:
             connection = Database("orders", "1", markable=False).connect()
             tx.enlist(
@@ -134,19 +134,22 @@ def test_it_shows_the_group_while_its_leader_is_killed(tmp_path: Path, browser: 
                 name="orders",
             )
             tx.require_exists("limits/0")
-        until(lambda: [row[::4] for row in its.rows("transactions")] == [[tx.id, "orders@1"]], "it shows the doubt")
+        until(
+            lambda: [row[::4] for row in leader_page.rows("transactions")] == [[tx.id, "orders@1"]],
+            "it shows the doubt",
+        )
 
         # With the keyboard alone: the filter comes first, then the button.
         browser.switch_to.active_element.send_keys(Keys.TAB)
         assert browser.switch_to.active_element.get_attribute("id") == "filter"
         browser.switch_to.active_element.send_keys("limits/7")
-        until(lambda: [row[0] for row in its.rows("keys")] == ["limits/7"], "it filters")
+        until(lambda: [row[0] for row in leader_page.rows("keys")] == ["limits/7"], "it filters")
         browser.switch_to.active_element.send_keys(Keys.TAB)
         assert browser.switch_to.active_element.get_attribute("id") == "pause"
 
         assert not browser.get_log("browser"), "errors of the page"
         killed.kill()
-        until(lambda: its.text("#problem").startswith("No answer"), "it says that nobody answers")
+        until(lambda: leader_page.text("#problem").startswith("No answer"), "it says that nobody answers")
         until(lambda: others.text("#leader") not in (killed.name, "none", ""), "the other one has a new leader")
         until(lambda: len(others.rows("history")) == 2, "and the old one is history")
         newest, oldest = others.rows("history")
@@ -164,7 +167,7 @@ def test_it_shows_the_group_while_its_leader_is_killed(tmp_path: Path, browser: 
             browser.save_screenshot(str(tmp_path / f"{scheme}.png"))
 
 
-def test_it_says_that_there_is_no_quorum(tmp_path: Path, browser: Any) -> None:
+def test_the_page_reports_a_lost_quorum(tmp_path: Path, browser: Any) -> None:
     group = Group(tmp_path)
     (address,) = islice(free_addresses(), 1)
     name, *lost = group.peers

@@ -1,4 +1,4 @@
-"""Finds two primaries in the writes that PostgreSQL servers took. Each promotion begins a new timeline."""
+"""Finds two primaries in the writes that PostgreSQL servers accepted. Each promotion starts a new timeline."""
 
 from collections import namedtuple
 
@@ -6,7 +6,7 @@ Write = namedtuple("Write", "began ended machine timeline")
 
 
 def of_second_primaries(writes):
-    """The writes on another machine's timeline, and those that began after a later timeline had taken one."""
+    """Return the writes on another machine's timeline, and those that started after a write on a later timeline."""
     writes = sorted(writes, key=lambda write: write.ended)
     firsts = {write.timeline: write for write in reversed(writes)}
     return [

@@ -219,7 +219,7 @@ def examples(workdir: Path) -> list[str]:
 
 def test_the_module_of_a_server_that_forks(workdir: Path, examples: list[str]) -> None:
     (workdir / "main.py").write_text(FORKING)
-    assert run("main.py", folder=workdir) == "[0, 0, 0] 3\n"
+    assert run("main.py", directory=workdir) == "[0, 0, 0] 3\n"
     assert not [name for name in os.listdir(workdir / "data") if "attach" in name]
 
 
@@ -304,7 +304,7 @@ def test_unavailable_becomes_http_503(workdir: Path, examples: list[str]) -> Non
     assert issubclass(coord.Unavailable, OSError) and issubclass(coord.OutcomeUnknown, OSError)
     (workdir / "web.py").write_text(examples[4])
     (workdir / "main.py").write_text(WITHOUT_QUORUM)
-    assert run("main.py", folder=workdir) == "200 {'flags/beta': True}\n503 5\n"
+    assert run("main.py", directory=workdir) == "200 {'flags/beta': True}\n503 5\n"
 
 
 def test_the_fixture_for_many_processes(workdir: Path, examples: list[str]) -> None:
@@ -321,7 +321,7 @@ def test_the_fixture_for_many_processes(workdir: Path, examples: list[str]) -> N
     (workdir / "test_it.py").write_text("\n".join(tests))
     # Other plugins would only take their time to start, in each of three processes.
     arguments = ("-m", "pytest", "-p", "xdist.plugin", "-n", "2", "-p", "no:cacheprovider")
-    assert "8 passed" in run(*arguments, folder=workdir, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    assert "8 passed" in run(*arguments, directory=workdir, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
     assert (workdir / "made").read_text() == "\n"
 
 

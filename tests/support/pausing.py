@@ -1,4 +1,4 @@
-"""Have a process of the tests stand still, as one whose machine is paused."""
+"""Pauses a process, as if its machine were suspended."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ import os
 import signal
 
 
-def stand_still(pid: int) -> None:
-    """SIGSTOP to a child, until SIGCONT. On return none of its threads runs: on a busy machine they go on for a while
-    after the signal was sent, and may answer what was asked after it."""
+def pause(pid: int) -> None:
+    """Send SIGSTOP to a child process, and wait until all its threads have stopped. SIGCONT resumes it.
+
+    On a busy machine, threads keep running for a while after the signal, and could answer a later request.
+    """
     os.kill(pid, signal.SIGSTOP)
-    # Also if it has just died; whoever started it is to hear of that.
+    # Also returns if the process has just exited. WNOWAIT leaves its exit status for the code that started it.
     os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)

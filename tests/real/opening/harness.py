@@ -21,6 +21,7 @@ class HostProcess(MemberProcess):
         super().__init__(label, {label: ""}, directory, options)
         self.settings = {"data_dir": str(directory / "data"), "options": options, **settings}
         self.script = Path(__file__).with_name("worker.py")
+        self.forked = True
 
 
 class ManyProcesses:

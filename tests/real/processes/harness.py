@@ -19,9 +19,12 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from support.pausing import stand_still
+from support.fork_server import ForkedProcess
+from support.pausing import pause
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT
+
+Process = subprocess.Popen[bytes] | ForkedProcess
 
 
 class MemberGone(Exception):
@@ -48,13 +51,15 @@ class MemberProcess:
         self.script = Path(__file__).with_name("member.py")
         #: What runs the interpreter, if not the system directly.
         self.prefix: list[str] = []
+        #: Whether to start from the fork server, which saves importing coord. Ignored if there is a `prefix`.
+        self.forked = False
         self.starts = 0
         #: The last of its processes whose output has ended.
         self._ended = 0
         self._numbers = itertools.count()
         self._lock = threading.Lock()
         self._calls: dict[int, Future[Any]] = {}
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Process | None = None
         self._started: Future[int] = Future()
         self._listener: threading.Thread | None = None
 
@@ -71,14 +76,18 @@ class MemberProcess:
         """Start a process; does not wait until it serves."""
         assert self._process is None
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
+        arguments = str(self.script), json.dumps(self.settings)
         with self.log.open("ab") as log:
-            self._process = subprocess.Popen(
-                [*self.prefix, sys.executable, str(self.script), json.dumps(self.settings)],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                env=environment,
-            )
+            if self.forked and not self.prefix:
+                self._process = ForkedProcess(*arguments, stderr=log, env=environment)
+            else:
+                self._process = subprocess.Popen(
+                    [*self.prefix, sys.executable, *arguments],
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    stderr=log,
+                    env=environment,
+                )
         self.starts += 1
         self._started = Future()
         self._listener = threading.Thread(target=self._listen, args=(self._process, self.starts), daemon=True)
@@ -141,7 +150,10 @@ class MemberProcess:
         return process.wait()
 
     def pause(self) -> None:
-        stand_still(self.pid)
+        if isinstance(self._process, ForkedProcess):
+            self._process.pause()
+        else:
+            pause(self.pid)
 
     def resume(self) -> None:
         os.kill(self.pid, signal.SIGCONT)
@@ -155,7 +167,7 @@ class MemberProcess:
         if self._process is not None:
             self.kill()
 
-    def _collect(self, process: subprocess.Popen[bytes]) -> None:
+    def _collect(self, process: Process) -> None:
         assert process.stdin is not None
         # What is still in its buffer nobody will read.
         with self._lock, contextlib.suppress(OSError):
@@ -164,7 +176,7 @@ class MemberProcess:
         assert self._listener is not None
         self._listener.join(MAX_WAIT)
 
-    def _listen(self, process: subprocess.Popen[bytes], number: int) -> None:
+    def _listen(self, process: Process, number: int) -> None:
         assert process.stdout is not None
         with process.stdout as lines:
             for line in lines:
@@ -206,11 +218,20 @@ class Group:
     """Members a, b and c (or others), each in its own process with its own directory."""
 
     def __init__(
-        self, directory: Path, names: str = "abc", *, addresses: Iterator[str] | None = None, **options: Any
+        self,
+        directory: Path,
+        names: str = "abc",
+        *,
+        addresses: Iterator[str] | None = None,
+        forked: bool = False,
+        **options: Any,
     ) -> None:
-        """addresses: where the next come from, for who makes several groups before the first has started."""
+        """addresses: a shared source of addresses, for creating several groups before the first has started.
+        forked: see `MemberProcess.forked`. options: fields of `coord.Options`."""
         self.peers = dict(zip(names, addresses or free_addresses(), strict=False))
         self.members = {name: MemberProcess(name, self.peers, directory, options) for name in names}
+        for member in self.members.values():
+            member.forked = forked
 
     def __enter__(self) -> Group:
         self.start(*self.members)

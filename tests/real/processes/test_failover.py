@@ -74,7 +74,7 @@ def take_away(group: Group, way: Callable[[MemberProcess], None], key: str) -> f
 
 
 def test_writes_go_on_without_the_leader(tmp_path: Path) -> None:
-    with Group(tmp_path) as group:
+    with Group(tmp_path, forked=True) as group:
         for way in (kill, pause, stop):
             gaps = [take_away(group, way, f"paced/{way.__name__}/{number}") for number in range(ROUNDS)]
             # The one that was away has caught up, and nobody disagrees.

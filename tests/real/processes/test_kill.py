@@ -66,7 +66,7 @@ def run_round(number: int, group: Group, history: History, rng: random.Random) -
 
 def test_kill_9_loses_nothing(tmp_path: Path) -> None:
     history, rng = History(), random.Random(1)
-    with Group(tmp_path) as group:
+    with Group(tmp_path, forked=True) as group:
         for number in range(ROUNDS):
             print(run_round(number, group, history, rng))
         group["a"].call("put", key="end", value="end", timeout=MAX_WAIT)

@@ -13,7 +13,7 @@ BUSY_SECONDS = 5.0
 
 
 def test_a_busy_leader_leads_on_and_a_stopped_one_is_replaced(tmp_path: Path) -> None:
-    with Group(tmp_path, election_timeout=TIMEOUT, session_ttl=60.0) as group:
+    with Group(tmp_path, forked=True, election_timeout=TIMEOUT, session_ttl=60.0) as group:
         leader = group.leader()
         leader.call("put", key="k", value=1)
         term = leader.call("status")["term"]

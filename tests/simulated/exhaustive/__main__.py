@@ -11,7 +11,7 @@ import sys
 from exhaustive.known import LARGE, SMALL, problem_of
 from exhaustive.scope import FREE, INSTANT, REAL, SLOW, Scope
 from exhaustive.search import Outcome, Search
-from exhaustive.trace import Story
+from exhaustive.trace import Trace
 
 
 def options() -> argparse.Namespace:
@@ -26,14 +26,14 @@ def options() -> argparse.Namespace:
     parser.add_argument("--disks", choices=[SLOW, INSTANT], default=INSTANT, help="see exhaustive.scope")
     parser.add_argument("--stickiness", action="store_true", help="voters may also refuse because they hear a leader")
     parser.add_argument("--small-appends", action="store_true", help="one batch in each append")
-    parser.add_argument("--joined", action="store_true", help="two messages may arrive within one turn")
+    parser.add_argument("--joined", action="store_true", help="two messages may arrive within one iteration")
     parser.add_argument(
         "--old-messages", action="store_true", help="they still arrive in newer terms; many more states"
     )
     parser.add_argument("--harm-only", action="store_true", help="look for harm, not for the broken promises before it")
     parser.add_argument("--opening", default="", help='what happens first: "a stands; a > b; b > a"')
     parser.add_argument("--states", type=int, default=1 << 62, help="stop after so many")
-    parser.add_argument("--seconds", type=float, default=float("inf"), help="stop after so many, of processor time")
+    parser.add_argument("--seconds", type=float, default=float("inf"), help="stop after so many, of CPU time")
     return parser.parse_args()
 
 
@@ -84,10 +84,10 @@ def main() -> int:
     print(outcome.describe())
     if not outcome.violation:
         return 0
-    story = Story(scope)
-    again = story.tell(outcome.story)
-    print(story.text())
-    print("told again by cores that live from the first step to the last: " + (again or "NOTHING WRONG"))
+    trace = Trace(scope)
+    again = trace.replay(outcome.steps)
+    print(trace.text())
+    print("replayed on live cores: " + (again or "NO VIOLATION"))
     return 1
 
 

@@ -55,7 +55,7 @@ NOW = 1000.0
 #: Longer than every timeout.
 LATE = 10.0
 #: Of one life of a follower's reads to the next.
-NUMBERS_OF_A_LIFE = 1000
+READ_IDS_PER_START = 1000
 #: The group knows itself: no membership entry is ever written, a leader's first entry is a no-op.
 MEMBERSHIP = Membership(
     {name: MemberRecord(f"ipc://{name}", position) for position, name in enumerate(NAMES, 1)}, 7, protocol=NEWEST
@@ -114,7 +114,7 @@ class FrozenReign(NamedTuple):
 
 
 class FrozenCore(NamedTuple):
-    """All of a core between two turns that its future depends on."""
+    """All of a core between two iterations that its future depends on."""
 
     term: int
     vote: str
@@ -262,7 +262,7 @@ _FIELDS = {
 
 
 def freeze(core: Core, disk: FrozenDisk) -> Local:
-    """`core`, between two turns, and what is durable of it."""
+    """`core`, between two iterations, and what is durable of it."""
     _check_constants(core)
     electing = core.role in (PRE_CANDIDATE, CANDIDATE)
     forwarded = core.forwarded
@@ -306,9 +306,9 @@ def _check_constants(core: Core) -> None:
     assert core.snapshot is None and core.older_snapshot is None and log.base == 0, "a snapshot"
     assert core.history.latest is MEMBERSHIP and core.membership_committed == 0, "a membership"
     assert not core.damage and not core.lone and not core.withdrawn, "damage"
-    assert core.handed == core.applied == core.commit, "not between two turns"
+    assert core.handed == core.applied == core.commit, "not between two iterations"
     pending = (core._out, core.writes.reset, core.writes.truncate, core.writes.appended, core.writes.deferred_sends)
-    assert not any(pending), f"not between two turns: {pending}"
+    assert not any(pending), f"not between two iterations: {pending}"
     if core.leading is not None:
         _check_leader_constants(core.leading)
 
@@ -377,7 +377,7 @@ def thaw(local: Local, settings: RaftSettings) -> Core:
     for seq, persist in enumerate(frozen.in_flight, start=1):
         core.writes.in_flight.append((_thaw_persist(seq, persist), NOW, int(persist.current), persist.last_index))
     core.writes.seq = len(frozen.in_flight)
-    core.output_ready = True  # nothing is left to take between two turns
+    core.output_ready = True  # nothing is left to take between two iterations
     if frozen.reign is not None:
         _thaw_reign(core, frozen.reign)
     forget_times(core)

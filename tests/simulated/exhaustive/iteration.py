@@ -1,11 +1,11 @@
-"""One turn of one member: an input, what the real core makes of it, and what its driver then does.
+"""One loop iteration of one member: an input, the real core's response, and the driver's actions.
 
-A turn is a function of the member and the input, so each pair is tried once, however many states of the group it
-occurs in. What holds of a member by itself is checked here, in the same breath; what it has to do with the others is
-handed up as a `Turn`'s claims.
+An iteration is a pure function of the member and the input, so the search computes each pair once. Invariants of a
+single member are checked here. Claims that involve other members are returned in the `Iteration`.
 
-A turn is atomic, as in the driver: `take()` until nothing more comes, each command performed in order. A crash in the
-middle of it brings nothing new: what was not sent is as if lost, what was not written is as if not kept.
+An iteration is atomic, as in the driver: it calls `take()` until no commands remain, and performs them in order. A
+crash within an iteration adds no states, because an unsent message equals a lost one, and an unwritten record equals
+one that was not synced.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from exhaustive.frozen import (
     LATE,
     NAMES,
     NOW,
-    NUMBERS_OF_A_LIFE,
+    READ_IDS_PER_START,
     FrozenDisk,
     FrozenMessage,
     FrozenSend,
@@ -54,9 +54,9 @@ from exhaustive.scope import FREE, INSTANT, REAL, Scope
 
 #: ("timeout",), ("pre-vote",), ("beat",), ("propose",), ("forward", sender), ("read", id), ("sync", count),
 #: ("crash", kept), ("deliver", late, (sender, message), ...), with more than one message when they arrive within one
-#: turn, or ("cut short", input): the process ends with the turn, before the disk has written anything.
+#: iteration, or ("cut short", input): the process ends with the iteration, before the disk has written anything.
 Input = tuple[Any, ...]
-#: (place of the member, input): one step of a story.
+#: (place of the member, input): one step of a trace.
 Step = tuple[int, Input]
 
 
@@ -70,7 +70,7 @@ def require(condition: object, wrong: str) -> None:
 
 
 @dataclass
-class Turn:
+class Iteration:
     """What came of an input."""
 
     local: Local
@@ -101,28 +101,28 @@ class Turn:
 
 
 class Process:
-    """A live core, its disk, and its driver. The search makes one for each turn; a story keeps them."""
+    """A live core, its disk, and its driver. The search makes one for each iteration; a trace keeps them."""
 
     def __init__(self, core: Core, disk: FrozenDisk, scope: Scope) -> None:
         self.core = core
         self.disk = disk
         self._scope = scope
-        #: Hard states that were durable at some moment of this turn.
+        #: Hard states that were durable at some moment of this iteration.
         self._durable = [disk.hard_state]
-        #: Votes told in this turn, by term.
+        #: Votes told in this iteration, by term.
         self._votes: dict[int, str] = {}
-        self._made = Turn(None)
+        self._made = Iteration(None)
 
     @classmethod
     def thawed(cls, local: Local, scope: Scope) -> Process:
         return cls(thaw(local, scope.settings()), local.disk, scope)
 
-    def turn(self, given: Input) -> Turn:
+    def iteration(self, given: Input) -> Iteration:
         """Take `given` in. Raises Violation."""
         core = self.core
         forget_times(core)
         before = freeze(core, self.disk)
-        self._durable, self._votes, self._made = [self.disk.hard_state], {}, Turn(before)
+        self._durable, self._votes, self._made = [self.disk.hard_state], {}, Iteration(before)
         restarted = given[0] in ("crash", "cut short")
         try:
             self._take_in(given[1] if given[0] == "cut short" else given)
@@ -185,7 +185,7 @@ class Process:
         core = self.core
         number = core.forwarded.number
         if self._scope.reads:
-            number = (number // NUMBERS_OF_A_LIFE + 1) * NUMBERS_OF_A_LIFE
+            number = (number // READ_IDS_PER_START + 1) * READ_IDS_PER_START
         self.core = start(core.name, self.disk, core.settings, number)
 
     def _sync(self, count: int) -> int:
@@ -198,7 +198,7 @@ class Process:
 
     def _keeps(self, term: int, vote: str) -> bool:
         """Can it never vote for another in `term`? So it is when the disk knows this vote; or a newer term, as when it
-        heard of that within the turn of its vote."""
+        heard of that within the iteration of its vote."""
         before = self._votes.setdefault(term, vote)
         return before == vote and ((term, vote) in self._durable or self.disk.hard_state[0] > term)
 

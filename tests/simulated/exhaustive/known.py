@@ -1,6 +1,6 @@
-"""Scopes that were searched to their end, and how many states each has: the same in every run and under every Python.
+"""Scopes that have been searched completely, with their numbers of states, which are equal on every Python version.
 
-The numbers change with the core's behaviour; whoever changed that says here what they are now.
+Update the numbers when you change the core's behaviour.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ SMALL: dict[str, tuple[Scope, int]] = {
     "slow disks, and a crash": (Scope(terms=1, entries=1, crashes=1, pre_votes=FREE, disk_answers=SLOW), 3805),
     "pre-votes asked and answered": (Scope(terms=1, entries=1, pre_votes=REAL, disk_answers=INSTANT), 1756),
     "heartbeats, and voters that hear a leader": (replace(QUICK, terms=1, entries=1, rounds=2, stickiness=True), 6446),
-    "two messages in one turn": (replace(QUICK, terms=1, entries=2, joined=True), 5949),
+    "two messages in one iteration": (replace(QUICK, terms=1, entries=2, joined=True), 5949),
     "an entry only its leader has, and a crash": (
         replace(QUICK, terms=2, entries=0, crashes=1, disks=(disk_of(1, "a", 1), disk_of(1, "a"), disk_of(1, ""))),
         3810,

@@ -1,24 +1,18 @@
-"""Mistakes put back into the core, one at a time, and the scope in which the search must find each.
+"""Mutants of the Raft core, each with the scope in which the search must find it.
 
-A mutant rewrites a few words of one function; where the words are no longer there, applying it fails, so the table
-cannot silently come to test nothing.
+A mutant replaces some source text in a function. Applying it fails if that text no longer exists.
 """
 
 from __future__ import annotations
-import __future__
 
-import inspect
-import sys
-import textwrap
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from typing import Any
-from unittest import mock
 
-from coord.raft import core, election, follower, follower_commit, leader, quorum
+from coord.raft import election, follower, follower_commit, leader, quorum
 from coord.raft.core import Core
 from exhaustive.scope import INSTANT, REAL, SLOW, Scope, disk_of
+from simulation.rewrite import Edit, rewritten
 
 
 @dataclass(frozen=True)
@@ -33,32 +27,12 @@ class Mutant:
     harm: bool = True
 
 
-@contextmanager
-def applied(mutant: Mutant) -> Iterator[None]:
-    """Within this context every core makes the mistake."""
-    with ExitStack() as stack:
-        for owner, name in dict.fromkeys((owner, name) for owner, name, _, _ in mutant.edits):
-            _rewrite(owner, name, [edit[2:] for edit in mutant.edits if edit[:2] == (owner, name)], stack)
-        yield
+def applied(mutant: Mutant) -> AbstractContextManager[None]:
+    """Apply the mutant for the duration of the context."""
+    return rewritten(Edit(*edit) for edit in mutant.edits)
 
 
-def _rewrite(owner: Any, name: str, words: list[tuple[str, str]], stack: ExitStack) -> None:
-    original = inspect.getattr_static(owner, name)
-    source = textwrap.dedent(inspect.getsource(original))
-    for old, new in words:
-        assert source.count(old) == 1, f"{name} has {source.count(old)} times: {old}"
-        source = source.replace(old, new)
-    made: dict[str, Any] = {}
-    # In the original's own module, so that all names mean the same.
-    scope = sys.modules[original.__module__].__dict__
-    exec(compile(source, f"<mutant of {name}>", "exec", __future__.annotations.compiler_flag), scope, made)
-    stack.enter_context(mock.patch.object(owner, name, made[name]))
-    for kind, handler in list(core._HANDLERS.items()):
-        if handler is original:
-            stack.enter_context(mock.patch.dict(core._HANDLERS, {kind: made[name]}))
-
-
-#: Fewest states in which most mistakes show.
+#: Fewest states in which most mutants show.
 _TWO_TERMS = Scope(terms=2, entries=1, pre_votes=INSTANT, disk_answers=INSTANT)
 _CRASH = Scope(terms=1, entries=1, crashes=1, pre_votes=INSTANT, disk_answers=INSTANT)
 _SLOW = Scope(terms=1, entries=1, pre_votes=INSTANT)

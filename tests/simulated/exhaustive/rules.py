@@ -1,7 +1,7 @@
-"""What must hold between the members, and the little history that takes to know.
+"""Invariants that involve several members, and the history that is needed to check them.
 
-What one member must keep by itself (its term and its commit index never fall, it says nothing its disk would not
-remember, it votes once) is checked in `exhaustive.turn`. Here is what two or more must agree about.
+`exhaustive.iteration` checks the invariants of a single member: its term and commit index never decrease, it sends only
+what is durable, and it votes once per term.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from coord.raft.roles import LEADER
 from exhaustive.frozen import NAMES, FrozenLog, Local
-from exhaustive.iteration import Turn, log_end, log_term, require
+from exhaustive.iteration import Iteration, log_end, log_term, require
 
 MAJORITY = len(NAMES) // 2 + 1
 
@@ -27,30 +27,30 @@ class History(NamedTuple):
     asked: tuple[int, ...] = ()
 
 
-def judge(turn: Turn, group: Sequence[Local], history: History, *, harm_only: bool) -> History:
-    """`turn` has led to `group`: raises Violation, or returns what is known now."""
-    local = turn.local
-    if turn.log_changed:
+def check_group(iteration: Iteration, group: Sequence[Local], history: History, *, harm_only: bool) -> History:
+    """`iteration` has led to `group`: raises Violation, or returns what is known now."""
+    local = iteration.local
+    if iteration.log_changed:
         for other in group:
             index = differ_at(local.core.log, other.core.log)
             require(not index, f"{local.name} and {other.name} share an entry at {index}, and differ before it")
-    if turn.won:
+    if iteration.won:
         for other in group:
             same = other.name != local.name and other.core.role == LEADER and other.core.term == local.core.term
             require(not same, f"{other.name} and {local.name} both lead term {local.core.term}")
-    if turn.committed:
+    if iteration.committed:
         history = _committed(local, group, history, harm_only)
-    if turn.won or turn.committed:
+    if iteration.won or iteration.committed:
         for other in group:
             _leader_is_complete(other, history)
     if not harm_only:
-        for to, term, index, held in turn.acknowledged:
+        for to, term, index, held in iteration.acknowledged:
             _agrees(f"{local.name} acknowledges", group, to, term, index, held)
-        for to, term, index, held in turn.agreed:
+        for to, term, index, held in iteration.agreed:
             _agrees(f"{local.name} says it agrees up to", group, to, term, index, held)
-        for index in [*turn.told, *(index for _, index in turn.reads)]:
+        for index in [*iteration.told, *(index for _, index in iteration.reads)]:
             require(index <= len(history.committed), f"a read at {index}, committed {len(history.committed)}")
-    for read, index in turn.reads:
+    for read, index in iteration.reads:
         asked = history.asked[read - 1]
         require(index >= asked, f"read {read} is answered as of {index}; {asked} was committed when it was asked")
     return history

@@ -1,4 +1,4 @@
-"""How far a search goes: the bounds, and where it begins."""
+"""The bounds and the initial state of a search."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ class Scope:
     reads: int = 0
     #: REAL: asked and answered like anything else. FREE: whoever asks may be told yes at any moment, whatever the
     #: others think. That allows more than can happen, and costs less: a pre-vote changes nothing at the voter. INSTANT:
-    #: likewise, and within the very turn it was asked for, so nobody stays a pre-candidate.
+    #: likewise, and within the very iteration it was asked for, so nobody stays a pre-candidate.
     pre_votes: str = FREE
     #: SLOW: the disk answers whenever it likes, and a crash loses any of what was asked of it since, from the end.
-    #: INSTANT: it answers within the turn, or else the process ends there, and what this turn asked for is lost.
+    #: INSTANT: it answers within the iteration, or the process crashes and that iteration's writes are lost.
     disk_answers: str = SLOW
     #: May a voter also refuse because it hears a leader? It is as if the request were lost, so this finds little.
     stickiness: bool = False
@@ -42,7 +42,7 @@ class Scope:
     small_appends: bool = False
     #: Proposals come from followers, which may then commit them before the leader does.
     forwarded: bool = False
-    #: Two messages may also arrive within one turn.
+    #: Two messages may also arrive within one iteration.
     joined: bool = False
     #: Do messages of an older term than their receiver has on disk still arrive? If not, many fewer states remain, of
     #: which none is impossible: such messages are then always lost.
@@ -50,7 +50,7 @@ class Scope:
     #: For comparison: answers that can do nothing any more are kept all the same.
     dead_letters: bool = False
     #: Is only the harm looked for (two leaders in a term, entries lost, stale reads), and not the broken promises that
-    #: lead to it (a vote told before it is durable)? Stories then take longer, and are about what users would see.
+    #: lead to it (a vote told before it is durable)? Traces then take longer, and are about what users would see.
     harm_only: bool = False
     #: What is on the disks at first; fresh ones if not given.
     disks: tuple[FrozenDisk, ...] = (FrozenDisk((0, ""), (), 0),) * len(NAMES)

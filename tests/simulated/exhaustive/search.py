@@ -3,7 +3,7 @@
 **A state** is the three members (`frozen.Local`: core and disk), all that was ever said, and a little history
 (`rules.History`). Everything in it is numbered, so a state is five small numbers; that is why a search in plain Python
 can visit tens of thousands a second although every step is made by the real core: what a member makes of an input is
-worked out once (`turn`) and then looked up.
+worked out once (`iteration`) and then looked up.
 
 **The network** is the set of all messages ever sent. Each may arrive at any moment, in any order, again and again, or
 never: so loss, reordering and any number of repetitions need no steps of their own, and nothing said is ever forgotten.
@@ -16,9 +16,9 @@ never: so loss, reordering and any number of repetitions need no steps of their 
   now. A test compares with a search that drops nothing: the same groups of members are reached.
 - *Names.* States that differ only in who is called what are one (`frozen.rename`), as the core does not care about
   names; a test holds that.
-- *Turns are atomic* (`turn`), and a member that crashes is back at once: while it is away, messages are simply late.
+- *Iterations are atomic* (`iteration`), and a crashed member restarts immediately: downtime only delays messages.
 
-Breadth first, so the first violation found has the shortest story, up to those free answers.
+Breadth first, so the first violation found has the shortest trace, up to those free answers.
 """
 
 from __future__ import annotations
@@ -40,10 +40,10 @@ from coord.raft.messages import (
     VoteResponse,
 )
 from exhaustive.frozen import NAMES, FrozenMessage, Local, rename, swap_names
-from exhaustive.iteration import Input, Process, Step, Turn, Violation, deliveries, inputs, require
-from exhaustive.rules import History, judge
+from exhaustive.iteration import Input, Iteration, Process, Step, Violation, deliveries, inputs, require
+from exhaustive.rules import History, check_group
 from exhaustive.scope import INSTANT, Scope
-from exhaustive.trace import Story
+from exhaustive.trace import Trace
 
 PLACES = range(len(NAMES))
 ORDERS = list(permutations(PLACES))
@@ -61,7 +61,7 @@ class Effect(NamedTuple):
     #: The messages sent, as bits.
     sends: int
     #: If it says anything that others could contradict.
-    turn: Turn | None
+    iteration: Iteration | None
     crash: bool
 
 
@@ -73,7 +73,7 @@ class Member:
     place: int
     #: By the number of reads asked before.
     moves: dict[int, list[Effect]] = field(default_factory=dict)
-    #: By two messages that arrive within one turn.
+    #: By two messages that arrive within one iteration.
     pairs: dict[tuple[int, int], list[Effect]] = field(default_factory=dict)
     #: Messages tried; of these, those that change it, and those it only answers.
     tried: int = 0
@@ -105,13 +105,13 @@ class Outcome:
     #: States known and not looked at, when it ended early.
     frontier: int = 0
     seconds: float = 0.0
-    #: Distinct members, turns worked out by the real core, messages, and networks.
+    #: Distinct members, iterations worked out by the real core, messages, and networks.
     members: int = 0
-    turns: int = 0
+    iterations: int = 0
     messages: int = 0
     networks: int = 0
-    #: The steps to a violation, from the beginning, in the names of that story; and what is wrong.
-    story: list[Step] = field(default_factory=list)
+    #: The steps to a violation, from the beginning, in the names of that trace; and what is wrong.
+    steps: list[Step] = field(default_factory=list)
     violation: str = ""
 
     @property
@@ -121,11 +121,11 @@ class Outcome:
     def describe(self) -> str:
         end = "COMPLETE" if self.complete else f"{self.frontier} states not looked at"
         if self.violation:
-            end = f"VIOLATION after {len(self.story)} steps: {self.violation}"
+            end = f"VIOLATION after {len(self.steps)} steps: {self.violation}"
         return (
             f"{self.states} states, {self.transitions} transitions, depth {self.depth}, {self.seconds:.1f} s "
             f"({self.states / max(self.seconds, 1e-9):.0f} states/s, {self.transitions / max(self.seconds, 1e-9):.0f} "
-            f"transitions/s); {self.turns} turns of the real core, {self.members} distinct members, "
+            f"transitions/s); {self.iterations} iterations of the real core, {self.members} distinct members, "
             f"{self.messages} messages, {self.networks} networks: {end}"
         )
 
@@ -135,7 +135,7 @@ class Search:
 
     def __init__(self, scope: Scope) -> None:
         self.scope = scope
-        self.turns = 0
+        self.iterations = 0
         #: Each state, and the one it was first reached from.
         self._seen: dict[int, int] = {}
         self._members: list[Member] = []
@@ -189,7 +189,7 @@ class Search:
                             following.append(successor)
                 except FoundViolation as found:
                     outcome.violation = str(found.violation)
-                    outcome.story = self._retrace(seen, state, found.steps)
+                    outcome.steps = self._retrace(seen, state, found.steps)
                     break
             self._count(outcome, len(seen), began)
             if outcome.frontier or outcome.violation:
@@ -211,16 +211,20 @@ class Search:
     def _count(self, outcome: Outcome, states: int, began: float) -> None:
         outcome.states, outcome.seconds = states, time.process_time() - began
         outcome.members = sum(bool(member.tried or member.moves) for member in self._members)
-        outcome.turns, outcome.messages, outcome.networks = self.turns, len(self._messages), len(self._networks)
+        outcome.iterations, outcome.messages, outcome.networks = (
+            self.iterations,
+            len(self._messages),
+            len(self._networks),
+        )
 
     def _first(self) -> tuple[int, int]:
         """The state to begin with, and the order that makes it canonical."""
-        story = Story(self.scope)
+        trace = Trace(self.scope)
         sent = 0
-        for said in story.said:
+        for said in trace.said:
             sent |= 1 << self._message(*said)
-        group = [self._member(local) for local in story.locals()]
-        return self._canonical_state(group, sent, self._history(story.history))
+        group = [self._member(local) for local in trace.locals()]
+        return self._canonical_state(group, sent, self._history(trace.history))
 
     def _retrace(self, seen: dict[int, int], state: int, last: list[Step]) -> list[Step]:
         """The steps from the beginning to `state`, then `last`, all in the first state's names."""
@@ -230,13 +234,13 @@ class Search:
         line.reverse()
         # What those who have these names in a state were called at first.
         names = self._names[self._inverse[self._first()[1]]]
-        story: list[Step] = []
+        steps: list[Step] = []
         for before, after in pairwise(line):
             step, order = self._step_to(before, after)
-            story.append(_renamed(step, names))
+            steps.append(_renamed(step, names))
             back = self._names[self._inverse[order]]
             names = {name: names[back[name]] for name in NAMES}
-        return story + [_renamed(step, names) for step in last]
+        return steps + [_renamed(step, names) for step in last]
 
     def _step_to(self, state: int, target: int) -> tuple[Step, int]:
         for place, effect in self._enabled(state):
@@ -285,24 +289,27 @@ class Search:
         group[place] = effect.local
         before = self._networks[network]
         sent = before | effect.sends
-        if effect.turn is not None or effect.crash or effect.given[0] == "read":
-            history = self._judge(place, effect, group, sent, history)
+        if effect.iteration is not None or effect.crash or effect.given[0] == "read":
+            history = self._check(place, effect, group, sent, history)
         sent = self._answered(group, before, sent, history, (place, effect.given))
         return self._canonical_state(group, sent, history)
 
-    def _judge(self, place: int, effect: Effect, group: list[int], sent: int, number: int) -> int:
+    def _check(self, place: int, effect: Effect, group: list[int], sent: int, number: int) -> int:
         history = self._histories[number]
         if effect.crash:
             history = history._replace(crashes=history.crashes + 1)
         elif effect.given[0] == "read":
             history = history._replace(asked=(*history.asked, len(history.committed)))
-        turn = effect.turn
-        if turn is not None:
+        iteration = effect.iteration
+        if iteration is not None:
             try:
-                if turn.won:
-                    self._nobody_else_led(place, turn.local.core.term, sent)
-                history = judge(
-                    turn, [self._members[member].local for member in group], history, harm_only=self.scope.harm_only
+                if iteration.won:
+                    self._nobody_else_led(place, iteration.local.core.term, sent)
+                history = check_group(
+                    iteration,
+                    [self._members[member].local for member in group],
+                    history,
+                    harm_only=self.scope.harm_only,
                 )
             except Violation as violation:
                 raise FoundViolation([(place, effect.given)], violation) from violation
@@ -333,7 +340,7 @@ class Search:
                         if effect.sends & ~sent:
                             sent |= effect.sends
                             with _after(step):
-                                self._judge(place, effect, group, sent, history)
+                                self._check(place, effect, group, sent, history)
             fresh = sent & ~known
             dirty = [place for place in PLACES if fresh & self._inbox[place]] if fresh else []
         return sent
@@ -341,35 +348,35 @@ class Search:
     # ----------------------------------------------------------------------------------------------------------------
     # What the real core makes of an input, each once.
 
-    def _turn(self, number: int, given: Input) -> Effect:
+    def _iterate(self, number: int, given: Input) -> Effect:
         member = self._members[number]
-        self.turns += 1
+        self.iterations += 1
         try:
-            turn = Process.thawed(member.local, self.scope).turn(given)
+            iteration = Process.thawed(member.local, self.scope).iteration(given)
         except Violation as violation:
             raise FoundViolation([(member.place, given)], violation) from violation
         sends = 0
-        for to, message in sorted(turn.sends, key=repr):
+        for to, message in sorted(iteration.sends, key=repr):
             sends |= 1 << self._message(member.local.name, to, message)
         crash = given[0] in ("crash", "cut short")
-        return Effect(given, self._member(turn.local), sends, turn if turn.claims else None, crash)
+        return Effect(given, self._member(iteration.local), sends, iteration if iteration.claims else None, crash)
 
-    def _turns(self, number: int, given: Input) -> list[Effect]:
+    def _effects(self, number: int, given: Input) -> list[Effect]:
         """What comes of it, and if it makes the disk work, what comes of it when that is not done."""
         member = self._members[number]
-        effect = self._turn(number, given)
+        effect = self._iterate(number, given)
         found = [effect]
         wrote = self._members[effect.local].local.disk != member.local.disk
         if wrote and self.scope.crashes and self.scope.disk_answers == INSTANT:
-            found.append(self._turn(number, ("cut short", given)))
+            found.append(self._iterate(number, ("cut short", given)))
         return found
 
     def _try_moves(self, number: int, asked: int) -> list[Effect]:
         local, found = self._members[number].local, []
         for given in inputs(local, self.scope, asked):
-            found += self._turns(number, given)
+            found += self._effects(number, given)
         if self.scope.crashes:
-            found += [self._turn(number, ("crash", kept)) for kept in range(len(local.core.in_flight) + 1)]
+            found += [self._iterate(number, ("crash", kept)) for kept in range(len(local.core.in_flight) + 1)]
         return [one for one in found if one.local != number or one.sends or one.given[0] == "read"]
 
     def _try_messages(self, number: int, bits: int) -> None:
@@ -380,10 +387,10 @@ class Search:
             sender, _, message = self._messages[bit.bit_length() - 1]
             moves, answers = [], []
             for given in deliveries(member.local, self.scope, sender, message):
-                for effect in self._turns(number, given):
+                for effect in self._effects(number, given):
                     if effect.local != number or effect.crash:
                         moves.append(effect)
-                    elif effect.sends or effect.turn is not None:
+                    elif effect.sends or effect.iteration is not None:
                         answers.append(effect)
             if moves:
                 member.moved_by |= bit
@@ -394,7 +401,7 @@ class Search:
             member.tried |= bit
 
     def _try_pairs(self, member: Member, pending: int) -> Iterator[Effect]:
-        """Two messages within one turn, where the first is not as good as lost."""
+        """Two messages within one iteration, where the first is not as good as lost."""
         bits = [1 << place for place in range(pending.bit_length()) if pending >> place & 1]
         for one in bits:
             for other in bits:
@@ -409,7 +416,7 @@ class Search:
         first, second = (self._messages[bit.bit_length() - 1] for bit in (one, other))
         for given in deliveries(member.local, self.scope, first[0], first[2]):
             both = (*given, (second[0], second[2]))
-            found += [effect for effect in self._turns(number, both) if effect.local != number]
+            found += [effect for effect in self._effects(number, both) if effect.local != number]
         return found
 
     # ----------------------------------------------------------------------------------------------------------------

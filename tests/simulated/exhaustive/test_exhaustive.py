@@ -1,6 +1,6 @@
-"""Small scopes, searched to the end: nothing is wrong in any. And mistakes put back in, each found in one.
+"""Complete searches of small scopes, which must find no violation, and searches that must find each mutant.
 
-``python tests exhaustive --known`` searches larger ones; without that, one of your choice.
+``python tests exhaustive --known`` also searches the larger scopes.
 """
 
 from __future__ import annotations
@@ -9,33 +9,32 @@ from dataclasses import replace
 
 import pytest
 
-from coord.raft import follower
 from exhaustive.frozen import rename, swap_names
 from exhaustive.known import QUICK, SMALL, problem_of
 from exhaustive.mutants import MUTANTS, TWO_LEAD, Mutant, applied
 from exhaustive.rules import differ_at
 from exhaustive.scope import Scope
 from exhaustive.search import ORDERS, Outcome, Search
-from exhaustive.trace import Story
+from exhaustive.trace import Trace
 
 
 @pytest.mark.parametrize("name", SMALL)
-def test_nothing_is_wrong_in_a_small_scope(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_small_scope_has_no_violation(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     scope, states = SMALL[name]
     outcome = Search(scope).run()
     with capsys.disabled():
         print(f"\n{name}: {outcome.describe()}")
     problem = problem_of(outcome, states)
-    assert not problem, f"{problem}\n{_told(scope, outcome)}"
+    assert not problem, f"{problem}\n{_trace_text(scope, outcome)}"
 
 
 def test_an_old_leader_and_a_new_one_answer_no_stale_read() -> None:
-    """Not searched to its end, which takes long; mistakes in confirming reads show within a hundred of these states."""
+    """A complete search takes too long. Bugs in read confirmation show within the first hundred states."""
     outcome = Search(TWO_LEAD).run(max_states=5_000)
-    assert not outcome.violation, _told(TWO_LEAD, outcome)
+    assert not outcome.violation, _trace_text(TWO_LEAD, outcome)
 
 
-def test_a_search_that_did_not_go_as_it_should_is_a_problem() -> None:
+def test_a_violation_an_incomplete_search_or_a_changed_state_count_is_reported() -> None:
     scope, states = SMALL["slow disks"]
     assert "once 1:" in problem_of(Search(scope).run(), 1)
     assert "not looked at" in problem_of(Search(scope).run(max_states=100), states)
@@ -51,45 +50,37 @@ _FINDS = [(mutant, False) for mutant in MUTANTS] + [(mutant, True) for mutant in
 @pytest.mark.parametrize(
     ("mutant", "harm_only"), _FINDS, ids=[f"{m.name}-{'harm' if h else 'promise'}" for m, h in _FINDS]
 )
-def test_a_mistake_is_found(mutant: Mutant, harm_only: bool, capsys: pytest.CaptureFixture[str]) -> None:
-    """By the promise that it breaks; and, when nobody looks at promises, by the harm that comes of that."""
+def test_a_mutant_is_caught(mutant: Mutant, harm_only: bool, capsys: pytest.CaptureFixture[str]) -> None:
+    """Each mutant breaks an invariant. With `harm_only`, the search must also find the harm that users would see."""
     scope = mutant.scope
     if harm_only:
         scope = replace(mutant.harm_scope or scope, harm_only=True)
     with applied(mutant):
         outcome = Search(scope).run(max_states=300_000)
         assert outcome.violation, f"not found in {outcome.states} states"
-        story = Story(scope)
-        # By cores that live from the first step to the last, so it is no slip of the search.
-        assert story.tell(outcome.story), "not found again when its story was told"
+        trace = Trace(scope)
+        # Replaying on live cores rules out a bug in the search.
+        assert trace.replay(outcome.steps), "the replay does not reproduce the violation"
     with capsys.disabled():
-        print(f"\n{mutant.name}: {len(outcome.story)} steps, {outcome.states} states: {story.violation}")
-    # The mistake is needed for it, not the story alone.
-    assert not _goes_through(scope, outcome), "the story shows something wrong in the core as it is"
+        print(f"\n{mutant.name}: {len(outcome.steps)} steps, {outcome.states} states: {trace.violation}")
+    # The same steps must pass without the mutant.
+    assert not _violation_in_replay(scope, outcome), "the steps also fail without the mutant"
 
 
-def _goes_through(scope: Scope, outcome: Outcome) -> str:
-    """What the same steps, as far as they can be made, show without the mistake."""
-    story = Story(scope)
+def _violation_in_replay(scope: Scope, outcome: Outcome) -> str:
+    """What the same steps, as far as they can be made, show without the mutant."""
+    trace = Trace(scope)
     try:
-        return story.tell(outcome.story)
+        return trace.replay(outcome.steps)
     except AssertionError as error:
         return "" if "nobody said that" in str(error) else str(error)
 
 
-def test_a_mistake_is_gone_when_it_was_looked_at() -> None:
-    before = follower.on_append
-    (mutant,) = (mutant for mutant in MUTANTS if mutant.name.startswith("an acknowledgement"))
-    with applied(mutant):
-        assert follower.on_append is not before
-    assert follower.on_append is before
-
-
-def test_a_story_can_be_read() -> None:
+def test_a_trace_is_readable() -> None:
     (mutant,) = (mutant for mutant in MUTANTS if mutant.name == "two votes in one term")
     scope = replace(mutant.scope, harm_only=True)
     with applied(mutant):
-        text = _told(scope, Search(scope).run())
+        text = _trace_text(scope, Search(scope).run())
     assert "waits in vain" in text
     assert "VoteRequest(term=1" in text
     assert "led term 1, now" in text.splitlines()[-1]
@@ -128,7 +119,7 @@ def test_logs_that_share_an_entry_share_all_before_it() -> None:
     assert len(ORDERS) == 6
 
 
-def _told(scope: Scope, outcome: Outcome) -> str:
-    story = Story(scope)
-    story.tell(outcome.story)
-    return story.text()
+def _trace_text(scope: Scope, outcome: Outcome) -> str:
+    trace = Trace(scope)
+    trace.replay(outcome.steps)
+    return trace.text()

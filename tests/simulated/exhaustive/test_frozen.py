@@ -1,6 +1,6 @@
-"""What the search takes for granted: a frozen member is the whole member; neither names nor the time of day matter.
+"""Tests the search's assumptions: a frozen member is complete, and neither names nor absolute times matter.
 
-Each is held against living cores on long random walks.
+Each assumption is compared with live cores on long random walks.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from exhaustive.frozen import (
     thaw,
     thaw_message,
 )
-from exhaustive.iteration import Input, Process, Turn, deliveries, inputs
+from exhaustive.iteration import Input, Iteration, Process, deliveries, inputs
 from exhaustive.mutants import FORWARDED_SLOWLY
 from exhaustive.scope import FREE, INSTANT, REAL, Scope
 
@@ -51,12 +51,12 @@ SCOPES = [
     Scope(terms=4, entries=4, crashes=9, rounds=4, reads=3, pre_votes=INSTANT, disk_answers=INSTANT),
     replace(FORWARDED_SLOWLY, terms=2, entries=5, crashes=9, rounds=4, reads=3),
 ]
-Said = tuple[str, str, FrozenMessage]
+SentMessage = tuple[str, str, FrozenMessage]
 
 
-def walk(scope: Scope, seed: int, steps: int = 250) -> Iterator[tuple[Process, Local, Input, Turn]]:
+def walk(scope: Scope, seed: int, steps: int = 250) -> Iterator[tuple[Process, Local, Input, Iteration]]:
     """Three living cores take in whatever chance brings: (who, what it was before, the input, what came of it)."""
-    rng, reads, said = random.Random(seed), 0, set[Said]()
+    rng, reads, said = random.Random(seed), 0, set[SentMessage]()
     group = [
         Process(start(name, disk, scope.settings()), disk, scope) for name, disk in zip(NAMES, scope.disks, strict=True)
     ]
@@ -74,48 +74,50 @@ def walk(scope: Scope, seed: int, steps: int = 250) -> Iterator[tuple[Process, L
         if len(choices) > 1 and rng.random() < 0.8:
             choices = [given for given in choices if given != ("timeout",)]
         given = rng.choice(choices)
-        turn = process.turn(given)
+        iteration = process.iteration(given)
         reads += given[0] == "read"
         # What was said long ago would only keep everybody from getting anywhere.
         newest = max((message[1] for _, _, message in said), default=0)
         said = {one for one in said if one[2][1] >= newest - 1}
-        said |= {(local.name, to, message) for to, message in turn.sends}
-        yield process, local, given, turn
+        said |= {(local.name, to, message) for to, message in iteration.sends}
+        yield process, local, given, iteration
 
 
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.parametrize("scope", SCOPES, ids=Scope.describe)
-def test_a_thawed_member_does_what_the_living_one_does(scope: Scope, seed: int) -> None:
+def test_a_thawed_member_behaves_like_the_live_one(scope: Scope, seed: int) -> None:
     """The living core has never been copied; the other is built from nothing but the tuple."""
-    for _, local, given, turn in walk(scope, seed):
+    for _, local, given, iteration in walk(scope, seed):
         assert freeze(thaw(local, scope.settings()), local.disk) == local, f"changed by freezing and thawing: {local}"
-        assert Process.thawed(local, scope).turn(given) == turn, f"the copy of {local} does otherwise at {given}"
+        assert Process.thawed(local, scope).iteration(given) == iteration, (
+            f"the copy of {local} does otherwise at {given}"
+        )
 
 
 @pytest.mark.parametrize("scope", SCOPES, ids=Scope.describe)
-def test_a_member_by_another_name_does_the_same(scope: Scope) -> None:
-    for _, local, given, turn in walk(scope, 99):
+def test_renaming_members_does_not_change_their_behaviour(scope: Scope) -> None:
+    for _, local, given, iteration in walk(scope, 99):
         for order in permutations(range(len(NAMES))):
             names = swap_names(order)
-            again = Process.thawed(rename(local, names), scope).turn(rename(given, names))
-            assert again.local == rename(turn.local, names), f"{local} called {names} becomes another at {given}"
-            assert again.sends == rename(frozenset(turn.sends), names), (
+            again = Process.thawed(rename(local, names), scope).iteration(rename(given, names))
+            assert again.local == rename(iteration.local, names), f"{local} called {names} becomes another at {given}"
+            assert again.sends == rename(frozenset(iteration.sends), names), (
                 f"{local} called {names} says otherwise at {given}"
             )
 
 
-def test_the_walks_get_around() -> None:
+def test_the_walks_cover_every_role_and_input() -> None:
     """Else the tests above prove little."""
     met: set[str] = set()
     for scope in SCOPES:
         for seed in range(8):
-            for _, local, given, turn in walk(scope, seed):
+            for _, local, given, iteration in walk(scope, seed):
                 met.add(f"as {local.core.role}: {given[0]}")
-                met |= {type_of[0].__name__ for _, type_of in turn.sends}
-                met |= {name for name in ("won", "committed", "acknowledged", "reads") if getattr(turn, name)}
+                met |= {type_of[0].__name__ for _, type_of in iteration.sends}
+                met |= {name for name in ("won", "committed", "acknowledged", "reads") if getattr(iteration, name)}
                 if (
-                    len(turn.local.core.log) < len(local.core.log)
-                    or turn.local.core.log[: len(local.core.log)] != local.core.log
+                    len(iteration.local.core.log) < len(local.core.log)
+                    or iteration.local.core.log[: len(local.core.log)] != local.core.log
                 ):
                     met.add("truncated or lost")
     wanted = {"won", "committed", "acknowledged", "reads", "truncated or lost", "Append", "Heartbeat", "ReadResponse"}
@@ -126,7 +128,7 @@ def test_the_walks_get_around() -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_whatever_the_clock_says_the_input_came_at_once_or_late(seed: int) -> None:
+def test_the_time_abstraction_covers_cores_with_real_timers(seed: int) -> None:
     """Cores with a real clock and real timers: what each does is among what the search lets it do."""
     scope = Scope(terms=9, entries=9, crashes=0, rounds=99, reads=0, pre_votes=REAL, stickiness=True)
     rng, now, said = random.Random(seed), NOW, list[tuple[str, Send]]()
@@ -157,8 +159,8 @@ def test_whatever_the_clock_says_the_input_came_at_once_or_late(seed: int) -> No
             core.tick(now)
         sent = _take(core, said)
         after = freeze(core, process.disk)
-        ways = {given: Process.thawed(before, scope).turn(given) for given in allowed}
-        made = [given for given, turn in ways.items() if (turn.local, turn.sends) == (after, sent)]
+        ways = {given: Process.thawed(before, scope).iteration(given) for given in allowed}
+        made = [given for given, iteration in ways.items() if (iteration.local, iteration.sends) == (after, sent)]
         assert made or (after, sent) == (before, set()), (
             f"{before} at {now} became {after}, said {sent}; not one of {ways}"
         )
@@ -180,7 +182,7 @@ def _take(core: Core, said: list[tuple[str, Send]]) -> set[FrozenSend]:
     return sent
 
 
-def test_every_field_is_thought_of() -> None:
+def test_every_field_of_the_core_is_accounted_for() -> None:
     """A new field must go into the frozen form, or be shown not to matter; then its name goes into the list."""
     core = start("a", FrozenDisk((0, ""), (), 0), Scope().settings())
     assert set(vars(core)) == KNOWN_FIELDS[Core], f"{set(vars(core)) ^ KNOWN_FIELDS[Core]}"
@@ -196,6 +198,6 @@ def test_every_field_is_thought_of() -> None:
         assert set(vars(parts[part])) == fields, f"{part}: {set(vars(parts[part])) ^ fields}"
 
 
-def test_chance_is_fixed() -> None:
+def test_the_random_source_is_fixed() -> None:
     assert FixedChance(5).uniform(1.5, 3.0) == 1.5
     assert FixedChance(5).getrandbits(62) == 5

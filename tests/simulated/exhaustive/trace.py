@@ -1,8 +1,8 @@
-"""The steps to a violation, told so that one can follow them; and told by other cores than those that found it.
+"""Replays the steps that lead to a violation, and formats them for reading.
 
-Here three cores live from the first step to the last. They are never copied, nothing is looked up, and no names are
-exchanged; only their memory of times is wiped before each turn, as for the search. So a violation that comes again
-here is one of the real core and not of the search's tables.
+The replay uses three cores that live from the first step to the last, without copying, caching or renaming. Only their
+timestamps are reset before each iteration, as in the search. A violation that recurs here is therefore a bug in the
+core, not in the search.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from typing import Any
 
 from coord.raft.messages import Append, Heartbeat
 from exhaustive.frozen import NAMES, FrozenLog, FrozenMessage, Local, freeze, start
-from exhaustive.iteration import Input, Process, Step, Turn, Violation, deliveries, require
-from exhaustive.rules import History, judge
+from exhaustive.iteration import Input, Iteration, Process, Step, Violation, deliveries, require
+from exhaustive.rules import History, check_group
 from exhaustive.scope import FREE, Scope
 
 #: (sender, to, message)
-Said = tuple[str, str, FrozenMessage]
+SentMessage = tuple[str, str, FrozenMessage]
 
 
 @dataclass
@@ -28,18 +28,18 @@ class Line:
     step: Step
     #: An answer that changed nobody: told only if somebody heard it.
     free: bool
-    sent: set[Said]
+    sent: set[SentMessage]
     text: str
 
 
 @dataclass
-class Story:
+class Trace:
     """Three living cores, and what was said and done so far."""
 
     scope: Scope
     group: list[Process] = field(default_factory=list)
     #: Each message ever sent, and the line in which it was first.
-    said: dict[Said, int] = field(default_factory=dict)
+    said: dict[SentMessage, int] = field(default_factory=dict)
     history: History = field(default_factory=History)
     lines: list[Line] = field(default_factory=list)
     violation: str = ""
@@ -76,7 +76,7 @@ class Story:
             if what == "stands" and self.scope.pre_votes == FREE:
                 self._step((place, ("pre-vote",)), free=False)
 
-    def tell(self, steps: Sequence[Step]) -> str:
+    def replay(self, steps: Sequence[Step]) -> str:
         """What is wrong in the end, or "". A step that cannot be made raises."""
         for step in steps:
             if self.violation:
@@ -102,7 +102,7 @@ class Story:
             assert (sender, NAMES[place], message) in self.said, f"nobody said that: {sender} {message}"
         process = self.group[place]
         try:
-            turn = process.turn(given)
+            iteration = process.iteration(given)
         except Violation as violation:
             self.violation = f"{NAMES[place]}: {violation}"
             self.lines.append(Line(step, free, set(), f"{NAMES[place]} {_describe_input(given)}"))
@@ -111,12 +111,12 @@ class Story:
             self.history = self.history._replace(crashes=self.history.crashes + 1)
         elif given[0] == "read":
             self.history = self.history._replace(asked=(*self.history.asked, len(self.history.committed)))
-        sent = {(NAMES[place], to, message) for to, message in turn.sends}
-        self.lines.append(Line(step, free, sent, _describe_turn(given, turn)))
+        sent = {(NAMES[place], to, message) for to, message in iteration.sends}
+        self.lines.append(Line(step, free, sent, _describe_iteration(given, iteration)))
         try:
-            if turn.won:
-                self._nobody_else_led(NAMES[place], turn.local.core.term)
-            self.history = judge(turn, self.locals(), self.history, harm_only=self.scope.harm_only)
+            if iteration.won:
+                self._nobody_else_led(NAMES[place], iteration.local.core.term)
+            self.history = check_group(iteration, self.locals(), self.history, harm_only=self.scope.harm_only)
         except Violation as violation:
             self.violation = str(violation)
         for one in sorted(sent, key=repr):
@@ -137,11 +137,11 @@ class Story:
                 local = self.locals()[place]
                 for given in deliveries(local, self.scope, sender, message):
                     try:
-                        turn = Process.thawed(local, self.scope).turn(given)
+                        iteration = Process.thawed(local, self.scope).iteration(given)
                     except Violation:
                         continue
-                    news = {(to, *send) for send in turn.sends} - self.said.keys()
-                    if turn.local == local and news and not self.violation:
+                    news = {(to, *send) for send in iteration.sends} - self.said.keys()
+                    if iteration.local == local and news and not self.violation:
                         self._step((place, given), free=True)
                         again = True
 
@@ -160,14 +160,14 @@ class Story:
         return wanted
 
 
-def _describe_turn(given: Input, turn: Turn) -> str:
-    local = turn.local
+def _describe_iteration(given: Input, iteration: Iteration) -> str:
+    local = iteration.local
     core = local.core
     text = f"{local.name} {_describe_input(given)}\n       is {core.role} in term {core.term}"
     text += f", voted {core.vote}" if core.vote else ""
     text += f", log {_log(core.log)}, committed {core.commit}; on disk term {local.disk.hard_state[0]}"
     text += f", vote {local.disk.hard_state[1] or 'none'}, log {_log(local.disk.log)}"
-    for to, message in sorted(turn.sends, key=repr):
+    for to, message in sorted(iteration.sends, key=repr):
         text += f"\n       to {to}: {_describe_message(message)}"
     return text
 

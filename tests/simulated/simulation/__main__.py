@@ -1,7 +1,7 @@
-"""Replay one seed, make a failure smaller, or run many.
+"""Run the simulation: replay one seed, shrink a failure, or run many seeds.
 
-``python tests simulation --seed 7 --trace`` tells all that happens in the world of seed 7; ``--count 1000`` without a
-seed runs worlds that nobody has seen yet, and says from which seed on.
+``python tests simulation --seed 7 --trace`` prints every event of seed 7. ``--count 1000`` without a seed starts from a
+random seed, which it prints.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python tests simulation", description=__doc__)
     parser.add_argument("--seed", type=int, help="the seed, or the first of several; a new one if not given")
     parser.add_argument("--count", type=int, default=0, help="how many seeds from there on")
-    parser.add_argument("--trace", action="store_true", help="print all that happens in one seed")
-    parser.add_argument("--shrink", action="store_true", help="one seed that fails: make it smaller")
-    parser.add_argument("--set", action="append", default=[], metavar="KNOB=VALUE", help="one seed: with this changed")
-    parser.add_argument("--only", metavar="KIND:NUMBER,...", help="one seed: no other blows fall")
+    parser.add_argument("--trace", action="store_true", help="print every event of one seed")
+    parser.add_argument("--shrink", action="store_true", help="shrink the failing case of one seed")
+    parser.add_argument("--set", action="append", default=[], metavar="KNOB=VALUE", help="one seed: override a knob")
+    parser.add_argument("--only", metavar="KIND:NUMBER,...", help="one seed: inject only these faults")
     parser.add_argument("--keep-going", action="store_true", help="do not stop at the first failure")
     parser.add_argument("--jobs", type=int, default=1, help="processes")
-    parser.add_argument("--ledger", action="store_true", help="add what a clean run comes to, to the ledger")
+    parser.add_argument("--ledger", action="store_true", help="record a successful run in LEDGER.md")
     options = parser.parse_args()
     if options.seed is None:
         options.seed = random.SystemRandom().randrange(1 << 32)
@@ -40,8 +40,8 @@ def main() -> int:
         return 0
     if options.trace:
         print(case.knobs().describe())
-    world = case.run(print if options.trace else None)
-    print(f"seed {case.seed}: {world.timeline.count} events, {world.truth.committed} entries committed, all is well")
+    sim = case.run(print if options.trace else None)
+    print(f"seed {case.seed}: {sim.timeline.count} events, {sim.truth.committed} entries committed, no violation")
     return 0
 
 
@@ -50,9 +50,8 @@ def many(options: argparse.Namespace) -> int:
     for part in run_seeds(options.seed, options.count, options.jobs):
         totals.add(part)
         for failure in part.failures:
-            print(
-                f"seed {failure.seed}: {failure.kind}: {failure.said}\n  replay: {Case(failure.seed).command()} --trace"
-            )
+            print(f"seed {failure.seed}: {failure.kind}: {failure.message}")
+            print(f"  replay: {Case(failure.seed).command()} --trace")
         print(f"{totals.seeds} seeds, {len(totals.failures)} failed", file=sys.stderr, flush=True)
         if totals.failures and not options.keep_going:
             break

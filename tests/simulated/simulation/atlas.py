@@ -1,7 +1,7 @@
-"""The fault atlas: which disks may be harmed, so that every committed entry keeps a good copy and a majority remains.
+"""The fault atlas: decides which disks may be damaged, so that every committed entry keeps an intact copy.
 
-Of every membership that is in force anywhere, or may come to be by what was asked for: so whatever is lost all the
-same, and whoever stands still, is a bug and no bad luck.
+A majority must survive in every membership that is in effect on any member, or that a pending change could produce. Any
+data loss or loss of liveness is therefore a bug.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from simulation.configs import every_half, halves
 
 if TYPE_CHECKING:
     from simulation.orders import Order
-    from simulation.simulator import World
+    from simulation.simulator import GroupSimulation
 
 #: So many memberships may follow from those there are before nobody looks further.
 _FOLLOWING_MAX = 200
 
 
 class Atlas:
-    def __init__(self, world: World, reserve: int) -> None:
+    def __init__(self, sim: GroupSimulation, reserve: int) -> None:
         """`reserve`: as many as are to stay dead in the end."""
-        self._world = world
+        self._sim = sim
         #: How many voters must be able beyond a majority.
         self.reserve = reserve
         self._harm: dict[str, str] = {}
@@ -49,15 +49,15 @@ class Atlas:
         """Could everything still be decided without the disk at that place?"""
         if self._harm.get(place):
             return True
-        return self._could_found(without=place) and self.could_decide(self.possible(), without=place)
+        return self._could_bootstrap(without=place) and self.could_decide(self.possible(), without=place)
 
-    def _could_found(self, without: str) -> bool:
+    def _could_bootstrap(self, without: str) -> bool:
         """A group that is not founded needs so many for it as they were told."""
-        world = self._world
-        if world.truth.configs.newest is not None or not world.knobs.expect:
+        sim = self._sim
+        if sim.truth.configs.newest is not None or not sim.knobs.expect:
             return True
-        able = [name for name in world.initial_members if not self._harm.get(name) and name not in world.stay_dead]
-        return len(able) - self.reserve - (without in able) >= world.knobs.expect
+        able = [name for name in sim.initial_members if not self._harm.get(name) and name not in sim.stay_dead]
+        return len(able) - self.reserve - (without in able) >= sim.knobs.expect
 
     def could_decide(self, memberships: Iterable[Membership], without: str = "") -> bool:
         return all(self._could_decide(membership, without) for membership in memberships)
@@ -78,51 +78,49 @@ class Atlas:
 
     def is_able(self, place: str | None) -> bool:
         """Will whoever is at home there have its disk, run in the end, and lead if need be?"""
-        world = self._world
-        if place is not None and place not in world.members:
+        sim = self._sim
+        if place is not None and place not in sim.members:
             return True  # it is still to be furnished
         # In the end nobody crashes any more, and who runs goes on, whatever its disk would tell the next start.
-        harmed = (
-            place is not None and self._harm.get(place) and not (world.calm and world.live_process(place) is not None)
-        )
-        return place is not None and not harmed and place not in world.stay_dead and world.options[place].priority >= 0
+        harmed = place is not None and self._harm.get(place) and not (sim.calm and sim.live_process(place) is not None)
+        return place is not None and not harmed and place not in sim.stay_dead and sim.options[place].priority >= 0
 
     def place_of(self, name: str, record: MemberRecord) -> str | None:
         """Where the disk is that `record` means; None if it is lost."""
-        world = self._world
+        sim = self._sim
         if record.incarnation:
-            return world.place_of(record.incarnation)
+            return sim.place_of(record.incarnation)
         # Who speaks up first for a new member is taken for it: perhaps one of that name that was removed, and has not
         # heard of it. In the end, who does not run by then never will.
-        for each, member in world.members.items():
-            if member == name and self._harm.get(each) and not (world.calm and world.live_process(each) is None):
+        for each, member in sim.members.items():
+            if member == name and self._harm.get(each) and not (sim.calm and sim.live_process(each) is None):
                 return each
-        place = world.steward.home_of(name)
+        place = sim.operator.planned_place(name)
         # Somebody may have seen the one before.
-        anew = world.steward.is_renewed(name)
+        anew = sim.operator.is_renewed(name)
         return None if place in self.swapped and record.voter and not anew else place
 
     def is_gone_long(self, record: MemberRecord) -> bool:
         """Nothing runs on that disk since so long that no leader takes it for alive, and makes it a voter."""
-        world = self._world
-        patience = 3 * world.options[world.names[0]].election_timeout[1] / min(world.knobs.rates)
-        return world.silence(record.incarnation) > patience + world.network.slowest
+        sim = self._sim
+        timeout = 3 * sim.options[sim.names[0]].election_timeout[1] / min(sim.knobs.rates)
+        return sim.silence(record.incarnation) > timeout + sim.network.slowest
 
     # -- what may come to be in force
 
     def possible(self) -> list[Membership]:
         """Every membership that is in force somewhere, or was begun, and all that may follow from what was asked."""
-        world = self._world
-        newest = world.truth.configs.newest
+        sim = self._sim
+        newest = sim.truth.configs.newest
         committed = newest[0] if newest else 0
-        if world.calm:
+        if sim.calm:
             # What was written where the group has committed something else since can never come to be.
-            committed = max(committed, world.truth.committed)
-        begun = [newest[1]] if newest else [membership_of(dict.fromkeys(world.initial_members, ""))]
-        for place in world.names:
-            begun += [membership for index, membership in world.truth.configs.on_disk(place) if index > committed]
-        for process in world.alive():
-            begun += [membership for index, membership in world.truth.configs.in_log(process) if index > committed]
+            committed = max(committed, sim.truth.committed)
+        begun = [newest[1]] if newest else [membership_of(dict.fromkeys(sim.initial_members, ""))]
+        for place in sim.names:
+            begun += [membership for index, membership in sim.truth.configs.on_disk(place) if index > committed]
+        for process in sim.alive():
+            begun += [membership for index, membership in sim.truth.configs.in_log(process) if index > committed]
         found: dict[bytes, Membership] = {}
         # Each order is carried out once.
         queue: list[tuple[Membership, frozenset[Order]]] = [(each, frozenset()) for each in begun]
@@ -133,5 +131,5 @@ class Atlas:
             if (key, used) not in seen:
                 seen.add((key, used))
                 found[key] = membership
-                queue += world.steward.following(membership, used)
+                queue += sim.operator.following(membership, used)
         return list(found.values())

@@ -1,6 +1,6 @@
-"""One world to run, written down in few words: a seed, and what is changed in what it draws.
+"""A reproducible simulation: a seed, overrides of its knobs, and the faults to inject.
 
-So a failure can be named in one command, and made smaller.
+A case converts to and from a command line, so that a failure can be replayed and shrunk.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from dataclasses import dataclass, fields, replace
 from typing import Any
 
 from simulation.knobs import Knobs, draw
-from simulation.simulator import Blow, World
+from simulation.simulator import FaultId, GroupSimulation
 
-#: Knobs of parts of a world are named with the part.
+#: Knobs of parts of a simulation are named with the part.
 _PARTS = ("conditions", "hardware")
 
 
@@ -23,8 +23,8 @@ class Case:
     seed: int
     #: (knob, value), as `conditions.loss` and 0.0.
     changes: tuple[tuple[str, Any], ...] = ()
-    #: The only blows that fall; None: all.
-    kept: frozenset[Blow] | None = None
+    #: The faults to inject, or None for all.
+    kept: frozenset[FaultId] | None = None
 
     def knobs(self) -> Knobs:
         knobs = draw(self.seed)
@@ -33,25 +33,25 @@ class Case:
             setattr(getattr(knobs, part) if part in _PARTS else knobs, inner, value)
         return knobs
 
-    def world(self, trace: Callable[[str], None] | None = None) -> World:
-        return World(self.seed, self.knobs(), trace, kept=self.kept)
+    def build(self, trace: Callable[[str], None] | None = None) -> GroupSimulation:
+        return GroupSimulation(self.seed, self.knobs(), trace, kept=self.kept)
 
-    def run(self, trace: Callable[[str], None] | None = None) -> World:
-        """Raises what the world raises; an AssertionError says how to see it again."""
-        world = self.world(trace)
+    def run(self, trace: Callable[[str], None] | None = None) -> GroupSimulation:
+        """Raises what the simulation raises; an AssertionError says how to see it again."""
+        sim = self.build(trace)
         try:
-            world.run()
+            sim.run()
         except AssertionError as error:
             error.args = (f"{error}\n  replay: {self.command()} --trace",)
             raise
-        return world
+        return sim
 
     def command(self) -> str:
         words = [f"python tests simulation --seed {self.seed}"]
         words += [f"--set {name}={value}" for name, value in self.changes]
         if self.kept is not None:
-            blows = ",".join(f"{kind.replace(' ', '_')}:{number}" for kind, number in sorted(self.kept))
-            words.append(f"--only '{blows}'")
+            faults = ",".join(f"{kind.replace(' ', '_')}:{number}" for kind, number in sorted(self.kept))
+            words.append(f"--only '{faults}'")
         return " ".join(words)
 
     def with_change(self, name: str, value: Any) -> Case:
@@ -66,14 +66,14 @@ class Case:
 
 
 def read_case(seed: int, settings: list[str], only: str | None) -> Case:
-    """The reverse of `Case.command`. ValueError for what is no knob or no blow."""
+    """The reverse of `Case.command`. ValueError for what is no knob or no fault."""
     case = Case(seed)
     for setting in settings:
         name, _, text = setting.partition("=")
         case = case.with_change(name, _read_value(name, text))
     if only is not None:
-        blows = [blow.rpartition(":") for blow in only.split(",") if blow]
-        case = replace(case, kept=frozenset((kind.replace("_", " "), int(number)) for kind, _, number in blows))
+        faults = [fault.rpartition(":") for fault in only.split(",") if fault]
+        case = replace(case, kept=frozenset((kind.replace("_", " "), int(number)) for kind, _, number in faults))
     return case
 
 
@@ -82,7 +82,7 @@ def _read_value(name: str, text: str) -> Any:
     part, _, inner = name.rpartition(".")
     usual = getattr(usual, part) if part in _PARTS else usual
     if inner not in {field.name for field in fields(usual)}:
-        raise ValueError(f"{name!r} is no knob")
+        raise ValueError(f"{name!r} is not a knob")
     value = getattr(usual, inner)
     if isinstance(value, bool):
         return text == "True"
@@ -95,6 +95,6 @@ def _read_value(name: str, text: str) -> Any:
 
 def kind_of(error: AssertionError) -> str:
     """What went wrong, without who and when: a smaller case must fail in the same way."""
-    said = str(error).partition("\n")[0]
-    said = re.sub(r"^at [0-9.]+: (\w: )?", "", said)
-    return f"{type(error).__name__} {re.sub(r'[0-9.]+|[abcde]', '#', said)[:40]}"
+    message = str(error).partition("\n")[0]
+    message = re.sub(r"^at [0-9.]+: (\w: )?", "", message)
+    return f"{type(error).__name__} {re.sub(r'[0-9.]+|[abcde]', '#', message)[:40]}"

@@ -1,4 +1,4 @@
-"""Where each mistake was last caught: there it is tried first, so that every run of the tests can catch them all.
+"""The seed that catches each mutant, recorded so that the test run does not have to search for it.
 
 `python tests mutants --record` writes the file.
 """
@@ -16,29 +16,29 @@ FILE = Path(__file__).with_name("CAUGHT.txt")
 
 class Catch(NamedTuple):
     seed: int
-    #: When peace begins in that world, if not sooner: by then the mistake has shown.
-    peace: float
+    #: An upper limit on the chaos phase, in simulated seconds. The mutant is caught by then.
+    chaos_seconds: float
 
 
 def read() -> dict[str, Catch]:
-    """By the name of the mistake."""
+    """Return the recorded catches by mutant name."""
     caught = {}
     for line in FILE.read_text(encoding="utf-8").splitlines():
-        seed, peace, name = line.split(maxsplit=2)
-        caught[name] = Catch(int(seed), float(peace))
+        seed, chaos_seconds, name = line.split(maxsplit=2)
+        caught[name] = Catch(int(seed), float(chaos_seconds))
     return caught
 
 
 def write(caught: dict[str, Catch]) -> None:
-    """One line for each, so that changes to different ones merge."""
-    lines = [f"{catch.seed} {catch.peace:g} {name}\n" for name, catch in caught.items()]
+    """Write one line per mutant, so that independent changes merge."""
+    lines = [f"{catch.seed} {catch.chaos_seconds:g} {name}\n" for name, catch in caught.items()]
     FILE.write_text("".join(lines), encoding="utf-8")
 
 
 def together(mutants: list[Mutant], catches: dict[str, Catch]) -> dict[str, Catch]:
-    """In the order of `mutants`; those that show in the same world share it, for as long as the last of them needs."""
+    """Order `catches` like `mutants`, and give mutants that share a simulation the longest of their chaos phases."""
     latest: dict[tuple[object, ...], float] = {}
-    worlds = {mutant.name: (mutant.world, mutant.story, catches[mutant.name].seed) for mutant in mutants}
-    for name, world in worlds.items():
-        latest[world] = max(latest.get(world, 0.0), catches[name].peace)
-    return {name: Catch(catches[name].seed, latest[world]) for name, world in worlds.items()}
+    simulations = {mutant.name: (mutant.profile, mutant.scenario, catches[mutant.name].seed) for mutant in mutants}
+    for name, sim in simulations.items():
+        latest[sim] = max(latest.get(sim, 0.0), catches[name].chaos_seconds)
+    return {name: Catch(catches[name].seed, latest[sim]) for name, sim in simulations.items()}

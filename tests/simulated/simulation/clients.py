@@ -1,7 +1,7 @@
-"""What callers want of the group, what they are told, and what they see: the histories that are checked at the end.
+"""Simulated clients of the config map. Their histories are checked at the end of the run.
 
-Each client has one wish at a time, at a member that lives; a write whose fate is unknown stays open for ever, and the
-client goes on under a new name.
+Each client has one operation in flight, on a live member. A write with an unknown outcome stays open in the history,
+and the client continues under a new name.
 """
 
 from __future__ import annotations
@@ -18,55 +18,55 @@ from coord.machine.records import PUT, KeyChange
 from coord.raft.roles import LEADER
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
-from simulation.history import Histories, Wish
+from simulation.history import ClientOperation, Histories
 from simulation.knobs import NEVER
 from simulation.rules import FlooredRead
 
 if TYPE_CHECKING:
-    from simulation.simulator import World
+    from simulation.simulator import GroupSimulation
 
 _OK, _CONFLICT = 0, 4
 _NANOSECONDS = 1_000_000_000
 
 
 class Clients:
-    def __init__(self, world: World) -> None:
-        self._world = world
-        self.histories = Histories(world)
-        self._clients = [Client(world, self.histories, number) for number in range(world.knobs.clients)]
-        self._bursts = stream(world.seed, "bursts")
+    def __init__(self, sim: GroupSimulation) -> None:
+        self._sim = sim
+        self.histories = Histories(sim)
+        self._clients = [Client(sim, self.histories, number) for number in range(sim.knobs.clients)]
+        self._bursts = stream(sim.seed, "bursts")
 
     def begin(self) -> None:
         for client in self._clients:
             client.rest()
-        if self._world.knobs.burst_every < NEVER:
+        if self._sim.knobs.burst_every < NEVER:
             self._burst_later()
 
     def _burst_later(self) -> None:
-        self._world.timeline.after(self._bursts.expovariate(1 / self._world.knobs.burst_every), self._burst)
+        self._sim.timeline.after(self._bursts.expovariate(1 / self._sim.knobs.burst_every), self._burst)
 
     def _burst(self) -> None:
-        world, name = self._world, self._bursts.choice(self._world.names)
-        if world.calm:
+        sim, name = self._sim, self._bursts.choice(self._sim.names)
+        if sim.calm:
             return
-        process = world.live_process(name)
-        if process is not None and process.replica.unanswered < 2 * world.knobs.burst:
-            world.write(process, world.knobs.burst)
+        process = sim.live_process(name)
+        if process is not None and process.replica.unanswered < 2 * sim.knobs.burst:
+            sim.write(process, sim.knobs.burst)
         self._burst_later()
 
     def died(self, process: SimProcess) -> None:
         for client in self._clients:
             client.process_died(process)
 
-    def make_peace(self) -> None:
+    def begin_recovery(self) -> None:
         """Everybody, at every member, wants one more write and one more read."""
-        for process in self._world.healthy():
-            client = Client(self._world, self.histories, len(self._clients))
+        for process in self._sim.healthy():
+            client = Client(self._sim, self.histories, len(self._clients))
             self._clients.append(client)
-            client.last_wishes(process)
+            client.final_requests(process)
 
     def unfinished(self) -> list[str]:
-        return [f"{client.name} waits for {client.wish}" for client in self._clients if client.wish is not None]
+        return [f"{client.name} waits for {client.call}" for client in self._clients if client.call is not None]
 
     def check_end(self) -> None:
         for client in self._clients:
@@ -75,15 +75,15 @@ class Clients:
 
 
 class Client:
-    def __init__(self, world: World, histories: Histories, number: int) -> None:
-        self._world = world
+    def __init__(self, sim: GroupSimulation, histories: Histories, number: int) -> None:
+        self._sim = sim
         self._histories = histories
-        self._rng = stream(world.seed, "client", number)
+        self._rng = stream(sim.seed, "client", number)
         self._number = number
         self._names = 0
         self._values = 0
         self.name = f"c{number}"
-        self.wish: Wish | None = None
+        self.call: ClientOperation | None = None
         self._process: SimProcess | None = None
         self._proposal: Proposal | None = None
         self._read: FlooredRead | None = None
@@ -93,15 +93,15 @@ class Client:
         self._watch: WatchedChanges | None = None
 
     # -----------------------------------------------------------------------------------------------------------------
-    # One wish after the other.
+    # One request after the other.
 
     def rest(self) -> None:
         if self._last:
-            self._world.timeline.after(0.01, self._last.pop(0))
-        elif not self._world.calm:
-            self._world.timeline.after(self._rng.expovariate(1 / self._world.knobs.think), self._want)
+            self._sim.timeline.after(0.01, self._last.pop(0))
+        elif not self._sim.calm:
+            self._sim.timeline.after(self._rng.expovariate(1 / self._sim.knobs.think), self._want)
 
-    def last_wishes(self, process: SimProcess) -> None:
+    def final_requests(self, process: SimProcess) -> None:
         self._last = [
             lambda: None if process.dead else self._put(process, "k0"),
             lambda: None if process.dead else self._linearizable(process, "k0"),
@@ -109,8 +109,8 @@ class Client:
         self.rest()
 
     def _want(self) -> None:
-        world, rng, knobs = self._world, self._rng, self._world.knobs
-        if world.calm or self.wish is not None:
+        sim, rng, knobs = self._sim, self._rng, self._sim.knobs
+        if sim.calm or self.call is not None:
             return
         process = self._somebody()
         key = f"k{rng.randrange(knobs.keys)}"
@@ -130,14 +130,14 @@ class Client:
 
     def _somebody(self) -> SimProcess | None:
         """Mostly the same member; now and then whoever believes that it leads."""
-        world, rng = self._world, self._rng
-        leaders = [process for process in world.alive() if process.replica.core.role == LEADER]
-        stays, asks_leader, other = rng.random() < 0.7, rng.random() < 0.4, rng.choice(world.names)
+        sim, rng = self._sim, self._rng
+        leaders = [process for process in sim.alive() if process.replica.core.role == LEADER]
+        stays, asks_leader, other = rng.random() < 0.7, rng.random() < 0.4, rng.choice(sim.names)
         process = self._process
         if process is None or process.dead or not stays:
-            process = rng.choice(leaders) if leaders and asks_leader else world.live_process(other)
-        # A process that stands still asks nothing; it would look like a wish of long ago.
-        if process is None or process.paused_until > world.timeline.now or process.failure is not None:
+            process = rng.choice(leaders) if leaders and asks_leader else sim.live_process(other)
+        # A process that is paused asks nothing; it would look like a request of long ago.
+        if process is None or process.paused_until > sim.timeline.now or process.failure is not None:
             return None
         if process is not self._process:
             self._process = process
@@ -148,22 +148,22 @@ class Client:
 
     def _value(self) -> bytes:
         self._values += 1
-        return f"{self._number}.{self._values}".encode().ljust(self._world.knobs.value_bytes, b".")
+        return f"{self._number}.{self._values}".encode().ljust(self._sim.knobs.value_bytes, b".")
 
     def _put(self, process: SimProcess, key: str) -> None:
         value = self._value()
-        self._write(process, Wish("put", {key: value}), commands.put, (key, value))
+        self._write(process, ClientOperation("put", {key: value}), commands.put, (key, value))
 
     def _compare_and_set(self, process: SimProcess, key: str) -> None:
         value, expected = self._value(), self._seen.get(key, 0)
-        wish = Wish("put", {key: value}, required={key: expected})
-        self._write(process, wish, commands.put, (key, value, False, 0, expected))
+        call = ClientOperation("put", {key: value}, required={key: expected})
+        self._write(process, call, commands.put, (key, value, False, 0, expected))
 
     def _delete(self, process: SimProcess, key: str) -> None:
-        self._write(process, Wish("delete", {key: None}), commands.delete, (key,))
+        self._write(process, ClientOperation("delete", {key: None}), commands.delete, (key,))
 
     def _transaction(self, process: SimProcess, key: str) -> None:
-        other = f"k{self._rng.randrange(self._world.knobs.keys)}"
+        other = f"k{self._rng.randrange(self._sim.knobs.keys)}"
         value, expected = self._value(), self._seen.get(other, 0)
         changes: dict[str, bytes | None] = {key: value}
         operations: list[Any] = [commands.put_operation(key, value)]
@@ -175,70 +175,75 @@ class Client:
         required = {other: expected} if self._rng.random() < 0.6 else {}
         compares = [commands.compare_revision(name, revision) for name, revision in required.items()]
         self._write(
-            process, Wish("transaction", changes, required=required), commands.transaction, (compares, operations)
+            process,
+            ClientOperation("transaction", changes, required=required),
+            commands.transaction,
+            (compares, operations),
         )
 
     def _ephemeral(self, process: SimProcess, key: str) -> None:
-        """Keys of a kind that end by themselves; only the model judges these."""
-        lives = int(self._rng.uniform(0.1, 3) * _NANOSECONDS) if self._rng.random() < 0.5 else 0
-        wish = Wish("other", {})
-        self._write(process, wish, commands.put, (f"e{self._rng.randrange(3)}", self._value(), not lives, lives))
+        """Keys of a kind that end by themselves; only the model checks these."""
+        ttl = int(self._rng.uniform(0.1, 3) * _NANOSECONDS) if self._rng.random() < 0.5 else 0
+        call = ClientOperation("other", {})
+        self._write(process, call, commands.put, (f"e{self._rng.randrange(3)}", self._value(), not ttl, ttl))
 
-    def _write(self, process: SimProcess, wish: Wish, maker: Callable[..., bytes], arguments: tuple[Any, ...]) -> None:
-        self._begin(process, wish)
-        timeout = self._world.knobs.client_timeout
+    def _write(
+        self, process: SimProcess, call: ClientOperation, maker: Callable[..., bytes], arguments: tuple[Any, ...]
+    ) -> None:
+        self._begin(process, call)
+        timeout = self._sim.knobs.client_timeout
         keeps_watch = self._rng.random() < 0.5
         expires_at = float("inf") if keeps_watch else process.local() + timeout
         try:
-            proposal = process.propose(maker, arguments, lambda reply: self._written(wish, reply), expires_at)
+            proposal = process.propose(maker, arguments, lambda reply: self._written(call, reply), expires_at)
         except QuotaExceeded:
             proposal = None
         if proposal is None:
-            self._end(wish, "failed")
+            self._end(call, "failed")
             return
         self._proposal = proposal
         if keeps_watch:
-            self._world.timeline.after(timeout, self._give_up, wish, proposal, process)
+            self._sim.timeline.after(timeout, self._give_up, call, proposal, process)
 
-    def _written(self, wish: Wish, reply: Any) -> None:
-        if wish is not self.wish:
+    def _written(self, call: ClientOperation, reply: Any) -> None:
+        if call is not self.call:
             return
         proposal, self._proposal = self._proposal, None
         assert proposal is not None
         if reply is WITHDRAWN:
             self._withdraw(proposal)
-            self._end(wish, "failed")
+            self._end(call, "failed")
         elif reply is EXPIRED or isinstance(reply, OutcomeUnknown):
             self._doubt(proposal)
-            self._end(wish, "unknown")
+            self._end(call, "unknown")
         elif isinstance(reply, CoordError):
             # Any other error says that it had no effect and never will.
             self._withdraw(proposal)
-            self._end(wish, "failed")
+            self._end(call, "failed")
         elif reply[0] == _OK:
-            for key in wish.changes:
+            for key in call.changes:
                 self._seen[key] = reply[1]
-            self._end(wish, "ok", revision=reply[1], changed=reply[2])
+            self._end(call, "ok", revision=reply[1], changed=reply[2])
         elif reply[0] == _CONFLICT:
             _, key, current = reply
             self._seen[key] = 0 if current is None else current[1]
-            self._end(wish, "conflict", found=(key, None if current is None else (current[0], current[1])))
+            self._end(call, "conflict", found=(key, None if current is None else (current[0], current[1])))
         else:
-            self._end(wish, "failed")
+            self._end(call, "failed")
 
     def _withdraw(self, proposal: Proposal) -> None:
-        self._world.replies.withdrawn.add((proposal.session, proposal.sequence))
-        self._world.truth.note("withdrawn in time")
+        self._sim.replies.withdrawn.add((proposal.session, proposal.sequence))
+        self._sim.truth.note("withdrawn in time")
 
     def _doubt(self, proposal: Proposal) -> None:
-        self._world.replies.doubtful.add((proposal.session, proposal.sequence))
+        self._sim.replies.doubtful.add((proposal.session, proposal.sequence))
 
-    def _give_up(self, wish: Wish, proposal: Proposal, process: SimProcess) -> None:
+    def _give_up(self, call: ClientOperation, proposal: Proposal, process: SimProcess) -> None:
         """As `Loop.give_up`, in the caller's thread."""
-        if wish is not self.wish or process.dead:
+        if call is not self.call or process.dead:
             return
-        if process.paused_until > self._world.timeline.now:
-            self._world.timeline.at(process.paused_until, self._give_up, wish, proposal, process)
+        if process.paused_until > self._sim.timeline.now:
+            self._sim.timeline.at(process.paused_until, self._give_up, call, proposal, process)
             return
         unsent = proposal.give_up()
         process.replica.numbering.end(proposal.sequence)
@@ -247,43 +252,43 @@ class Client:
         else:
             self._doubt(proposal)
         self._proposal = None
-        self._end(wish, "failed" if unsent else "unknown")
+        self._end(call, "failed" if unsent else "unknown")
 
     # -----------------------------------------------------------------------------------------------------------------
     # Reads.
 
     def _linearizable(self, process: SimProcess, key: str) -> None:
-        wish = Wish("get", {key: None})
-        self._begin(process, wish)
+        call = ClientOperation("get", {key: None})
+        self._begin(process, call)
 
         def done(answer: Any) -> None:
-            if wish is not self.wish:
+            if call is not self.call:
                 return
             self._read = None
             if answer is not None:
-                self._end(wish, "failed")
+                self._end(call, "failed")
                 return
-            self._world.rules.answered(process, read)
+            self._sim.rules.answered(process, read)
             row = process.replica.machine.store.get(key)
             self._seen[key] = 0 if row is None else row.revision
-            self._end(wish, "ok", found=(key, None if row is None else (row.value, row.revision)))
+            self._end(call, "ok", found=(key, None if row is None else (row.value, row.revision)))
 
         read = FlooredRead(done)
-        read.floor, read.invoked = self._world.truth.committed, self._world.timeline.now
+        read.floor, read.invoked = self._sim.truth.committed, self._sim.timeline.now
         self._read = read
         if process.local() < process.replica.reads_until and self._rng.random() < 0.5:
             # As a thread does that finds the lease of its leader standing, and asks nobody.
-            self._world.truth.note("read without a question, within a lease")
+            self._sim.truth.note("read without a question, within a lease")
             done(None)
             return
         process.read(read)
-        self._world.timeline.after(self._world.knobs.client_timeout, self._stop_reading, wish, read)
+        self._sim.timeline.after(self._sim.knobs.client_timeout, self._stop_reading, call, read)
 
-    def _stop_reading(self, wish: Wish, read: FlooredRead) -> None:
-        if wish is self.wish and not self._world.calm:
+    def _stop_reading(self, call: ClientOperation, read: FlooredRead) -> None:
+        if call is self.call and not self._sim.calm:
             read.abandoned = True
             self._read = None
-            self._end(wish, "failed")
+            self._end(call, "failed")
 
     def _look_locally(self, process: SimProcess, key: str) -> None:
         row = process.replica.machine.store.get(key)
@@ -294,18 +299,18 @@ class Client:
     # -----------------------------------------------------------------------------------------------------------------
     # Beginnings and ends.
 
-    def _begin(self, process: SimProcess, wish: Wish) -> None:
-        self.wish = wish
+    def _begin(self, process: SimProcess, call: ClientOperation) -> None:
+        self.call = call
         self._process = process
-        self._histories.begin(self.name, process, wish)
-        if self._world.trace is not None:
-            self._world.trace_event(self.name, f"at {process.name}: {wish}")
+        self._histories.begin(self.name, process, call)
+        if self._sim.trace is not None:
+            self._sim.trace_event(self.name, f"at {process.name}: {call}")
 
-    def _end(self, wish: Wish, outcome: str, **result: Any) -> None:
-        self.wish = None
-        if self._world.trace is not None:
-            self._world.trace_event(self.name, f"{outcome} {result or ''}")
-        self._histories.end(wish, outcome, **result)
+    def _end(self, call: ClientOperation, outcome: str, **result: Any) -> None:
+        self.call = None
+        if self._sim.trace is not None:
+            self._sim.trace_event(self.name, f"{outcome} {result or ''}")
+        self._histories.end(call, outcome, **result)
         if outcome == "unknown":
             self._names += 1
             self.name = f"c{self._number}'{self._names}"
@@ -314,40 +319,40 @@ class Client:
     def process_died(self, process: SimProcess) -> None:
         if self._watch is not None and self._watch.process is process:
             self._watch.process = None
-        if self.wish is None or self._process is not process:
+        if self.call is None or self._process is not process:
             return
         proposal, self._proposal, self._read = self._proposal, None, None
-        writes = self.wish.kind != "get"
+        writes = self.call.kind != "get"
         # One that lives may yet send it.
         sent = proposal is not None and (proposal.sent or not process.dead)
         if proposal is not None and sent:
             self._doubt(proposal)
-        self._end(self.wish, "unknown" if writes and sent else "failed")
+        self._end(self.call, "unknown" if writes and sent else "failed")
 
     # -----------------------------------------------------------------------------------------------------------------
     # The watch.
 
     def look(self, *, final: bool = False) -> None:
         """Take what the watch has to tell."""
-        if not self._world.knobs.watches:
+        if not self._sim.knobs.watches:
             return
         if self._watch is None:
-            self._watch = WatchedChanges(self._world, conflate=self._rng.random() < 0.3)
+            self._watch = WatchedChanges(self._sim, conflate=self._rng.random() < 0.3)
         process = self._process
         if process is None or process.dead or process.failure is not None:
             return
-        if not final and process.paused_until > self._world.timeline.now:
+        if not final and process.paused_until > self._sim.timeline.now:
             return
         self._watch.look(process, self._rng)
-        if final and self._world.is_healthy(process):
+        if final and self._sim.is_healthy(process):
             self._watch.check_end()
 
 
 class WatchedChanges:
     """One watch of everything under "k", resumed at the next member when its member dies; held against the truth."""
 
-    def __init__(self, world: World, *, conflate: bool) -> None:
-        self._world = world
+    def __init__(self, sim: GroupSimulation, *, conflate: bool) -> None:
+        self._sim = sim
         self._conflate = conflate
         self.process: SimProcess | None = None
         self._watch: Watch | None = None
@@ -367,7 +372,7 @@ class WatchedChanges:
             while (change := self._watch.take()) is not None:
                 self._told(change)
         except Compacted:
-            self._world.truth.note("watch ended by a snapshot")
+            self._sim.truth.note("watch ended by a snapshot")
             self._begin(process, resume=False)
             self.look(process, rng)
 
@@ -375,16 +380,16 @@ class WatchedChanges:
         machine = process.replica.machine
         if machine.store.revision < self._revision and not resume:
             # A member that lags; who begins anew there begins in the past, and may.
-            self._world.truth.note("watch begun in the past")
+            self._sim.truth.note("watch begun in the past")
         watch = self._new(process)
         if resume:
             try:
                 begin_watch(process.replica, watch, self._revision + 1, False)
             except Compacted:
-                self._world.truth.note("watch resumed too late")
+                self._sim.truth.note("watch resumed too late")
                 resume = False
             else:
-                self._world.truth.note("watch resumed")
+                self._sim.truth.note("watch resumed")
         if not resume:
             watch = self._new(process)
             self._map, self._revision, self._next = {}, 0, 0
@@ -404,12 +409,12 @@ class WatchedChanges:
         )
 
     def _told(self, change: KeyChange) -> None:
-        truth = self._world.truth
+        truth = self._sim.truth
         if change.revision < self._revision:
             truth.fail(f"W1: a watch goes back from {self._revision} to {change}")
         assert self.process is not None
         # A snapshot is told as the difference it makes, which may be none.
-        self._skip_to = max(self._skip_to, self._world.installed.get(self.process.name, 0))
+        self._skip_to = max(self._skip_to, self._sim.installed.get(self.process.name, 0))
         if change.resync:
             truth.note("watch across a snapshot")
         if change.resync or change.revision <= self._skip_to or self._conflate:
@@ -425,7 +430,7 @@ class WatchedChanges:
 
     def _is_next(self, change: KeyChange) -> None:
         """Every revision once, in order, none left out."""
-        changes, truth = self._world.truth.changes, self._world.truth
+        changes, truth = self._sim.truth.changes, self._sim.truth
         after = max(self._revision, self._skip_to)
         while self._next < len(changes) and (
             changes[self._next].revision <= self._skip_to
@@ -440,7 +445,7 @@ class WatchedChanges:
 
     def _is_true(self, change: KeyChange) -> None:
         """It happened; or, told from the difference with a snapshot, it is gone by then."""
-        truth = self._world.truth
+        truth = self._sim.truth
         if change.kind == PUT:
             known = [made for made in truth.changes if made.revision == change.revision and made.key == change.key]
             if not known or known[0].record != change.record:
@@ -448,7 +453,7 @@ class WatchedChanges:
 
     def check_end(self) -> None:
         """Nothing was left out: what it told adds up to what is there."""
-        rows = self._world.truth.machine.store.view()[1]
+        rows = self._sim.truth.machine.store.view()[1]
         expected = {key: (row[0], row[1]) for key, row in rows.items() if key.startswith("k")}
         if self._map != expected:
-            self._world.truth.fail(f"W1: at the end a watch adds up to {self._map}, and there is {expected}")
+            self._sim.truth.fail(f"W1: at the end a watch adds up to {self._map}, and there is {expected}")

@@ -1,6 +1,6 @@
-"""Memberships as the oracles see them: read from logs and disks, never from what a member believes to be in force.
+"""Memberships as the checkers see them: read from logs and disks, never from a member's own view.
 
-Who decides is counted here by disks, each known by its incarnation, and shares no code with what it judges.
+Quorums are counted by disk incarnation, and share no code with the implementation under test.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ from coord.raft.membership import MemberRecord, Membership, membership_in
 if TYPE_CHECKING:
     from coord.raft.log import RaftLog
     from coord.testing.process import SimProcess
-    from simulation.simulator import World
+    from simulation.simulator import GroupSimulation
 
 #: The index that set a membership, and the membership.
 Config = tuple[int, Membership]
 
 
 def halves(membership: Membership) -> list[frozenset[str]]:
-    """Everybody with a vote, ghosts included: one set, or the incoming and the outgoing one."""
+    """Everybody with a vote, placeholders included: one set, or the incoming and the outgoing one."""
     incoming = frozenset(name for name, record in membership.members.items() if record.voter)
     found = [incoming | frozenset(membership.placeholders)]
     return [*found, frozenset(membership.outgoing)] if membership.outgoing else found
 
 
 def every_half(membership: Membership, counts: Callable[[str, MemberRecord], bool]) -> bool:
-    """Do more than half of each set count? Ghosts, and who is no member any more, never do."""
+    """Do more than half of each set count? Placeholders, and who is no member any more, never do."""
     members = membership.members
     for voters in halves(membership):
         yes = sum(name in members and counts(name, members[name]) for name in voters)
@@ -64,12 +64,12 @@ def _apart(one: tuple[frozenset[str], int], other: tuple[frozenset[str], int]) -
 class Configs:
     """Which membership is in force where; and which disk is which."""
 
-    def __init__(self, world: World) -> None:
-        self._world = world
+    def __init__(self, sim: GroupSimulation) -> None:
+        self._sim = sim
         self._read: dict[bytes, Membership] = {}
         #: Of each process: its log's epoch, how far it was read, and what it sets.
         self._logs: dict[SimProcess, tuple[int, int, list[Config]]] = {}
-        #: Committed, by index; before the first one a group is what its founders were started with.
+        #: Committed, by index; before the first one a group is what its initial members were started with.
         self.committed: list[Config] = []
         self._indexes: list[int] = []
         #: (term, index): memberships in force at the leader of each term, and since when.
@@ -118,7 +118,7 @@ class Configs:
 
     def _base_of(self, process: SimProcess, log: RaftLog) -> Config:
         known = self.at(log.base)
-        return known if known is not None else (0, self._world.started_with(process))
+        return known if known is not None else (0, self._sim.started_with(process))
 
     def forget(self, process: SimProcess) -> None:
         self._logs.pop(process, None)
@@ -144,7 +144,7 @@ class Configs:
 
     def on_disk(self, place: str) -> Iterator[Config]:
         """All that the log on a disk sets, whether a process runs there or not."""
-        disk = self._world.disks[place]
+        disk = self._sim.disks[place]
         batches = [*disk.view.batches, *(batch for persist in disk.pending_writes for batch in persist.batches)]
         for batch in batches:
             if batch.kind == MEMBERSHIP:
@@ -157,7 +157,7 @@ class Configs:
         term, config = process.replica.core.term, self.of(process)
         history = self.of_terms.setdefault(term, [])
         if not history or history[-1][1] != config:
-            history.append((self._world.timeline.now, config))
+            history.append((self._sim.timeline.now, config))
 
     def of_term(self, term: int, since: float) -> list[Membership]:
         """Those in force at the leader of `term` at some time from `since` on."""
@@ -175,7 +175,7 @@ class Configs:
     def counts(self, name: str, record: MemberRecord, disks: Collection[int]) -> bool:
         if record.incarnation:
             return record.incarnation in disks
-        return any(self._world.member_of(disk) == name for disk in disks)
+        return any(self._sim.member_of(disk) == name for disk in disks)
 
     def is_member(self, process: SimProcess, membership: Membership) -> bool:
         """Whether it is the very disk that is meant, or could be, as far as is written."""

@@ -1,6 +1,6 @@
-"""What goes wrong during the chaos, and when. Every trouble has its own stream of chance.
+"""Fault injection for the chaos phase. Each kind of fault has its own random stream.
 
-Each blow is numbered and may be left out (`World.kept`), without moving any other: so a failure is made smaller.
+Faults are numbered, and omitting one (`GroupSimulation.kept`) does not affect the others. Shrinking relies on this.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from coord.testing.random_streams import stream
 from simulation.knobs import NEVER
 
 if TYPE_CHECKING:
-    from simulation.simulator import World
+    from simulation.simulator import GroupSimulation
 
 _DOWN_SECONDS = (0.05, 5.0)
 _PAUSE_SECONDS = (0.1, 8.0)
 _CUT_SECONDS = (0.3, 8.0)
 _CLOG_SECONDS = (0.2, 4.0)
 _FULL_SECONDS = (0.5, 4.0)
-#: A leader in trouble soon after its election: within this time.
+#: A leader in fault soon after its election: within this time.
 _SOON_SECONDS = 0.3
 #: At most so many commands and file operations are still performed before a crash that was planned.
 _FUSE = 40
@@ -33,11 +33,11 @@ _FAILING = ("write", "sync", "sync", "create", "rename", "sync_directory", "unli
 
 
 class Faults:
-    def __init__(self, world: World) -> None:
-        self._world = world
-        #: How often each kind of trouble struck.
+    def __init__(self, sim: GroupSimulation) -> None:
+        self._sim = sim
+        #: How often each kind of fault struck.
         self.struck: dict[str, int] = {}
-        knobs = world.knobs
+        knobs = sim.knobs
         self._every(knobs.partition_every, "partition", self._partition)
         self._every(knobs.clog_every, "clog", self._clog)
         self._every(knobs.reset_every, "reset", self._reset)
@@ -54,59 +54,59 @@ class Faults:
         self._every(knobs.wipe_every, "wiped disk", self._wipe)
         if knobs.false_evidence:
             self._every(2.0, "evidence", self._false_evidence)
-        self._soon, self._busy = stream(world.seed, "new leader"), stream(world.seed, "busy")
+        self._soon, self._busy = stream(sim.seed, "new leader"), stream(sim.seed, "busy")
 
     def _every(self, mean: float, name: str, strike: Callable[[random.Random], None]) -> None:
         if mean < NEVER:
-            rng = stream(self._world.seed, "fault", name)
-            self._world.timeline.after(rng.expovariate(1 / mean), self._strike, rng, mean, name, strike, 0)
+            rng = stream(self._sim.seed, "fault", name)
+            self._sim.timeline.after(rng.expovariate(1 / mean), self._strike, rng, mean, name, strike, 0)
 
     def _strike(
         self, rng: random.Random, mean: float, name: str, strike: Callable[[random.Random], None], number: int
     ) -> None:
-        if self._world.calm:
+        if self._sim.calm:
             return
         if self.allowed(name, number):
-            # Its own draws, so that leaving one blow out changes no other.
-            strike(stream(self._world.seed, "blow", name, number))
-        self._world.timeline.after(rng.expovariate(1 / mean), self._strike, rng, mean, name, strike, number + 1)
+            # Its own draws, so that leaving one fault out changes no other.
+            strike(stream(self._sim.seed, "blow", name, number))
+        self._sim.timeline.after(rng.expovariate(1 / mean), self._strike, rng, mean, name, strike, number + 1)
 
     def allowed(self, name: str, number: int) -> bool:
-        kept = self._world.kept
+        kept = self._sim.kept
         if kept is not None and (name, number) not in kept:
             return False
-        self._world.blows.append((name, number))
+        self._sim.injected.append((name, number))
         self.struck[name] = self.struck.get(name, 0) + 1
         return True
 
     def _victim(self, rng: random.Random) -> str:
         """Often the leader: that is where it hurts."""
-        leads, anybody = rng.random() < 0.4, rng.choice(self._world.names)
-        leaders = [process.name for process in self._world.alive() if process.replica.core.role == LEADER]
+        leads, anybody = rng.random() < 0.4, rng.choice(self._sim.names)
+        leaders = [process.name for process in self._sim.alive() if process.replica.core.role == LEADER]
         return leaders[-1] if leads and leaders else anybody
 
     # -----------------------------------------------------------------------------------------------------------------
     # The network.
 
     def _partition(self, rng: random.Random) -> None:
-        world = self._world
-        names, victim = list(world.names), self._victim(rng)
+        sim = self._sim
+        names, victim = list(sim.names), self._victim(rng)
         if len(names) == 1:
             return
         rng.shuffle(names)
         links = self._shape(rng, names, victim)
         if rng.random() < 0.5:
-            world.heal()
-        leader = world.live_process(victim)
+            sim.heal()
+        leader = sim.live_process(victim)
         if leader is not None and leader.replica.core.role == LEADER:
             # What it still appends will be in nobody else's way but its own.
-            world.write(leader, rng.randrange(1, 4))
-            if rng.random() < world.knobs.false_evidence:
+            sim.write(leader, rng.randrange(1, 4))
+            if rng.random() < sim.knobs.false_evidence:
                 for name in names:
-                    world.notify_gone(name, victim)
-        world.trace_event("cut", ", ".join(f"{source} to {target}" for source, target in links))
-        world.cut(links)
-        world.timeline.after(rng.uniform(*_CUT_SECONDS), world.heal)
+                    sim.notify_gone(name, victim)
+        sim.trace_event("cut", ", ".join(f"{source} to {target}" for source, target in links))
+        sim.cut(links)
+        sim.timeline.after(rng.uniform(*_CUT_SECONDS), sim.heal)
 
     def _shape(self, rng: random.Random, names: list[str], victim: str) -> list[Link]:
         shape, half = rng.randrange(8), rng.randrange(1, len(names))
@@ -141,29 +141,29 @@ class Faults:
 
     def _clog(self, rng: random.Random) -> None:
         """Swizzled: some of a member's links, or all, let nothing through for a while, and then everything."""
-        world, victim, seconds = self._world, self._victim(rng), rng.uniform(*_CLOG_SECONDS)
-        others = [name for name in world.names if name != victim]
+        sim, victim, seconds = self._sim, self._victim(rng), rng.uniform(*_CLOG_SECONDS)
+        others = [name for name in sim.names if name != victim]
         links = [pair for pair in between([victim], others) if rng.random() < 0.7]
-        world.trace_event(
+        sim.trace_event(
             "clog", f"for {seconds:.2f} s: " + ", ".join(f"{source} to {target}" for source, target in links)
         )
-        world.network.clog(links, seconds)
+        sim.network.clog(links, seconds)
 
     def _reset(self, rng: random.Random) -> None:
         """Reset a member's connections right after it has sent a write, so that there are frames to lose."""
-        world, victim = self._world, self._victim(rng)
-        links = between([victim], [name for name in world.names if rng.random() < 0.7])
-        process = world.live_process(victim)
+        sim, victim = self._sim, self._victim(rng)
+        links = between([victim], [name for name in sim.names if rng.random() < 0.7])
+        process = sim.live_process(victim)
         if process is not None:
-            world.write(process, 1)
-        world.timeline.after(rng.uniform(0, 2 * world.knobs.conditions.delay), world.reset, links)
+            sim.write(process, 1)
+        sim.timeline.after(rng.uniform(0, 2 * sim.knobs.conditions.delay), sim.reset, links)
 
     def _false_evidence(self, rng: random.Random) -> None:
         """Somebody is told that somebody died: long ago, and it is back; or it never did."""
-        world = self._world
-        teller, peer = rng.choice(world.names), self._victim(rng)
-        if teller != peer and rng.random() < world.knobs.false_evidence:
-            world.notify_gone(teller, peer)
+        sim = self._sim
+        observer, peer = rng.choice(sim.names), self._victim(rng)
+        if observer != peer and rng.random() < sim.knobs.false_evidence:
+            sim.notify_gone(observer, peer)
 
     # -----------------------------------------------------------------------------------------------------------------
     # Processes and clocks.
@@ -172,94 +172,98 @@ class Faults:
         victim, down, crash_countdown = self._victim(rng), rng.uniform(*_DOWN_SECONDS), rng.randrange(_FUSE)
         if rng.random() < 0.1:
             # Everybody at once.
-            for name in self._world.names:
-                self._world.light(name, 0, down * down / _DOWN_SECONDS[1])
-        self._world.light(victim, crash_countdown if rng.random() < 0.7 else 0, down * down / _DOWN_SECONDS[1])
+            for name in self._sim.names:
+                self._sim.schedule_crash(name, 0, down * down / _DOWN_SECONDS[1])
+        self._sim.schedule_crash(victim, crash_countdown if rng.random() < 0.7 else 0, down * down / _DOWN_SECONDS[1])
 
     def _stop(self, rng: random.Random) -> None:
         """As a user stops it, politely; it comes back."""
-        process, patience = self._world.live_process(self._victim(rng)), rng.choice([0.0, 0.5, 5.0])
+        process, timeout = self._sim.live_process(self._victim(rng)), rng.choice([0.0, 0.5, 5.0])
         if process is not None:
-            self._world.trace_event(process.name, f"is asked to stop within {patience:g} seconds")
-            process.leave(patience)
+            self._sim.trace_event(process.name, f"is asked to stop within {timeout:g} seconds")
+            process.leave(timeout)
 
     def _pause(self, rng: random.Random) -> None:
-        self._world.pause(self._victim(rng), rng.uniform(*_PAUSE_SECONDS), busy=self._busy.random() < 0.5)
+        self._sim.pause(self._victim(rng), rng.uniform(*_PAUSE_SECONDS), busy=self._busy.random() < 0.5)
 
     def _jump(self, rng: random.Random) -> None:
-        self._world.jump(self._victim(rng), rng.choice([0.1, 1.0, 5.0, 3600.0]) * rng.random())
+        self._sim.jump(self._victim(rng), rng.choice([0.1, 1.0, 5.0, 3600.0]) * rng.random())
 
     def _transfer(self, rng: random.Random) -> None:
-        world = self._world
-        target, deaf, when = rng.choice([*sorted(world.homes), None]), rng.random(), rng.uniform(0, _SOON_SECONDS)
+        sim = self._sim
+        target, deaf, when = (
+            rng.choice([*sorted(sim.current_places), None]),
+            rng.random(),
+            rng.uniform(0, _SOON_SECONDS),
+        )
         heals = rng.uniform(*_CUT_SECONDS) / 4
-        for process in world.alive():
+        for process in sim.alive():
             leads = process.replica.core.role == LEADER
-            if leads and world.transfer(process, target) and deaf < world.knobs.deaf_on_transfer:
-                others = [(name, process.name) for name in world.names if name != process.name]
-                world.timeline.after(max(0.0, when - _SOON_SECONDS / 2), world.cut, others)
-                world.timeline.after(when + heals, world.heal)
+            if leads and sim.transfer(process, target) and deaf < sim.knobs.deaf_on_transfer:
+                others = [(name, process.name) for name in sim.names if name != process.name]
+                sim.timeline.after(max(0.0, when - _SOON_SECONDS / 2), sim.cut, others)
+                sim.timeline.after(when + heals, sim.heal)
 
     # -----------------------------------------------------------------------------------------------------------------
     # Disks.
 
     def _stall(self, rng: random.Random) -> None:
-        self._world.stall(self._victim(rng), rng.uniform(*_PAUSE_SECONDS))
+        self._sim.stall(self._victim(rng), rng.uniform(*_PAUSE_SECONDS))
 
     def _disk_error(self, rng: random.Random) -> None:
-        world, victim = self._world, self._victim(rng)
+        sim, victim = self._sim, self._victim(rng)
         kind, nth = rng.choice(_FAILING), rng.randrange(1, 4)
-        world.trace_event(victim, f"its disk will fail at its {nth}. {kind}")
-        world.disks[victim].fail(kind, nth, rng.choice([errno.EIO, errno.EIO, errno.ENOSPC]))
-        world.failing.add(victim)
+        sim.trace_event(victim, f"its disk will fail at its {nth}. {kind}")
+        sim.disks[victim].fail(kind, nth, rng.choice([errno.EIO, errno.EIO, errno.ENOSPC]))
+        sim.failing.add(victim)
 
     def _full(self, rng: random.Random) -> None:
-        world, victim = self._world, self._victim(rng)
-        disk = world.disks[victim]
+        sim, victim = self._sim, self._victim(rng)
+        disk = sim.disks[victim]
         if disk.capacity is None:
-            world.trace_event(victim, "its disk is full")
+            sim.trace_event(victim, "its disk is full")
             disk.capacity = disk.used() + rng.randrange(4096)
-            world.failing.add(victim)
-            world.timeline.after(rng.uniform(*_FULL_SECONDS), self._make_room, victim)
+            sim.failing.add(victim)
+            sim.timeline.after(rng.uniform(*_FULL_SECONDS), self._make_room, victim)
 
     def _make_room(self, victim: str) -> None:
-        self._world.trace_event(victim, "there is room again on its disk")
-        self._world.disks[victim].capacity = None
+        self._sim.trace_event(victim, "there is room again on its disk")
+        self._sim.disks[victim].capacity = None
 
     def _rot(self, rng: random.Random) -> None:
-        world, victim = self._world, self._victim(rng)
-        if world.atlas.may_harm(victim):
-            where = world.disks[victim].rot(rng)
+        sim, victim = self._sim, self._victim(rng)
+        if sim.atlas.may_harm(victim):
+            where = sim.disks[victim].rot(rng)
             if where:
-                world.trace_event(victim, f"a bit rots in {where}")
-                world.atlas.harmed(victim, "rot")
-                world.truth.note("rot")
+                sim.trace_event(victim, f"a bit rots in {where}")
+                sim.atlas.harmed(victim, "rot")
+                sim.truth.note("rot")
 
     def _misdirect(self, rng: random.Random) -> None:
-        world, victim = self._world, self._victim(rng)
-        if world.atlas.may_harm(victim) and world.live_process(victim) is not None:
-            world.trace_event(victim, "its next write goes elsewhere")
-            world.atlas.harmed(victim, "a misdirected write")
-            world.disks[victim].misdirect = rng
-            world.truth.note("misdirected")
+        sim, victim = self._sim, self._victim(rng)
+        if sim.atlas.may_harm(victim) and sim.live_process(victim) is not None:
+            sim.trace_event(victim, "its next write goes elsewhere")
+            sim.atlas.harmed(victim, "a misdirected write")
+            sim.disks[victim].misdirect = rng
+            sim.truth.note("misdirected")
 
     def _wipe(self, rng: random.Random) -> None:
         """Everything is lost, and somebody starts it again under the same name; the others know better."""
-        world, victim = self._world, self._victim(rng)
-        early = world.knobs.expect == len(world.initial_members)
-        if victim in world.stay_dead or not world.atlas.may_harm(victim) or not (early or world.all_know(victim)):
+        sim, victim = self._sim, self._victim(rng)
+        early = sim.knobs.expect == len(sim.initial_members)
+        if victim in sim.stay_dead or not sim.atlas.may_harm(victim) or not (early or sim.all_know(victim)):
             return
-        world.kill(victim)
-        world.trace_event(victim, "loses its disk")
-        world.replace_disk(victim)
-        world.truth.note("wiped")
+        sim.kill(victim)
+        sim.trace_event(victim, "loses its disk")
+        sim.replace_disk(victim)
+        sim.truth.note("wiped")
 
     # -----------------------------------------------------------------------------------------------------------------
-    # Trouble that finds a new leader.
+    # Fault that finds a new leader.
 
     def new_leader(self, process: SimProcess) -> None:
         """Elections in quick succession, with entries of many terms left behind here and there."""
-        rng, world = self._soon, self._world
+        rng, sim = self._soon, self._sim
         strikes, when, how, crash_countdown = (
             rng.random(),
             rng.uniform(0, _SOON_SECONDS),
@@ -267,17 +271,17 @@ class Faults:
             rng.randrange(_FUSE),
         )
         term = process.replica.core.term
-        if world.calm or strikes >= world.knobs.kill_new_leader or not self.allowed("new leader", term):
+        if sim.calm or strikes >= sim.knobs.kill_new_leader or not self.allowed("new leader", term):
             return
         if how < 0.5:
-            world.timeline.after(when, world.light, process.name, crash_countdown, rng.uniform(*_DOWN_SECONDS))
+            sim.timeline.after(when, sim.schedule_crash, process.name, crash_countdown, rng.uniform(*_DOWN_SECONDS))
             return
-        others = [name for name in world.names if name != process.name]
+        others = [name for name in sim.names if name != process.name]
         friends = rng.randrange(len(others) + 1)
-        world.timeline.after(0.0, self._write_in_vain, process, friends + 1)
-        world.timeline.after(when, world.cut, between([process.name], others[friends:]))
-        world.timeline.after(when + rng.uniform(*_CUT_SECONDS), world.heal)
+        sim.timeline.after(0.0, self._write_in_vain, process, friends + 1)
+        sim.timeline.after(when, sim.cut, between([process.name], others[friends:]))
+        sim.timeline.after(when + rng.uniform(*_CUT_SECONDS), sim.heal)
 
     def _write_in_vain(self, process: SimProcess, count: int) -> None:
         if not process.dead and process.failure is None:
-            self._world.write(process, count)
+            self._sim.write(process, count)

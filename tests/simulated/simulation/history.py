@@ -1,4 +1,4 @@
-"""What clients wished for and were told, in real time: kept until the end, then given to the checkers."""
+"""Records the clients' operations and results, for the linearizability check at the end of the run."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from coord.testing.process import SimProcess
 from coord.testing.revisions import check_revisions
 
 if TYPE_CHECKING:
-    from simulation.simulator import World
+    from simulation.simulator import GroupSimulation
 
 #: What is given to the search: operations, and writes of unknown outcome among them.
 _PART_MAX, _UNKNOWN_MAX = 100, 3
@@ -26,10 +26,10 @@ _KINDS = {
 
 
 @dataclass(slots=True, eq=False)
-class Wish:
+class ClientOperation:
     """One operation of one client."""
 
-    #: "get", "put", "delete", "transaction"; "other" is judged by the model of the state alone.
+    #: "get", "put", "delete", "transaction"; "other" is checked by the model of the state alone.
     kind: str
     #: What keys become; None: deleted, or read.
     changes: dict[str, bytes | None]
@@ -44,35 +44,35 @@ class Wish:
 
 
 class Histories:
-    def __init__(self, world: World) -> None:
-        self._world = world
+    def __init__(self, sim: GroupSimulation) -> None:
+        self._sim = sim
         self._history = History()
         #: Operations begun.
         self.count = 0
 
-    def begin(self, client: str, process: SimProcess, wish: Wish) -> None:
+    def begin(self, client: str, process: SimProcess, call: ClientOperation) -> None:
         self.count += 1
-        if wish.kind == "other":
+        if call.kind == "other":
             return
-        kind = records.COMPARE_AND_SET if wish.kind == "put" and wish.required else _KINDS[wish.kind]
+        kind = records.COMPARE_AND_SET if call.kind == "put" and call.required else _KINDS[call.kind]
         whole = kind == records.TRANSACTION
-        key = "" if whole else next(iter(wish.changes))
-        puts = {name: value for name, value in wish.changes.items() if value is not None}
-        wish.operation = self._history.begin(
-            self._world.timeline.now,
+        key = "" if whole else next(iter(call.changes))
+        puts = {name: value for name, value in call.changes.items() if value is not None}
+        call.operation = self._history.begin(
+            self._sim.timeline.now,
             client,
             kind,
             key,
-            value=UNSAID if whole or kind not in (records.PUT, records.COMPARE_AND_SET) else wish.changes[key],
+            value=UNSAID if whole or kind not in (records.PUT, records.COMPARE_AND_SET) else call.changes[key],
             puts=puts if whole else None,
-            deletes=[name for name, value in wish.changes.items() if value is None] if whole else (),
-            requires=wish.required,
+            deletes=[name for name, value in call.changes.items() if value is None] if whole else (),
+            requires=call.required,
             process=f"{process.name}{process.start_number}",
         )
 
     def end(
         self,
-        wish: Wish,
+        call: ClientOperation,
         outcome: str,
         *,
         revision: int = 0,
@@ -80,14 +80,14 @@ class Histories:
         found: tuple[str, tuple[bytes | None, int] | None] | None = None,
     ) -> None:
         """`found`: (key, (value, revision) or None) of a read, or what was in the way of a write."""
-        operation, history, now = wish.operation, self._history, self._world.timeline.now
+        operation, history, now = call.operation, self._history, self._sim.timeline.now
         if operation is None:
             return
-        if outcome == "ok" and wish.kind == "get":
+        if outcome == "ok" and call.kind == "get":
             assert found is not None
             history.ok(now, operation, found=_found(found[1]))
         elif outcome == "ok":
-            history.ok(now, operation, revision=revision if changed else 0, existed=_existed(wish, changed))
+            history.ok(now, operation, revision=revision if changed else 0, existed=_existed(call, changed))
         elif outcome == "conflict":
             assert found is not None
             history.conflict(now, operation, key=found[0], found=_found(found[1]))
@@ -97,7 +97,7 @@ class Histories:
             history.failed(operation)
 
     def local(self, client: str, process: SimProcess, key: str, found: tuple[bytes, int] | None) -> None:
-        now = self._world.timeline.now
+        now = self._sim.timeline.now
         owner = f"{process.name}{process.start_number}"
         operation = self._history.begin(now, client, records.LOOK, key, process=owner)
         self._history.ok(now, operation, found=_found(found), at=process.replica.machine.applied_index)
@@ -108,11 +108,11 @@ class Histories:
         operations = self._history.operations
         changes = [
             Change(made.revision, made.key, None if made.record is None else made.record.value, made.record is None)
-            for made in self._world.truth.changes
+            for made in self._sim.truth.changes
             if made.key.startswith("k")
         ]
         check_revisions(operations, changes).require_ok()
-        if self._world.knobs.transactions:
+        if self._sim.knobs.transactions:
             parts = [operations]
         else:
             by_key: dict[str, list[Operation]] = {}
@@ -123,14 +123,14 @@ class Histories:
             unknown = sum(op.outcome == records.UNKNOWN for op in part)
             if len(part) <= _PART_MAX and unknown <= _UNKNOWN_MAX:
                 check_config(part).require_ok()
-                self._world.truth.note("history searched")
+                self._sim.truth.note("history searched")
             else:
-                self._world.truth.note("history too large for a search")
+                self._sim.truth.note("history too large for a search")
 
 
 def _found(found: tuple[bytes | None, int] | None) -> Found | None:
     return None if found is None else Found(found[0], found[1])
 
 
-def _existed(wish: Wish, changed: int) -> bool | None:
-    return bool(changed) if wish.kind == "delete" else None
+def _existed(call: ClientOperation, changed: int) -> bool | None:
+    return bool(changed) if call.kind == "delete" else None

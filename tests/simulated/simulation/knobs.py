@@ -1,7 +1,6 @@
-"""What one simulated world is like: drawn anew for each seed, most troubles switched off in any one of them.
+"""The parameters of one simulation, drawn from its seed. Most faults are disabled in any given run.
 
-Swarm testing: a world in which everything goes wrong at once hides the mistakes that need one trouble and peace
-otherwise.
+This is swarm testing: injecting every fault at once would hide bugs that need one fault in an otherwise healthy group.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ class Knobs:
     conditions: NetworkConditions = field(default_factory=NetworkConditions)
     hardware: Hardware = field(default_factory=Hardware)
 
-    # Troubles.
+    # Faults.
     partition_every: float = NEVER
     clog_every: float = NEVER
     #: A connection is reset, and loses the frames in flight.
@@ -72,7 +71,7 @@ class Knobs:
     rot_every: float = NEVER
     misdirect_every: float = NEVER
     wipe_every: float = NEVER
-    #: A leader is in trouble soon after it was elected.
+    #: A leader is in fault soon after it was elected.
     kill_new_leader: float = 0.0
     #: How likely the death of a process is noticed at once, and how likely evidence is late or wrong.
     notice: float = 1.0
@@ -87,7 +86,7 @@ class Knobs:
     # Members.
     #: Somebody changes who the members are.
     change_every: float = NEVER
-    #: Names beyond the founders', and how many members there may be at most.
+    #: Names beyond the initial members', and how many members there may be at most.
     spares: int = 2
     members_max: int = 5
     #: How likely a member that is added again is started with the disk it had.
@@ -99,7 +98,7 @@ class Knobs:
 
     # Work.
     clients: int = 3
-    #: Mean pause of a client between an answer and its next wish.
+    #: Mean pause of a client between an answer and its next request.
     think: float = 0.2
     #: What clients do, by weight: writes, linearizable reads, local reads.
     writes: int = 6
@@ -129,7 +128,7 @@ class Knobs:
     acknowledgements_late: float = 0.0
 
     def describe(self) -> str:
-        """What differs from a quiet world."""
+        """What differs from a quiet simulation."""
         quiet = Knobs()
         told = []
         for knob in fields(self):
@@ -154,11 +153,11 @@ def _shown(value: object) -> str:
 
 
 def draw(seed: int) -> Knobs:
-    """The world of `seed`."""
+    """The simulation of `seed`."""
     rng = stream(seed, "knobs")
 
     def one_of(name: str, *values: float) -> float:
-        # A stream for each knob: a new knob changes no world that existed before it.
+        # A stream for each knob: a new knob changes no simulation that existed before it.
         return stream(seed, "knob", name).choice(values)
 
     members = int(one_of("members", 3, 3, 3, 3, 5, 5, 5, 1))
@@ -248,7 +247,7 @@ def draw(seed: int) -> Knobs:
         spares=int(one_of("spares", 1, 2, 3)),
         members_max=int(one_of("members at most", 4, 5, 5, 6)),
         mistakes=one_of("mistakes", 0, 0, 0.5),
-        # One that never leads may have the only log there is, and then all those who wait for all wait for ever.
+        # One that never leads may have the only log there is, and then all those who wait for all wait forever.
         expect=int(one_of("expect", 0, 0, members, members // 2 + 1)) if min(priorities, default=0) >= 0 else 0,
         odd_peers=one_of("odd peers", 0, 0, 0.5),
         clients=int(one_of("clients", 1, 3, 6)),

@@ -1,8 +1,7 @@
-"""Leases: whoever believes that it holds something does hold it, by the one true log, at that very moment.
+"""Checks that a caller for which `Hold.held` is true holds the lock at that moment, according to the committed log.
 
-A belief is what a caller would be told by `Hold.held`: it was told that its request is granted, it has not given that
-back, it was not told that it is lost, and the lease of its session stands by its own clock; whether its process runs or
-stands still.
+`Hold.held` is true if the request was granted, has not been released or reported lost, and the session's lease is valid
+by the member's own clock. The check also applies while the process is paused.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from coord.testing.process import SimProcess
 from simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.simulator import World
+    from simulation.simulator import GroupSimulation
 
 #: What watchers of one session may be told after what. VALID to SUSPENDED is for processes that stood still.
 _AFTER = {
@@ -33,8 +32,7 @@ _ROUNDING = 1e-5
 
 
 class Asked:
-    """One request, as whoever asked knows it; with the calls a user makes, each carried out in the process's next turn,
-    as by `Loop.post`."""
+    """A lock request as its caller sees it. Each call runs in the process's next iteration, as with `Loop.post`."""
 
     def __init__(
         self,
@@ -146,8 +144,8 @@ class Asked:
 
 
 class Leases:
-    def __init__(self, world: World, truth: Truth) -> None:
-        self._world = world
+    def __init__(self, sim: GroupSimulation, truth: Truth) -> None:
+        self._sim = sim
         self._truth = truth
         #: All that callers rely on, if their lease stands.
         self.believers: dict[Asked, None] = {}
@@ -155,9 +153,9 @@ class Leases:
         self._states: dict[SimProcess, tuple[Lease, str]] = {}
         #: Of each process: which session's lease was confirmed, and by a renewal sent when.
         self._confirmed: dict[str, tuple[int, float]] = {}
-        drift = max(abs(rate - 1) for rate in world.knobs.rates)
+        drift = max(abs(rate - 1) for rate in sim.knobs.rates)
         #: Whether clocks run as evenly as sessions need it.
-        self._even = drift <= min(options.clock_drift for options in world.options.values()) + 1e-9
+        self._even = drift <= min(options.clock_drift for options in sim.options.values()) + 1e-9
 
     def require(self, holds: bool, what: str, asked: Asked) -> None:
         self._truth.require(holds, what, asked.process)
@@ -170,26 +168,26 @@ class Leases:
 
     def _trusted(self, term: int) -> bool:
         """Whether rules of time hold, as counted by who led `term`: a clock that jumps unseen voids them."""
-        leader = self._world.place_of(self._truth.leaders.get(term, 0))
-        options = self._world.options[self._world.names[0]]
-        return self._even and self._world.timeline.now - self._world.jumped_at.get(leader or "", float("-inf")) > (
-            2 * options.session_ttl / min(self._world.knobs.rates)
+        leader = self._sim.place_of(self._truth.leaders.get(term, 0))
+        options = self._sim.options[self._sim.names[0]]
+        return self._even and self._sim.timeline.now - self._sim.jumped_at.get(leader or "", float("-inf")) > (
+            2 * options.session_ttl / min(self._sim.knobs.rates)
         )
 
     def _has_successor(self, process: SimProcess) -> bool:
         """A member that is replaced while it lives: whoever takes its place takes over its session too, and nobody has
         told the old process to stop."""
-        world, member = self._world, process.member
-        return any(world.members[place] == member for place in world.processes if place != process.name)
+        sim, member = self._sim, process.member
+        return any(sim.members[place] == member for place in sim.processes if place != process.name)
 
     # -----------------------------------------------------------------------------------------------------------------
     # What the log says.
 
     def session_ended(self, session: int, how: str, term: int) -> None:
-        """Its end is committed: its owner, also one that stands still, must not take it for valid any more."""
+        """Its end is committed: its owner, also one that is paused, must not take it for valid any more."""
         if not self._trusted(term):
             return
-        for process in self._world.alive():
+        for process in self._sim.alive():
             lease = process.replica.own.lease
             if lease.session == session and lease.is_valid(process.local()) and not self._has_successor(process):
                 self._truth.require(
@@ -231,7 +229,7 @@ class Leases:
         if hold is None:
             over = not truth.machine.has_session(request.session)
             # Who ended it, and by which clock, is not known here; `session_ended` knew.
-            even = self._even and not self._world.jumped_at and not self._has_successor(asked.process)
+            even = self._even and not self._sim.jumped_at and not self._has_successor(asked.process)
             self.require(over and not even, f"L3: believes that it has {asked}; nobody else knows of it", asked)
             return
         # While its own downgrade is on its way back to it, the log is ahead.
@@ -300,10 +298,10 @@ class Leases:
         if self._confirmed.get(process.name) == confirmed:
             return
         self._confirmed[process.name] = confirmed
-        self._world.rules.lease_confirmed(process, lease.session, lease.confirmed_at)
+        self._sim.rules.lease_confirmed(process, lease.session, lease.confirmed_at)
         if not lease.is_valid(process.local()):
             return
-        even = self._even and not self._world.jumped_at and not self._has_successor(process)
+        even = self._even and not self._sim.jumped_at and not self._has_successor(process)
         if even and not self._truth.machine.has_session(lease.session):
             self._truth.require(False, "S4: the lease of a session that is over stands", process)
         for asked in self.believers:

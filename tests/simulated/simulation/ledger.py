@@ -1,4 +1,4 @@
-"""The ledger: what every long run came to, by commit; the totals stand at its end. Only added to."""
+"""The ledger: an append-only table of the long runs that passed, by commit, with the totals in its last row."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from support.checkout import ROOT
 LEDGER = Path(__file__).with_name("LEDGER.md")
 _HEAD = """# Ledger of simulated runs
 
-One row for each long run without a failure, on a checkout without changes; the last row adds them up:
+Each row is a long run that passed on a clean checkout, and the last row has the totals. To add a row, run
 `python tests simulation --seed FIRST --count SEEDS --jobs 2 --ledger`
 
 """
@@ -23,7 +23,7 @@ _COLUMNS = (
     "simulated hours",
     "crashes",
     "partitions",
-    "disk troubles",
+    "disk faults",
     "entries committed",
     "operations",
     "probes met",
@@ -53,8 +53,8 @@ def add_row(first: int, totals: Totals) -> None:
         totals.events,
         round(totals.seconds / 3600, 2),
         totals.crashes,
-        totals.troubles.get("partition", 0),
-        sum(totals.troubles.get(kind, 0) for kind in _DISKS),
+        totals.faults.get("partition", 0),
+        sum(totals.faults.get(kind, 0) for kind in _DISKS),
         totals.committed,
         totals.operations,
     ]

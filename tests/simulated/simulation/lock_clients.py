@@ -1,7 +1,7 @@
-"""What callers want of locks: to hold them a while, to give up waiting, to hand on, to write under their protection.
+"""Simulated clients that acquire, hold, hand over and release locks, cancel requests, and make fenced writes.
 
-Each client has one request at a time, at a member that lives; what users do in several threads, several clients do.
-Locks named l0, l1, ... are few, so that there is always somebody in the way; every third is a semaphore.
+Each client has one request in flight, on a live member, so several clients stand for several threads. There are few
+locks (l0, l1, ...), so they are always contended. Every third lock is a semaphore.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from coord.testing.random_streams import stream
 from simulation.leases import Asked
 
 if TYPE_CHECKING:
-    from simulation.simulator import World
+    from simulation.simulator import GroupSimulation
 
 _NANOSECONDS = 1_000_000_000
 _PERMITS = 2
@@ -32,9 +32,9 @@ def permits_of(number: int) -> int:
 
 
 class LockClients:
-    def __init__(self, world: World) -> None:
-        self._world = world
-        self._clients = [LockClient(world, number) for number in range(world.knobs.lock_clients)]
+    def __init__(self, sim: GroupSimulation) -> None:
+        self._sim = sim
+        self._clients = [LockClient(sim, number) for number in range(sim.knobs.lock_clients)]
 
     def begin(self) -> None:
         for client in self._clients:
@@ -44,20 +44,20 @@ class LockClients:
         for client in self._clients:
             client.process_died(process)
 
-    def make_peace(self) -> None:
+    def begin_recovery(self) -> None:
         """Everybody gives back what it has and waits for what it asked; then every member gets every lock once more."""
-        world = self._world
+        sim = self._sim
         for client in self._clients:
             client.hurry()
         if not self._clients:
             return
-        for process in world.healthy():
-            client = LockClient(world, len(self._clients))
+        for process in sim.healthy():
+            client = LockClient(sim, len(self._clients))
             self._clients.append(client)
-            client.last_wishes(process)
+            client.final_requests(process)
 
     def entries_to_come(self) -> int:
-        """For the last wishes that nobody has asked for yet: one to acquire each lock, and one to release it."""
+        """For the last requests that nobody has asked for yet: one to acquire each lock, and one to release it."""
         return 2 * sum(len(client.wishes) for client in self._clients)
 
     def unfinished(self) -> list[str]:
@@ -65,13 +65,13 @@ class LockClients:
 
 
 class LockClient:
-    def __init__(self, world: World, number: int) -> None:
-        self._world = world
-        self._rng = stream(world.seed, "lock client", number)
+    def __init__(self, sim: GroupSimulation, number: int) -> None:
+        self._sim = sim
+        self._rng = stream(sim.seed, "lock client", number)
         self._process: SimProcess | None = None
         #: Its one request, until all is done that it leads to.
         self.asked: Asked | None = None
-        #: Its last wishes, in peace: the locks that it has still to ask for.
+        #: Its last requests, during recovery: the locks that it has still to ask for.
         self.wishes: list[partial[None]] = []
         #: A hold of the past: nothing can be done with it any more.
         self._stale: _Stale | None = None
@@ -82,33 +82,33 @@ class LockClient:
 
     def rest(self) -> None:
         if self.wishes:
-            self._world.timeline.after(0.01, self.wishes.pop(0))
-        elif not self._world.calm:
-            self._world.timeline.after(self._rng.expovariate(1 / self._world.knobs.lock_think), self._want)
+            self._sim.timeline.after(0.01, self.wishes.pop(0))
+        elif not self._sim.calm:
+            self._sim.timeline.after(self._rng.expovariate(1 / self._sim.knobs.lock_think), self._want)
 
-    def last_wishes(self, process: SimProcess) -> None:
-        self.wishes = [partial(self._acquire_once, process, number) for number in range(self._world.knobs.locks)]
+    def final_requests(self, process: SimProcess) -> None:
+        self.wishes = [partial(self._acquire_once, process, number) for number in range(self._sim.knobs.locks)]
         self.rest()
 
     def _acquire_once(self, process: SimProcess, number: int) -> None:
         if not process.dead and process.failure is None:
-            self._ask(Asked(self._world.leases, process, f"l{number}", self._told, self._lost, **_plain(number)))
+            self._ask(Asked(self._sim.leases, process, f"l{number}", self._told, self._lost, **_plain(number)))
 
     def _want(self) -> None:
-        world, rng, knobs = self._world, self._rng, self._world.knobs
-        if world.calm or self.asked is not None:
+        sim, rng, knobs = self._sim, self._rng, self._sim.knobs
+        if sim.calm or self.asked is not None:
             return
         process = self._somebody()
         number, odd = rng.randrange(knobs.locks), rng.random()
         shared, wait, reclaim = rng.random() < 0.4, rng.random() < 0.8, rng.random() < 0.5
         priority, delay = rng.choice((0, 0, 0, 1, -1)), rng.choice((0.0, 0.3, 1.0)) * knobs.lock_delay
-        patience, value = rng.choice((0.0, 0.1, 1.0, float("inf"))) * knobs.client_timeout, rng.random() < 0.2
+        timeout, value = rng.choice((0.0, 0.1, 1.0, float("inf"))) * knobs.client_timeout, rng.random() < 0.2
         if process is None:
             self.rest()
             return
         permits = permits_of(number) if odd > 0.02 else 3
         asked = Asked(
-            world.leases,
+            sim.leases,
             process,
             f"l{number}",
             self._told,
@@ -122,24 +122,24 @@ class LockClient:
             value=self._value() if value else b"",
         )
         self._ask(asked)
-        if patience < float("inf"):
-            world.timeline.after(patience, self._lose_patience, asked)
+        if timeout < float("inf"):
+            sim.timeline.after(timeout, self._time_out, asked)
 
     def _ask(self, asked: Asked) -> None:
         self.asked, self._process = asked, asked.process
-        self._world.truth.note("lock asked for")
+        self._sim.truth.note("lock asked for")
         self._say("asks for", asked)
         asked.ask()
 
     def _somebody(self) -> SimProcess | None:
         """Mostly the same member; often whoever believes that it leads."""
-        world, rng = self._world, self._rng
-        leaders = [process for process in world.alive() if process.replica.core.role == LEADER]
-        stays, asks_leader, other = rng.random() < 0.6, rng.random() < 0.3, rng.choice(world.names)
+        sim, rng = self._sim, self._rng
+        leaders = [process for process in sim.alive() if process.replica.core.role == LEADER]
+        stays, asks_leader, other = rng.random() < 0.6, rng.random() < 0.3, rng.choice(sim.names)
         process = self._process
         if process is None or process.dead or not stays:
-            process = rng.choice(leaders) if leaders and asks_leader else world.live_process(other)
-        if process is None or process.paused_until > world.timeline.now or process.failure is not None:
+            process = rng.choice(leaders) if leaders and asks_leader else sim.live_process(other)
+        if process is None or process.paused_until > sim.timeline.now or process.failure is not None:
             return None
         return process
 
@@ -147,14 +147,14 @@ class LockClient:
         """What threads of a process do they do when it runs."""
         if asked is not self.asked or asked.process.dead or asked.process.failure is not None:
             return False
-        if asked.process.paused_until > self._world.timeline.now:
-            self._world.timeline.at(asked.process.paused_until, call)
+        if asked.process.paused_until > self._sim.timeline.now:
+            self._sim.timeline.at(asked.process.paused_until, call)
             return False
         return True
 
-    def _lose_patience(self, asked: Asked) -> None:
-        if self._is_awake(asked, partial(self._lose_patience, asked)) and not asked.outcome and asked.give_up():
-            self._world.truth.note("lock given up")
+    def _time_out(self, asked: Asked) -> None:
+        if self._is_awake(asked, partial(self._time_out, asked)) and not asked.outcome and asked.give_up():
+            self._sim.truth.note("lock given up")
             self._over("gives up", asked)
 
     # -----------------------------------------------------------------------------------------------------------------
@@ -168,17 +168,17 @@ class LockClient:
         self._go_on(asked)
 
     def _go_on(self, asked: Asked) -> None:
-        world = self._world
-        pause = 0.01 if world.calm else self._rng.expovariate(1 / world.knobs.lock_hold)
-        world.timeline.after(pause, self._use, asked)
+        sim = self._sim
+        pause = 0.01 if sim.calm else self._rng.expovariate(1 / sim.knobs.lock_hold)
+        sim.timeline.after(pause, self._use, asked)
 
     def hurry(self) -> None:
         asked = self.asked
         if asked is not None and asked.outcome == GRANTED and not asked.ended:
-            self._world.timeline.after(0.01, self._use, asked)
+            self._sim.timeline.after(0.01, self._use, asked)
 
     def _lost(self, asked: Asked, reason: str) -> None:
-        self._world.truth.note(f"lock lost: {reason}")
+        self._sim.truth.note(f"lock lost: {reason}")
         self._over(f"loses ({reason})", asked)
 
     def process_died(self, process: SimProcess) -> None:
@@ -197,7 +197,7 @@ class LockClient:
             return
         rng, request = self._rng, asked.request
         does = rng.random()
-        if self._world.calm or does < 0.4:
+        if self._sim.calm or does < 0.4:
             self._release(asked)
         elif does < 0.45:
             # As when its thread is interrupted.
@@ -213,15 +213,15 @@ class LockClient:
             self._go_on(asked)
         elif does < 0.77:
             # For longer than a session lasts, if that is not renewed.
-            seconds = 2 * rng.random() * self._world.options[asked.process.name].session_ttl
-            self._world.timeline.after(seconds, self._use, asked)
+            seconds = 2 * rng.random() * self._sim.options[asked.process.name].session_ttl
+            self._sim.timeline.after(seconds, self._use, asked)
         else:
             hold = (request.name, request.session, request.id, request.token)
             self._write_under(asked.process, hold if rng.random() < 0.8 else self._stale or hold)
             self._go_on(asked)
 
     def _release(self, asked: Asked) -> None:
-        successor = self._rng.choice(sorted(self._world.homes)) if self._rng.random() < 0.2 else ""
+        successor = self._rng.choice(sorted(self._sim.current_places)) if self._rng.random() < 0.2 else ""
         if self._rng.random() < 0.5:
             self._keep_stale(asked)
         self._say("releases", asked)
@@ -256,7 +256,7 @@ class LockClient:
         try:
             process.propose(maker, arguments, lambda reply: None)
         except QuotaExceeded:
-            self._world.truth.note("a write under a lock was too large")
+            self._sim.truth.note("a write under a lock was too large")
 
     def _value(self) -> bytes:
         self._values += 1
@@ -272,8 +272,8 @@ class LockClient:
             self.rest()
 
     def _say(self, what: str, asked: Asked) -> None:
-        if self._world.trace is not None:
-            self._world.trace_event(asked.process.name, f"somebody {what} {asked}")
+        if self._sim.trace is not None:
+            self._sim.trace_event(asked.process.name, f"somebody {what} {asked}")
 
 
 def _plain(number: int) -> dict[str, Any]:

@@ -1,7 +1,6 @@
-"""Locks by the one true log: what each entry may grant, to whom, in which order, with which token, and when.
+"""Checks the grants of each committed entry: their recipients, order, tokens and timing.
 
-A second opinion that shares no code with the table it judges, and looks only at what the table shows: before and after
-each entry.
+The checker shares no code with the lock table. It only compares the table's contents before and after each entry.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from coord.raft.batch import Batch
 from simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.simulator import World
+    from simulation.simulator import GroupSimulation
 
 _OPEN, _TICK, _EPOCH, _TRANSACTION = 1, 3, 6, 34
 _ACQUIRE, _RELEASE, _CANCEL, _SET_VALUE, _DOWNGRADE = 48, 49, 50, 51, 52
@@ -42,8 +41,8 @@ class Shadow:
 
 
 class LockRules:
-    def __init__(self, world: World, truth: Truth) -> None:
-        self._world = world
+    def __init__(self, sim: GroupSimulation, truth: Truth) -> None:
+        self._sim = sim
         self._truth = truth
         self._locks: dict[str, Shadow] = {}
         #: By lock and slot: the highest token ever. Those of one lock with one permit are all of slot 0.
@@ -65,7 +64,7 @@ class LockRules:
         operation = payload[1] if len(payload) > 1 else 0
         for session, how in ended:
             self._truth.note(f"session over: {how}")
-            self._world.leases.session_ended(session, how, batch.term)
+            self._sim.leases.session_ended(session, how, batch.term)
         if operation == _TRANSACTION and self._granted:
             self._transaction(index, msgpack.unpackb(payload, use_list=False), outcome)
             return
@@ -133,7 +132,7 @@ class LockRules:
         cancelled = command[0] == _CANCEL and (command[1], command[5]) == id
         if not (released or cancelled or hold.session in over):
             self._fail(f"L1: {hold} is taken from its holder", index)
-        self._world.leases.hold_gone(*id, batch.term, by_session=hold.session in over)
+        self._sim.leases.hold_gone(*id, batch.term, by_session=hold.session in over)
 
     def _granted_now(
         self, before: Shadow, after: Shadow, hold: HoldRecord, index: int, command: tuple[Any, ...]

@@ -1,6 +1,6 @@
-"""Members: which membership may follow on which, what asks for it, and who may be taken for a member.
+"""Checks membership changes: each must be a valid next step, must have been requested, and must name the right disk.
 
-A second opinion on every entry that changes the members, and on what each member takes for the membership in force.
+It also checks that each member uses the correct membership.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from simulation.truth import Truth
 
 if TYPE_CHECKING:
     from simulation.orders import Order
-    from simulation.simulator import World
+    from simulation.simulator import GroupSimulation
 
 #: How many lengths of a leader's log are remembered.
 _LENGTHS_KEPT = 400
 
 
-def ghost(name: str, record: MemberRecord) -> str:
+def placeholder(name: str, record: MemberRecord) -> str:
     return f"{name} {record.incarnation:016x}"
 
 
@@ -35,8 +35,8 @@ def asked_for(before: Membership, change: MemberChange) -> Membership | None:
     name, record = change.name, before.members.get(change.name)
     members = dict(before.members)
     voters = tuple(sorted(halves(before)[0]))
-    own_ghosts = [each for each in before.placeholders if each.startswith(f"{name} ")]
-    placeholders = [each for each in before.placeholders if each not in own_ghosts]
+    own_placeholders = [each for each in before.placeholders if each.startswith(f"{name} ")]
+    placeholders = [each for each in before.placeholders if each not in own_placeholders]
     if (record is None) != (change.kind == ADD):
         return None
     if change.kind == ADD:
@@ -52,14 +52,14 @@ def asked_for(before: Membership, change: MemberChange) -> Membership | None:
     if change.kind == REPLACE:
         wanted = (record.voter or record.promote) and not change.learner
         members[name] = MemberRecord(change.address or record.address, voter=False, promote=wanted)
-        kept = [*before.placeholders, ghost(name, record)] if record.voter else before.placeholders
+        kept = [*before.placeholders, placeholder(name, record)] if record.voter else before.placeholders
         return replace(before, members=members, placeholders=tuple(kept))
     assert change.kind == REMOVE
     if record.voter:
         members[name] = replace(record, voter=False, promote=False, leaving=True)
     else:
         del members[name]
-    outgoing = voters if record.voter or own_ghosts else ()
+    outgoing = voters if record.voter or own_placeholders else ()
     return replace(before, members=members, placeholders=tuple(placeholders), outgoing=outgoing)
 
 
@@ -74,8 +74,8 @@ def same(one: Membership, other: Membership) -> bool:
 
 
 class MemberRules:
-    def __init__(self, world: World, truth: Truth) -> None:
-        self._world = world
+    def __init__(self, sim: GroupSimulation, truth: Truth) -> None:
+        self._sim = sim
         self._truth = truth
         self._configs = truth.configs
         self._require = truth.require
@@ -97,14 +97,14 @@ class MemberRules:
 
     def started(self, process: SimProcess) -> None:
         core = process.replica.core
-        if self._world.atlas.harm(process.name):
+        if self._sim.atlas.harm(process.name):
             return
         self._in_force(process)
         if core.snapshot is not None:
             self.as_of_snapshot(process, core.snapshot)
 
     def after_iteration(self, process: SimProcess) -> None:
-        """Append time is when a membership comes into force; cutting it off the log takes it back (trap 24)."""
+        """Append time is when a membership comes into force; cutting it off the log takes it back (pitfall 24)."""
         core = process.replica.core
         now = core.log.epoch, core.log.last_index, core.commit, core.membership
         before = self._looked.get(process)
@@ -135,7 +135,7 @@ class MemberRules:
             self._require(False, f"C1: goes by {core.membership} of {core.history.latest_index}; {told}", process)
 
     def as_of_snapshot(self, process: SimProcess, meta: SnapshotMeta) -> None:
-        """A snapshot carries the membership as of its own index (trap 25)."""
+        """A snapshot carries the membership as of its own index (pitfall 25)."""
         known = self._configs.at(meta.index)
         self._require(
             known is not None and known[0] == meta.membership_index and same(known[1], meta.membership),
@@ -147,7 +147,7 @@ class MemberRules:
         if type(message) is SnapshotOffer:
             self.as_of_snapshot(process, message.meta)
         elif type(message) is ChangeRequest:
-            order = self._world.steward.order_of(process, message.number)
+            order = self._sim.operator.order_of(process, message.number)
             self._require(order is not None, f"C3: asks for {message.change}, which nobody wanted", process)
             assert order is not None
             self._sent.append((message.change, order))
@@ -183,11 +183,11 @@ class MemberRules:
                 self._may_vote_now(process, name, old)
 
     def _why(self, process: SimProcess, batch: Batch, index: int, before: Membership, after: Membership) -> None:
-        """By somebody's order, given for just this membership (trap 29), or a step that leaders take by themselves."""
+        """Check that a change was requested for exactly this membership (pitfall 29), or is an automatic step."""
         if self._is_known_now(process, before, after) or self._is_next_step(before, after):
             return
         orders = [order for change, order in self._sent if change.expected == index and _makes(before, change, after)]
-        orders += self._world.steward.given_at(process, lambda change: _makes(before, change, after))
+        orders += self._sim.operator.given_at(process, lambda change: _makes(before, change, after))
         self._require(bool(orders), f"C3: at {index} the members become {after}, and were {before}", process)
         self._makes[batch.first, batch.term] = list(dict.fromkeys(orders))
         self._truth.note(f"change begun: {orders[0].kind}")
@@ -206,7 +206,8 @@ class MemberRules:
         for name, record in after.members.items():
             if record.incarnation and not before.members[name].incarnation:
                 self._require(
-                    self._world.member_of(record.incarnation) == name and ghost(name, record) not in after.placeholders,
+                    self._sim.member_of(record.incarnation) == name
+                    and placeholder(name, record) not in after.placeholders,
                     f"C6: {name} is written down as {record.incarnation:016x}, which is somebody else",
                     process,
                 )
@@ -240,7 +241,7 @@ class MemberRules:
             lengths.append((process.local(), core.log.last_index))
 
     def _may_vote_now(self, process: SimProcess, name: str, record: MemberRecord) -> None:
-        """It is known which disk it is, and that disk has what the leader had a little while ago (trap 27)."""
+        """It is known which disk it is, and that disk has what the leader had a little while ago (pitfall 27)."""
         self._require(record.incarnation != 0, f"C7: {name} is to vote, and nobody knows which disk it is", process)
         core, settings = process.replica.core, process.replica.core.settings
         lengths = self._lengths.get(process.name, (0, deque[tuple[float, int]]()))[1]
@@ -251,7 +252,7 @@ class MemberRules:
         if not needed or term is None:
             return
         self._require(
-            self._world.holds(record.incarnation, needed, term),
+            self._sim.holds(record.incarnation, needed, term),
             f"C7: {name} is to vote, and has not even {needed} on its disk; the log ends at {core.log.last_index}",
             process,
         )
@@ -269,7 +270,7 @@ class MemberRules:
         order = free[0]
         order.made_at, order.others = batch.first, free[1:]
         self._truth.note(f"change made: {order.kind}")
-        self._world.steward.made(order)
+        self._sim.operator.made(order)
 
 
 def _makes(before: Membership, change: MemberChange, after: Membership) -> bool:

@@ -1,7 +1,4 @@
-"""Mistakes in the consensus itself: terms, votes, the log, what commits, reads, leases, handing over.
-
-"trap N" is the number under which a mistake is known in the code's own comments.
-"""
+"""Mutants of Raft: terms, votes, the log, commits, reads, leases and leadership transfer."""
 
 from __future__ import annotations
 
@@ -48,17 +45,17 @@ _ONE_VOTE = 'assert self.vote in ("", name), f"second vote in term {self.term}: 
 TERMS_AND_VOTES = [
     mutant(
         "terms and votes are told before they are durable",
-        "trap 2, PySyncObj #84",
+        "pitfall 2, PySyncObj #84",
         (Core, "send", "if self.in_doubt():", "if False:"),
     ),
     mutant(
         "the vote is forgotten on stepping down",
-        "trap 3, Redpanda #19",
+        "pitfall 3, Redpanda #19",
         (Core, "become_follower", "self.change_role(", 'self.vote = ""; self.change_role('),
     ),
     mutant(
         "a leader leads on after a restart",
-        "trap 6, openraft enable_leader_restore",
+        "pitfall 6, openraft enable_leader_restore",
         (
             Core,
             "__init__",
@@ -76,7 +73,7 @@ TERMS_AND_VOTES = [
     ),
     mutant(
         "nobody asks before standing",
-        "trap 7, dissertation 9.6",
+        "pitfall 7, dissertation 9.6",
         (
             election,
             "timed_out",
@@ -86,36 +83,36 @@ TERMS_AND_VOTES = [
     ),
     mutant(
         "a leader is not protected",
-        "trap 8, CockroachDB #104042",
+        "pitfall 8, CockroachDB #104042",
         (election, "_hears_a_leader", "if message.transfer:", "if True:"),
-        world=leases,
+        profile=leases,
     ),
     mutant(
         "a leader without a quorum goes on",
-        "trap 8, etcd at Cloudflare in 2020",
+        "pitfall 8, etcd at Cloudflare in 2020",
         (leader, "tick_leader", "if core.now - core.quorum_contact() >", "if 0 >"),
-        world=cut_off_leaders,
+        profile=cut_off_leaders,
     ),
     mutant(
         "a candidate of an older term gets no answer",
-        "trap 9, etcd #8243",
+        "pitfall 9, etcd #8243",
         (
             election,
             "on_vote_request",
             "core.send(sender, VoteResponse(core.term, False, message.pre))\n        return\n    if _hears",
             "return\n    if _hears",
         ),
-        story=longest_log_in_the_oldest_term,
+        scenario=longest_log_in_the_oldest_term,
     ),
     mutant(
         "a refused pre-vote teaches no newer term",
-        "trap 9, openraft d6a6d562",
+        "pitfall 9, openraft d6a6d562",
         (election, "on_vote_response", "not (message.pre and message.granted)", "not message.pre"),
-        story=longest_log_in_the_oldest_term,
+        scenario=longest_log_in_the_oldest_term,
     ),
     mutant(
         "late pre-votes count after the election",
-        "trap 9, openraft 511f33c7",
+        "pitfall 9, openraft 511f33c7",
         (
             election,
             "on_vote_response",
@@ -126,7 +123,7 @@ TERMS_AND_VOTES = [
     ),
     mutant(
         "a granted pre-vote names the voter's term",
-        "trap 10, etcd",
+        "pitfall 10, etcd",
         (election, "on_vote_request", "term = message.term if granted else core.term", "term = core.term"),
     ),
     mutant(
@@ -138,7 +135,7 @@ TERMS_AND_VOTES = [
         "only the log's length matters for a vote",
         "Raft 5.4.1",
         (election, "_may_vote_for", "_up_to_date(core, message)", "message.last_index >= core.log.last_index"),
-        world=slow_disks,
+        profile=slow_disks,
     ),
     mutant(
         "two votes in one term",
@@ -165,21 +162,21 @@ TERMS_AND_VOTES = [
     ),
     mutant(
         "a damaged member acknowledges",
-        "trap 40, Protocol-Aware Recovery",
+        "pitfall 40, Protocol-Aware Recovery",
         (Core, "_may_say", "not self.damage or", "True or"),
-        story=a_damaged_member_promises_nothing,
+        scenario=a_damaged_member_promises_nothing,
     ),
     mutant(
         "a damaged member votes",
-        "trap 40, LogCabin and ZooKeeper in Protocol-Aware Recovery",
+        "pitfall 40, LogCabin and ZooKeeper in Protocol-Aware Recovery",
         (election, "_may_vote_for", "core.damage or ", ""),
-        story=a_damaged_member_promises_nothing,
+        scenario=a_damaged_member_promises_nothing,
     ),
     mutant(
         "elections are hurried for ever",
         "found here",
         (election, "_retry_soon", "core.election.haste -= 1", "pass"),
-        world=slow_rounds,
+        profile=slow_rounds,
     ),
     mutant(
         "without a leader a member looks for one without pause",
@@ -190,25 +187,25 @@ TERMS_AND_VOTES = [
             "deadline, self.joining.deadline()",
             "deadline, self.joining.deadline(), self.outbox.deadline(), self.reads.due()",
         ),
-        story=rests_without_a_leader,
+        scenario=rests_without_a_leader,
     ),
     mutant(
         "a leader whose disk hangs leads on",
-        "trap 45, hashicorp/raft #503",
+        "pitfall 45, hashicorp/raft #503",
         (Core, "disk_stalled", "return bool(in_flight)", "return False"),
-        story=a_leader_whose_disk_hangs,
+        scenario=a_leader_whose_disk_hangs,
     ),
 ]
 
 THE_LOG = [
     mutant(
         "entries of older terms are committed by counting",
-        "trap 1, LogCabin #44",
+        "pitfall 1, LogCabin #44",
         (leader, "advance_commit", " or core.log.term_at(index) != core.term", ""),
     ),
     mutant(
         "entries are acknowledged before they are durable",
-        "trap 39, etcd #14143",
+        "pitfall 39, etcd #14143",
         (
             Core,
             "send_when_durable",
@@ -218,18 +215,18 @@ THE_LOG = [
     ),
     mutant(
         "a matching tail is cut off",
-        "trap 13, CCF #5991",
+        "pitfall 13, CCF #5991",
         (follower, "_accept", "if log.term_at(batch.first) == batch.term:", "if False:"),
     ),
     mutant(
         "a conflicting tail is kept",
-        "trap 15, openraft",
+        "pitfall 15, openraft",
         (follower, "_accept", "if log.term_at(batch.first) == batch.term:", "if batch.last <= log.last_index:"),
     ),
     mutant(
         # With hints there is never a matching append before a conflicting one, so this alone would do no harm.
         "an acknowledgement names the end of the log",
-        "trap 14, CCF #6016",
+        "pitfall 14, CCF #6016",
         (follower, "on_append", "batches[-1].last if batches else previous", "core.log.last_index"),
         (
             leader,
@@ -237,33 +234,33 @@ THE_LOG = [
             "index, _ = log.newest_not_above(message.hint_index, message.hint_term)",
             "index = log.base",
         ),
-        world=one_by_one,
+        profile=one_by_one,
     ),
     mutant(
         "a heartbeat commits what the leader was not seen to share",
-        "trap 17, etcd #13066",
+        "pitfall 17, etcd #13066",
         (follower, "on_heartbeat", "message.commit, core.verified)", "message.commit, core.log.last_index)"),
     ),
     mutant(
         "one fewer is a majority",
-        "trap 18, async-raft",
+        "pitfall 18, async-raft",
         (quorum, "majority", "count // 2 + 1", "max(1, count // 2)"),
     ),
     mutant(
         "a refusal teaches nothing",
-        "trap 19, etcd",
+        "pitfall 19, etcd",
         (leader, "_refused", "progress.next = max(progress.match, index) + 1", "pass"),
     ),
     mutant(
         "a lost probe is never sent again",
-        "trap 20, etcd #14633",
+        "pitfall 20, etcd #14633",
         (leader, "on_heartbeat_response", "progress.paused = False", "pass"),
     ),
     mutant(
         "a lost acknowledgement is never asked for again",
-        "trap 20, hashicorp/raft #612",
+        "pitfall 20, hashicorp/raft #612",
         (leader, "on_heartbeat_response", "_ask_again(core, leading, sender, progress, message)", "pass"),
-        world=narrow_windows,
+        profile=narrow_windows,
     ),
     mutant(
         "what is sent next may lie below what is acknowledged",
@@ -272,7 +269,7 @@ THE_LOG = [
     ),
     mutant(
         "the leader counts what its own disk has not kept",
-        "trap 36, etcd #14370",
+        "pitfall 36, etcd #14370",
         (Core, "match", "return self.log.persisted if", "return self.log.last_index if"),
     ),
     mutant(
@@ -284,20 +281,20 @@ THE_LOG = [
         "an older leader hears of no newer term",
         "Raft 5.1",
         (leader, "_leading_in", "if term > core.term:", "if False:"),
-        world=slow_disks,
+        profile=slow_disks,
     ),
     mutant(
         "answers to an older term count",
-        "trap 16, openraft cecb5de8",
+        "pitfall 16, openraft cecb5de8",
         (leader, "_leading_in", "if term < core.term:", "if False:"),
-        world=late_answers,
+        profile=late_answers,
     ),
     mutant(
         "acknowledgements wait in vain for their term",
-        "trap 16",
+        "pitfall 16",
         (Core, "persisted", "or send.message.term == self.term", "or True"),
         (leader, "_leading_in", "if term < core.term:", "if False:"),
-        world=late_answers,
+        profile=late_answers,
     ),
     mutant(
         "the commit index falls",
@@ -309,7 +306,7 @@ THE_LOG = [
         "Raft 5.3",
         (follower, "on_append", "if core.log.term_at(previous) != term:", "if core.log.term_at(previous) is None:"),
         (follower, "_fits", "return batch.first > core.verified", "return True"),
-        world=slow_disks,
+        profile=slow_disks,
     ),
     mutant(
         "entries are applied before they have committed",
@@ -329,35 +326,35 @@ THE_LOG = [
         "a sync begun before a truncation counts for what came after",
         "etcd/raft async storage writes",
         (Core, "persisted", "if epoch == self.log.epoch:", "if True:"),
-        story=a_sync_overtaken_by_a_truncation,
+        scenario=a_sync_overtaken_by_a_truncation,
     ),
     mutant(
         "what came and went within a turn is taken back from the disk",
         "found here",
         (Core, "truncate_from", "if index < unasked:", "if True:"),
-        story=come_and_gone,
+        scenario=come_and_gone,
     ),
     mutant(
         "a probe ends with an answer to something older",
         "found here",
         (leader, "on_append_response", "and message.round >= progress.probe_round", ""),
         (leader, "_refused", " and message.round >= progress.probe_round", ""),
-        story=refusals_do_not_multiply,
+        scenario=refusals_do_not_multiply,
     ),
     mutant(
         "an older snapshot is installed",
-        "trap 53, openraft",
+        "pitfall 53, openraft",
         (
             snapshot_transfer,
             "install",
             "if meta.index <= core.commit or core.leading is not None:",
             "if core.leading is not None:",
         ),
-        world=overtaken_snapshots,
+        profile=overtaken_snapshots,
     ),
     mutant(
         "a snapshot is offered only once",
-        "trap 53, openraft #1829",
+        "pitfall 53, openraft #1829",
         (snapshot_transfer, "tick", "core.now - progress.offered_at > patience", "False"),
         (
             snapshot_transfer,
@@ -366,7 +363,7 @@ THE_LOG = [
             "if False:",
         ),
         (snapshot_transfer, "due", "if core.pull is not None and", "if False and"),
-        world=pulled_snapshots_get_lost,
+        profile=pulled_snapshots_get_lost,
     ),
     mutant(
         "a snapshot drops what the log holds beyond it",
@@ -377,7 +374,7 @@ THE_LOG = [
             "if core.log.term_at(meta.index) != meta.term or not core.log.ends_batch(meta.index):",
             "if True:",
         ),
-        story=a_snapshot_leaves_what_follows_it,
+        scenario=a_snapshot_leaves_what_follows_it,
     ),
 ]
 
@@ -386,106 +383,106 @@ READS_AND_LEASES = [
         "lease reads continue while a commit is not applied",
         "coord's own",
         (Replica, "_work", "-math.inf if Apply in kinds else ", ""),
-        world=leases,
+        profile=leases,
     ),
     mutant(
         "reads before the first commit of the term",
-        "trap 30, etcd #7331",
+        "pitfall 30, etcd #7331",
         (leader, "add_read", "parked=not core.leads_surely", "parked=False"),
     ),
     mutant(
         "reads asked for before the first commit of the term wait for ever",
-        "trap 30",
+        "pitfall 30",
         (PendingReads, "unpark", "self._gathering += self._parked", "pass"),
     ),
     mutant(
         "reads ride on a round already sent",
-        "trap 31, etcd #20418",
+        "pitfall 31, etcd #20418",
         (leader, "replicate_all", "leading.rounds.begin(core.now)", "leading.rounds.newest"),
-        world=stale_leaders,
+        profile=stale_leaders,
     ),
     mutant(
         "a follower numbers its reads anew with each process",
-        "trap 31",
+        "pitfall 31",
         (Core, "__init__", "ForwardedReads(rng.getrandbits(62))", "ForwardedReads(0)"),
-        world=restarts,
+        profile=restarts,
     ),
     mutant(
         "a lost question for a read is not asked again",
-        "trap 54, etcd #8975",
+        "pitfall 54, etcd #8975",
         (ForwardedReads, "ask", "elif not self._asked or now < self.asked_at + retry_after:", "else:"),
         (ForwardedReads, "retry_at", "if self._asked else", "if False else"),
-        story=a_question_gets_lost,
+        scenario=a_question_gets_lost,
     ),
     mutant(
         "reads are confirmed by nobody",
         "etcd 0.4, Jepsen 2014",
         (leader, "confirm_reads", "leading.reads.confirmed(confirmed,", "leading.reads.confirmed(newest,"),
-        world=stale_leaders,
+        profile=stale_leaders,
     ),
     mutant(
         "a former leader forgets the reads it was asked",
-        "trap 54, etcd #5214",
+        "pitfall 54, etcd #5214",
         (Core, "become_follower", "self._drop_reads(leading)", "pass"),
-        world=stale_leaders,
+        profile=stale_leaders,
     ),
     mutant(
         "the lease goes on while handing over",
-        "trap 32, etcd #12704",
+        "pitfall 32, etcd #12704",
         (Core, "lease_until", " or leading.transfer_state is not None", ""),
-        world=leases,
+        profile=leases,
     ),
     mutant(
         "the lease comes back at once after a failed handing over",
-        "trap 32, TiKV #1595",
+        "pitfall 32, TiKV #1595",
         (
             Core,
             "lease_until",
             "if self.now < leading.lease_not_before or self.commit < leading.lease_after_index:",
             "if False:",
         ),
-        story=late_word_to_take_over,
+        scenario=late_word_to_take_over,
     ),
     mutant(
         "a late word to take over is obeyed",
-        "trap 32, raft-rs #234",
+        "pitfall 32, raft-rs #234",
         (election, "on_timeout_now", "if core.log.last_index != message.last_index:", "if False:"),
-        story=late_word_when_the_lease_is_back,
+        scenario=late_word_when_the_lease_is_back,
     ),
     mutant(
         "the lease counts from the answer",
-        "trap 33, SOFAJRaft #25",
+        "pitfall 33, SOFAJRaft #25",
         (leader, "note_round", "sent_at = leading.rounds.sent_at(number)", "sent_at = core.now"),
-        world=leases,
+        profile=leases,
     ),
     mutant(
         "the lease allows for no drift and lasts a little longer",
-        "trap 34",
+        "pitfall 34",
         (Core, "lease_until", "(1 - 2 * self.settings.clock_drift)", "1.2"),
-        world=leases,
+        profile=leases,
     ),
     mutant(
         "a handing over is never given up",
-        "trap 35, hashicorp/raft #581",
+        "pitfall 35, hashicorp/raft #581",
         (leadership_transfer, "tick", "core.now >= leading.transfer_state.deadline", "False"),
         (Core, "deadline", "if leading.transfer_state is not None:", "if False:"),
-        story=hands_over_to_nobody,
+        scenario=hands_over_to_nobody,
     ),
 ]
 
 MEMBERSHIP = [
     mutant(
         "the membership changes before the last change has committed",
-        "trap 22, Copycat #23",
+        "pitfall 22, Copycat #23",
         (leader, "membership_to_pin", "if index > core.commit or leading.transfer_state", "if leading.transfer_state"),
-        story=the_membership_changes_one_step_at_a_time,
+        scenario=the_membership_changes_one_step_at_a_time,
     ),
 ]
 
 PROPOSALS = [
     mutant(
         "proposals may skip some",
-        "trap 51",
+        "pitfall 51",
         (leader, "on_propose", "if message.number <= expected <", "if expected <"),
         (
             leader,
@@ -496,9 +493,9 @@ PROPOSALS = [
     ),
     mutant(
         "a proposal that comes twice is taken twice",
-        "trap 51, etcd #3587",
+        "pitfall 51, etcd #3587",
         (leader, "on_propose", "message.entries[expected - message.number :]", "message.entries"),
-        world=lost_proposals,
+        profile=lost_proposals,
     ),
 ]
 

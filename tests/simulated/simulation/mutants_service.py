@@ -1,7 +1,4 @@
-"""Mistakes around the replicated state: the machine, sessions and exactly-once, replies, watches, frames, identities.
-
-"trap N" is the number under which a mistake is known in the code's own comments.
-"""
+"""Mutants of the state machine, sessions, deduplication, replies, watches, frames and identities."""
 
 from __future__ import annotations
 
@@ -50,45 +47,45 @@ from simulation.scenarios_members import (
     a_delete_of_nothing,
     a_session_ends_while_its_member_is_away,
     a_session_lost_in_a_snapshot,
-    a_stranger_at_a_members_address,
-    frames_go_astray,
+    another_groups_member_at_a_members_address,
+    frames_are_misdirected,
     waits_for_its_first_commit,
 )
 
 EXACTLY_ONCE = [
     mutant(
         "a command that comes twice is done twice",
-        "trap 51, curvine #676",
+        "pitfall 51, curvine #676",
         (Machine, "_apply_in_session", "if remembered is not None:", "if False:"),
-        world=fickle_leaders,
+        profile=fickle_leaders,
     ),
     mutant(
         "snapshots leave out the replies that are remembered",
-        "trap 51, dissertation 6.3",
+        "pitfall 51, dissertation 6.3",
         (StateCapture, "__init__", "session.replies.copy()", "{}"),
         (SessionRecord, "compute_digest", "sorted(self.replies.items())", "[]"),
-        world=pulled_snapshots,
+        profile=pulled_snapshots,
     ),
     mutant(
         "every leader is given the writes under new numbers",
-        "trap 51, etcd #4691",
+        "pitfall 51, etcd #4691",
         (
             Replica,
             "_flush",
             "self.restart_outbox()",
             'self.own.renew("expired")',
         ),
-        world=fickle_leaders,
+        profile=fickle_leaders,
     ),
     mutant(
         "a session says it took replies it still waits for",
-        "trap 51",
+        "pitfall 51",
         (Numbering, "advance", "in self._ended", "<= self._drawn"),
-        world=fickle_leaders,
+        profile=fickle_leaders,
     ),
     mutant(
         "a new leader is not given what the old one lost",
-        "trap 54, etcd #8975",
+        "pitfall 54, etcd #8975",
         (
             Replica,
             "_flush",
@@ -98,89 +95,89 @@ EXACTLY_ONCE = [
     ),
     mutant(
         "what was lost on the way to the leader is not sent again",
-        "trap 54, etcd #5214",
+        "pitfall 54, etcd #5214",
         (Outbox, "remote", "if now >= self._retry_at:", "if False:"),
         (Outbox, "deadline", "return self._retry_at", 'return float("inf")'),
-        world=narrow_windows,
+        profile=narrow_windows,
     ),
     mutant(
         "every new proposal postpones the retry of a lost one",
         "found here",
         (Outbox, "remote", "if not self._on_the_way:", "if True:"),
-        world=resets_under_load,
+        profile=resets_under_load,
     ),
     mutant(
         "an append that a connection reset dropped is not sent again",
-        "trap 20",
+        "pitfall 20",
         (leader, "_refused", "progress.become_probe(", "bool("),
         (leader, "on_heartbeat_response", "progress.lost_since(message.round, message.verified)", "False"),
-        world=resets_under_load,
+        profile=resets_under_load,
     ),
     mutant(
         "a follower counts its age from the arrival of the leader's answer",
         "found here",
         (Freshness, "renewal_answered", "message.index, sent_at,", "message.index, self._replica.now,"),
-        world=paused_members,
+        profile=paused_members,
     ),
     mutant(
         "a follower is fresh before it has applied what the leader confirmed",
         "found here",
         (Freshness, "renewal_answered", "self.expect(message.index,", "self.expect(0,"),
-        world=narrow_windows,
+        profile=narrow_windows,
     ),
     mutant(
         "a leader is fresh without an answer from a quorum",
         "found here",
         (Freshness, "note_quorum", "core.quorum_contact()", "core.now"),
-        world=stale_leaders,
+        profile=stale_leaders,
     ),
     mutant(
         "a member whose session was ended does not open another",
-        "trap 51, atomix #466",
+        "pitfall 51, atomix #466",
         (OwnSession, "applied", "self.renew(ended[-1] if ended else sessions.ENDED)", "self.is_open = False"),
-        story=a_session_ends_while_its_member_is_away,
+        scenario=a_session_ends_while_its_member_is_away,
     ),
     mutant(
         "nobody looks for replies in a snapshot",
-        "trap 54",
+        "pitfall 54",
         (
             Applier,
             "on_install",
             "if (reply := self._machine.remembered_reply(self._numbering.session, proposal.sequence)) is not None:",
             "if False:",
         ),
-        world=pulled_snapshots,
+        profile=pulled_snapshots,
     ),
 ]
 
 OUTCOMES = [
     mutant(
         "a withdrawn write is sent all the same",
-        "trap 54",
+        "pitfall 54",
         (Proposal, "may_be_sent", "if self.abandoned:\n        return False", "pass"),
         (Proposal, "may_be_sent", "return False\n        self.sent = True", "pass\n        self.sent = True"),
-        world=impatient_callers,
+        profile=impatient_callers,
     ),
     mutant(
         "a write whose time is up is said never to happen",
-        "trap 54",
+        "pitfall 54",
         (
             Replica,
             "_expire_proposals",
             "answer = WITHDRAWN if proposal.give_up() else EXPIRED",
             "answer = WITHDRAWN; proposal.give_up()",
         ),
-        world=impatient_callers,
+        profile=impatient_callers,
     ),
     mutant(
         "what was sent in a lost session is sent again in the next",
-        "trap 51",
+        "pitfall 51",
         (OwnSession, "lose_sent", "if proposal.sent:", "if False:"),
-        story=a_session_lost_in_a_snapshot,
+        scenario=a_session_lost_in_a_snapshot,
     ),
     mutant(
         "a member that stops calls its unanswered writes failed",
-        "trap 54, openraft #2096",
+        "pitfall 54, openraft #2096",
         (Replica, "end", "proposal.error_at_end(error)", "error"),
     ),
     mutant(
@@ -190,7 +187,7 @@ OUTCOMES = [
     ),
     mutant(
         "reads that nobody could confirm are forgotten",
-        "trap 54, etcd #5214",
+        "pitfall 54, etcd #5214",
         (Reads, "refused", "self.gathered.append(read)", "pass"),
     ),
 ]
@@ -205,7 +202,7 @@ SESSIONS = [
             "self._due[session] = core.now + found.ttl / NANOSECONDS",
             "self._due[session] = core.now",
         ),
-        world=silent_members,
+        profile=silent_members,
     ),
     mutant(
         "a session lasts half its time",
@@ -216,26 +213,26 @@ SESSIONS = [
             "received_at + found.ttl / NANOSECONDS",
             "received_at + found.ttl / 2 / NANOSECONDS",
         ),
-        world=silent_members,
+        profile=silent_members,
     ),
     mutant(
         "ephemeral keys outlive their session",
         "ZooKeeper ZOOKEEPER-1208",
         (Machine, "_end_session", "for key in sorted(session.keys)", "for key in ()"),
         (Machine, "_commit", "if owned_before:", "if owned_before in self._sessions.live:"),
-        world=restarts,
+        profile=restarts,
     ),
     mutant(
         "a new leader looks without pause at what it may not yet act on",
         "found here",
         (LeaderTasks, "deadline", "not core.leads_surely or ", ""),
-        story=waits_for_its_first_commit,
+        scenario=waits_for_its_first_commit,
     ),
     mutant(
         "what falls due is looked at by a clock that stands still",
         "found here",
         (Replica, "turn", "core.set_time(now)", "pass"),
-        story=falls_due_in_an_idle_group,
+        scenario=falls_due_in_an_idle_group,
     ),
 ]
 
@@ -267,7 +264,7 @@ THE_MACHINE = [
         "a delete of nothing makes a revision",
         "textbook",
         (Machine, "_commit", "if not writes:\n        return", "pass"),
-        story=a_delete_of_nothing,
+        scenario=a_delete_of_nothing,
     ),
     mutant(
         "a plain put keeps the old time to live",
@@ -286,7 +283,7 @@ THE_MACHINE = [
     ),
     mutant(
         "the time to live is counted by each member's own clock",
-        "trap 52, etcd #12535",
+        "pitfall 52, etcd #12535",
         (
             Machine,
             "_plan_put",
@@ -296,20 +293,20 @@ THE_MACHINE = [
     ),
     mutant(
         "entries are stamped by the leader's own clock",
-        "trap 52, dissertation 6.3",
+        "pitfall 52, dissertation 6.3",
         (
             Core,
             "cluster_time",
             "return max(self.clock_base + running, self.log.last_time)",
             "return int(self.now * _NANOSECONDS)",
         ),
-        world=many_terms,
+        profile=many_terms,
     ),
     mutant(
         "an installed snapshot does not set the clock",
-        "trap 44",
+        "pitfall 44",
         (Machine, "install", "ClusterClock(state.time)", "ClusterClock(self._clock.now)"),
-        world=snapshots,
+        profile=snapshots,
     ),
 ]
 
@@ -318,37 +315,37 @@ WATCHES = [
         "a watch resumes across what is forgotten",
         "etcd #18089",
         (ChangeHistory, "since", "if revision < self.compacted:", "if False:"),
-        world=moving_watches,
+        profile=moving_watches,
     ),
     mutant(
         "a watch resumes a change too late",
         "off by one",
         (ChangeHistory, "since", "if entry[0] <= revision:", "if entry[0] <= revision + 1:"),
-        world=moving_watches,
+        profile=moving_watches,
     ),
     mutant(
         "a watch that resumes at a member that lags is told again",
         "etcd #15271",
         (Watch, "put", "if change.revision < self.first_revision:", "if False:"),
-        world=moving_watches,
+        profile=moving_watches,
     ),
     mutant(
         "a watch is not told what a snapshot changed",
         "etcd's watch guarantees: reliable",
         (Snapshots, "_install", "self._untold.append(ready.difference)", "pass"),
-        world=watched_snapshots,
+        profile=watched_snapshots,
     ),
     mutant(
         "a watch is not told what a snapshot deleted",
         "etcd's watch guarantees: reliable",
         (Difference, "compare", "if after.get(key) is None]", "if False]"),
-        world=watched_snapshots,
+        profile=watched_snapshots,
     ),
     mutant(
         "a watch resumes across what a snapshot skipped",
         "etcd #18089",
         (Machine, "install", "self.history.begin_anew(max(self.store.revision, state.store.revision))", "pass"),
-        world=pulled_snapshots,
+        profile=pulled_snapshots,
     ),
     mutant(
         "a watch of newest values tells an old change before a new one",
@@ -364,37 +361,37 @@ FRAMES_AND_IDENTITIES = [
         (peer_codec, "_check_crc", "memoryview(frame)[CRC_END:end]", "memoryview(frame)[CRC_END:body]"),
         (FrameTemplate, "write", "zlib.crc32(summed,", "zlib.crc32(summed[: -len(fixed)],"),
         (FrameTemplate, "is_whole", "frame[CRC_END:end]", "frame[CRC_END : self.body]"),
-        world=damaged_frames,
+        profile=damaged_frames,
     ),
     mutant(
         "checksums of batches are not checked",
         "Amazon S3 in 2008",
         (batch, "read_batch", "!= crc:", "!= crc and False:"),
-        world=damaged_frames,
+        profile=damaged_frames,
     ),
     mutant(
         "frames for another member are taken in",
-        "trap 48, CockroachDB #37907",
+        "pitfall 48, CockroachDB #37907",
         (peer_codec, "_check_parties", "recipient != receiver.name or ", ""),
-        story=frames_go_astray,
+        scenario=frames_are_misdirected,
     ),
     mutant(
         "frames of another group are taken in",
-        "trap 48, openziti/fabric #576",
+        "pitfall 48, openziti/fabric #576",
         (peer_codec, "same_cluster", "one.group_number == other.group_number or", "True or"),
-        story=a_stranger_at_a_members_address,
+        scenario=another_groups_member_at_a_members_address,
     ),
     mutant(
         "a member that lost its disk is believed",
-        "trap 46, CockroachDB #10266",
+        "pitfall 46, CockroachDB #10266",
         (sender_check, "known", "core.membership.has(sender, incarnation)", "sender in core.membership.members"),
         (sender_check, "known", "if expected == incarnation:", "if True:"),
         (Replica, "send", "sender_check.incarnation_of(core, to)", "0"),
-        world=wiped_disks,
+        profile=wiped_disks,
     ),
     mutant(
         "members are known by the leader's incarnation",
-        "trap 46",
+        "pitfall 46",
         (
             leader,
             "_as_heard",
@@ -407,7 +404,7 @@ FRAMES_AND_IDENTITIES = [
         "found here",
         (snapshot_transfer, "tick", "pull.without.add(pull.source)", "pass"),
         (snapshot_transfer, "on_chunk", "pull.without.add(sender)", "pass"),
-        world=late_pieces,
+        profile=late_pieces,
     ),
 ]
 

@@ -1,4 +1,4 @@
-"""Mistakes about leaders that say nothing: whether they are asked after, when, and what an answer means."""
+"""Mutants of failure detection: when a silent leader is probed, and how the result is used."""
 
 from __future__ import annotations
 
@@ -22,36 +22,36 @@ SILENCE = [
             "self.doubt(core.leader, self._patience)",
             'core.peer_gone(now, core.leader, "is silent")',
         ),
-        story=a_busy_leader_is_waited_for,
+        scenario=a_busy_leader_is_waited_for,
     ),
     mutant(
         "a silent leader is asked after without pause",
         "found here",
         (PeerMonitor, "look", "now + (now - self._silent_since)", "now + 0.01"),
-        story=a_busy_leader_is_waited_for,
+        scenario=a_busy_leader_is_waited_for,
     ),
     mutant(
         "whoever was late itself judges the leader",
         "found here",
         (PeerMonitor, "look", "elif now > self._ask_at + self._silence / 2:", "elif False:"),
-        story=all_slept_and_the_leader_wakes_last,
+        scenario=all_slept_and_the_leader_wakes_last,
     ),
     mutant(
         "a leader that speaks again is given up",
         "found here",
         (PeerMonitor, "take", "core.leader_contact <= self._asked_at", "True"),
-        story=an_answer_that_is_out_of_date,
+        scenario=an_answer_that_is_out_of_date,
     ),
     mutant(
         "nobody asks after a silent leader",
         "found here",
         (PeerMonitor, "look", "elif now >= self._ask_at:", "elif False:"),
-        story=a_stopped_leader_is_replaced_at_once,
+        scenario=a_stopped_leader_is_replaced_at_once,
     ),
     mutant(
         "a leader is asked after while its lease holds",
         "found here",
         (PeerMonitor, "look", " or core.settings.lease_reads", ""),
-        story=a_stopped_leader_keeps_its_lease,
+        scenario=a_stopped_leader_keeps_its_lease,
     ),
 ]

@@ -1,7 +1,4 @@
-"""Mistakes on the way to the disk and back: syncs, names, checksums, torn tails, segments, snapshot files, identities.
-
-"trap N" is the number under which a mistake is known in the code's own comments.
-"""
+"""Mutants of storage: syncs, file names, checksums, torn tails, segments, snapshots and identities."""
 
 from __future__ import annotations
 
@@ -42,18 +39,18 @@ _CRC = 'raise DamagedRecord("a record\'s checksum does not match")'
 SYNCS_AND_NAMES = [
     mutant(
         "the log is not synced",
-        "trap 39",
+        "pitfall 39",
         _APART,
         (WriteAheadLog, "commit", _SYNC, "self._mark_unsynced = False\n    if not self._named:"),
     ),
     mutant(
         "what was handed to the disk counts as durable",
-        "trap 39, etcd #14143",
+        "pitfall 39, etcd #14143",
         (DiskStorage, "sync", "self._leave(group)", "self._leave(group); self._durable = group[-1].seq"),
     ),
     mutant(
         "a failed sync is tried again and believed",
-        "trap 37, PostgreSQL in 2018, CockroachDB #37214",
+        "pitfall 37, PostgreSQL in 2018, CockroachDB #37214",
         _APART,
         (
             WriteAheadLog,
@@ -66,11 +63,11 @@ SYNCS_AND_NAMES = [
             "        self._mark_unsynced = False\n"
             "    if not self._named:",
         ),
-        world=failing_disks,
+        profile=failing_disks,
     ),
     mutant(
         "a failed sync is passed over",
-        "trap 37, LevelDB and LMDB in ATC'20",
+        "pitfall 37, LevelDB and LMDB in ATC'20",
         _APART,
         (
             WriteAheadLog,
@@ -83,11 +80,11 @@ SYNCS_AND_NAMES = [
             "        self._mark_unsynced = False\n"
             "    if not self._named:",
         ),
-        world=failing_disks,
+        profile=failing_disks,
     ),
     mutant(
         "the name of a new segment is not synced",
-        "trap 38, etcd #6368",
+        "pitfall 38, etcd #6368",
         (
             WriteAheadLog,
             "commit",
@@ -97,7 +94,7 @@ SYNCS_AND_NAMES = [
     ),
     mutant(
         "a segment gets its name before its bytes are synced",
-        "trap 38, ALICE in OSDI'14",
+        "pitfall 38, ALICE in OSDI'14",
         (
             WriteAheadLog,
             "commit",
@@ -105,7 +102,7 @@ SYNCS_AND_NAMES = [
             f"pass\n    if not self._named:\n        {_RENAME}\n"
             "    self._files.sync(self._handle)\n    if not self._named:",
         ),
-        world=power_cuts_at_start,
+        profile=power_cuts_at_start,
     ),
     mutant(
         "the last segment goes before its copy is on disk",
@@ -119,38 +116,38 @@ SYNCS_AND_NAMES = [
             "        self._files.sync_directory(self._directory)",
         ),
         (WriteAheadLog, "start", "*([last.name] if last else [])", "*()"),
-        world=power_cuts,
+        profile=power_cuts,
     ),
     mutant(
         "the identity gets its name before its bytes are synced",
-        "trap 38, ext4 in 2009",
+        "pitfall 38, ext4 in 2009",
         (directory, "_write_anew", "files.sync(handle)", "pass"),
-        world=power_cuts,
+        profile=power_cuts,
     ),
     mutant(
         "a record is written through, and the mark before it is not on disk",
         "found here",
         (WriteAheadLog, "commit", "together = self._named and not self._mark_unsynced", "together = self._named"),
-        world=power_cuts,
+        profile=power_cuts,
     ),
     mutant(
         "a lost mark reads as corruption",
         "found here",
         (WriteAheadLog, "_roll", "if self._mark_unsynced:", "if False:"),
-        story=power_lost_after_a_lonely_mark,
+        scenario=power_lost_after_a_lonely_mark,
     ),
 ]
 
 DAMAGE = [
     mutant(
         "checksums of records are not checked",
-        "trap 40, Redis in FAST'17",
+        "pitfall 40, Redis in FAST'17",
         (records, "read_record", f"!= crc:\n        {_CRC}", f"!= crc and False:\n        {_CRC}"),
-        story=power_lost_in_the_middle_of_writes,
+        scenario=power_lost_in_the_middle_of_writes,
     ),
     mutant(
         "checksums cover the header only",
-        "trap 42, etcd #5230",
+        "pitfall 42, etcd #5230",
         (records, "encode_record", "crc = zlib.crc32(piece, crc)", "pass"),
         (
             records,
@@ -158,50 +155,50 @@ DAMAGE = [
             "[start + _SEED_AND_CRC.size : end]",
             "[start + _SEED_AND_CRC.size : start + RECORD_HEADER_BYTES]",
         ),
-        story=power_lost_in_the_middle_of_writes,
+        scenario=power_lost_in_the_middle_of_writes,
     ),
     mutant(
         "damage in the middle is cut like a torn tail",
-        "trap 40, LogCabin and ZooKeeper in Protocol-Aware Recovery",
+        "pitfall 40, LogCabin and ZooKeeper in Protocol-Aware Recovery",
         (recovery, "_judge", "if durable >= sequence:", "if False:"),
-        world=rotting_disks,
+        profile=rotting_disks,
     ),
     mutant(
         "damage is judged by what stands before it only",
-        "trap 40, canonical/raft",
+        "pitfall 40, canonical/raft",
         (recovery, "_judge", "for later in find_records(data, offset, seed):", "for later in ():"),
         (recovery, "_judge", "limit - 1", "reading.durable"),
-        world=rotting_disks,
+        profile=rotting_disks,
     ),
     mutant(
         "a record does not say what was on disk before it",
-        "trap 40, canonical/raft",
+        "pitfall 40, canonical/raft",
         (WriteAheadLog, "_add", "(self._sequence, self._durable, commit)", "(self._sequence, 0, commit)"),
-        world=rotting_disks,
+        profile=rotting_disks,
     ),
     mutant(
         "a torn tail reads as corruption",
-        "trap 42, etcd #14098",
+        "pitfall 42, etcd #14098",
         (recovery, "_judge", "if durable >= sequence:", 'if durable >= sequence or data[offset:].rstrip(b"\\0"):'),
-        world=power_cuts,
+        profile=power_cuts,
     ),
 ]
 
 WHAT_IS_WRITTEN = [
     mutant(
         "the term is kept and the vote is not",
-        "trap 5, PySyncObj #202",
+        "pitfall 5, PySyncObj #202",
         (records, "encode_parts", "vote = hard_state.vote.encode()", 'vote = b""'),
     ),
     mutant(
         "a truncation is not written down",
         "Raft 5.3",
         (records, "encode_persist", "position, persist.truncate_from)", "position, None)"),
-        world=power_cuts,
+        profile=power_cuts,
     ),
     mutant(
         "a new segment begins without term and vote",
-        "trap 2",
+        "pitfall 2",
         (
             WriteAheadLog,
             "_begin_segment",
@@ -211,27 +208,27 @@ WHAT_IS_WRITTEN = [
     ),
     mutant(
         "a restart knows only of memberships that have committed",
-        "trap 24, Camunda #62837",
+        "pitfall 24, Camunda #62837",
         (
             initial_state,
             "history_of",
             "if batch.kind == MEMBERSHIP and batch.first > start.membership_index:",
             "if False:",
         ),
-        world=wiped_disks,
+        profile=wiped_disks,
     ),
 ]
 
 SNAPSHOT_FILES = [
     mutant(
         "a pulled snapshot replaces the log before it is durable",
-        "trap 38",
+        "pitfall 38",
         (SnapshotFile, "describe", "self._files.sync(handle)\n        self._handle = None", "self._handle = None"),
-        world=pulled_snapshots,
+        profile=pulled_snapshots,
     ),
     mutant(
         "the name of a snapshot is not synced",
-        "trap 38, etcd #6368",
+        "pitfall 38, etcd #6368",
         (
             SnapshotStore,
             "save",
@@ -239,63 +236,63 @@ SNAPSHOT_FILES = [
             "kept = dict",
         ),
         (SnapshotStore, "save", "if surplus:", "if False:"),
-        world=pulled_snapshots_in_one_segment,
+        profile=pulled_snapshots_in_one_segment,
     ),
     mutant(
         "the log is dropped up to the newest snapshot",
-        "trap 40, ZooKeeper in Protocol-Aware Recovery",
+        "pitfall 40, ZooKeeper in Protocol-Aware Recovery",
         (DiskStorage, "compact", "index = min(index, self._snapshots.log_needed_after)", "pass"),
-        story=one_snapshot_rots,
+        scenario=one_snapshot_rots,
     ),
     mutant(
         "a snapshot is not read before it is chosen",
-        "trap 40",
+        "pitfall 40",
         (SnapshotStore, "load", "verify_content(self._files, path, meta)", "pass"),
-        story=one_snapshot_rots,
+        scenario=one_snapshot_rots,
     ),
     mutant(
         "after one snapshot that failed there is never another",
-        "trap 53, openraft d0245e2",
+        "pitfall 53, openraft d0245e2",
         (Snapshots, "_cut_failed", "self._cutting = False", "pass"),
-        story=one_snapshot_fails,
+        scenario=one_snapshot_fails,
     ),
     mutant(
         "a snapshot is of the term that leads, not of its entry's",
-        "trap 25, async-raft #133",
+        "pitfall 25, async-raft #133",
         (Snapshots, "_described", "SnapshotMeta(last, term,", "SnapshotMeta(last, core.term,"),
-        world=snapshots,
+        profile=snapshots,
     ),
     mutant(
         "a membership that has not committed is in the snapshot",
-        "trap 25, canonical/raft #250",
+        "pitfall 25, canonical/raft #250",
         (
             Snapshots,
             "_described",
             "index, membership = core.history.at(last)",
             "index, membership = core.history.latest_index, core.history.latest",
         ),
-        story=a_snapshot_knows_what_its_index_knew,
+        scenario=a_snapshot_knows_what_its_index_knew,
     ),
     mutant(
         "a snapshot holds the state of when it is written",
-        "trap 44, etcd 3.5",
+        "pitfall 44, etcd 3.5",
         (Snapshots, "_cut", "self._write(meta, chunks)", "self._write(meta, self._machine.cut().chunks())"),
-        world=snapshots,
+        profile=snapshots,
     ),
     mutant(
         "the checksum of a pulled snapshot is not compared",
-        "trap 40",
+        "pitfall 40",
         (Snapshots, "_finish_pull", "if sink.finish() == (meta.size, meta.sha256):", "if sink.finish():"),
         (Snapshots, "_finish_pull", "if (state.index, state.digest()) != (meta.index, meta.state_hash):", "if False:"),
         (machine_snapshot, "_read", "if state.digest() != state_hash:", "if False:"),
         (SnapshotFile, "describe", "if (meta.size, meta.sha256) != self._finished:", "if not self._finished:"),
-        story=one_snapshot_rots_where_it_is_pulled_from,
+        scenario=one_snapshot_rots_where_it_is_pulled_from,
     ),
     mutant(
         "a member whose disk failed goes on",
-        "trap 37",
+        "pitfall 37",
         (Replica, "_work", "if self.storage.failure is not None:", "if False:"),
-        world=failing_disks,
+        profile=failing_disks,
     ),
 ]
 

@@ -1,4 +1,4 @@
-"""A mistake that can be put back in, and the kinds of worlds in which mistakes show sooner."""
+"""The `Mutant` class, and profiles: knob settings under which the simulation catches a mutant sooner."""
 
 from __future__ import annotations
 
@@ -13,62 +13,61 @@ from coord.testing.network import NetworkConditions
 from coord.wire import peer_codec
 from simulation.knobs import NEVER, Knobs, draw
 from simulation.rewrite import Edit, rewritten
-from simulation.simulator import RECOVERY_TIMEOUTS, World
+from simulation.simulator import RECOVERY_TIMEOUTS, GroupSimulation
 
 
 def as_drawn(knobs: Knobs) -> None:
-    """No help needed."""
+    """Leave the knobs unchanged."""
 
 
 @dataclass(frozen=True)
 class Mutant:
     name: str
-    #: Who shipped it, or the number of the trap.
+    #: The system that had the bug, or the number of the pitfall in docs/internals/design.md.
     origin: str
     edits: tuple[Edit, ...]
-    #: Makes the worlds in which it shows more likely.
-    world: Callable[[Knobs], None] = as_drawn
-    #: Told instead, where chance would take too long.
-    story: Callable[[int], None] | None = None
+    #: Adjusts the knobs so that the bug is more likely to be triggered.
+    profile: Callable[[Knobs], None] = as_drawn
+    #: Replaces the random simulation, if that would take too long to trigger the bug.
+    scenario: Callable[[int], None] | None = None
 
-    def try_seed(self, seed: int, peace: float = NEVER) -> None:
-        """Raises when the mistake shows; it must have been `applied`. `peace`: when it begins, if not sooner."""
-        if self.story is not None:
-            self.story(seed)
+    def try_seed(self, seed: int, chaos_seconds: float = NEVER) -> None:
+        """Run one seed, with at most `chaos_seconds` of faults. Raise AssertionError if a check fails."""
+        if self.scenario is not None:
+            self.scenario(seed)
         else:
-            self._world_of(seed, peace).run()
+            self._build(seed, chaos_seconds).run()
 
     def shown_by(self, seed: int) -> float:
-        """When peace may begin in the world of `seed`, in which the mistake shows: what would go wrong after that is no
-        part of it. NEVER: all of the chaos is needed, or it is a story."""
-        if self.story is not None:
+        """Return the seconds of chaos that `seed` needs to catch the mutant; NEVER for all of it or for a scenario."""
+        if self.scenario is not None:
             return NEVER
-        world = self._world_of(seed, NEVER)
+        sim = self._build(seed, NEVER)
         with suppress(AssertionError):
-            world.run()
+            sim.run()
         # Rounded up, as the file of catches keeps one digit.
-        shown = math.ceil(10 * world.timeline.now + 0.01) / 10
-        return shown if shown < world.knobs.chaos else NEVER
+        shown = math.ceil(10 * sim.timeline.now + 0.01) / 10
+        return shown if shown < sim.knobs.chaos else NEVER
 
     def length(self, seed: int) -> float:
-        """How long the world of `seed` may last, by its own clock; 0 for a story."""
-        if self.story is not None:
+        """How long the simulation of `seed` may last, by its own clock; 0 for a scenario."""
+        if self.scenario is not None:
             return 0.0
         knobs = self.knobs_of(seed)
         return knobs.chaos + RECOVERY_TIMEOUTS * float(knobs.options["election_timeout"][1])
 
-    def _world_of(self, seed: int, peace: float) -> World:
+    def _build(self, seed: int, chaos_seconds: float) -> GroupSimulation:
         knobs = self.knobs_of(seed)
-        knobs.chaos = min(knobs.chaos, peace)
-        return World(seed, knobs)
+        knobs.chaos = min(knobs.chaos, chaos_seconds)
+        return GroupSimulation(seed, knobs)
 
     def knobs_of(self, seed: int) -> Knobs:
         knobs = draw(seed)
-        knobs.registers = False  # they have mistakes of their own
-        # Load hides mistakes that show only in an idle group. Worlds that need these two switch them on.
+        knobs.registers = False  # they have mutants of their own
+        # Load hides bugs that show only in an idle group. Profiles that need these two enable them.
         knobs.steady_load, knobs.reset_every = False, NEVER
-        del knobs.options["snapshot_bytes"]  # each world chooses how often it takes snapshots
-        self.world(knobs)
+        del knobs.options["snapshot_bytes"]  # each simulation chooses how often it takes snapshots
+        self.profile(knobs)
         return knobs
 
 
@@ -76,15 +75,15 @@ def mutant(
     name: str,
     origin: str,
     *edits: tuple[Any, str, str, str],
-    world: Callable[[Knobs], None] = as_drawn,
-    story: Callable[[int], None] | None = None,
+    profile: Callable[[Knobs], None] = as_drawn,
+    scenario: Callable[[int], None] | None = None,
 ) -> Mutant:
-    return Mutant(name, origin, tuple(Edit(*edit) for edit in edits), world, story)
+    return Mutant(name, origin, tuple(Edit(*edit) for edit in edits), profile, scenario)
 
 
 @contextmanager
 def applied(mutant: Mutant) -> Iterator[None]:
-    """Within this context the mistake is made, by every member."""
+    """Apply the mutant to all members for the duration of the context."""
     # The codec remembers the headers that it has accepted. Those must not cross from one version of it to the other.
     peer_codec._check_header.cache_clear()
     try:
@@ -95,7 +94,7 @@ def applied(mutant: Mutant) -> Iterator[None]:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Worlds. Each leaves alone what its mistakes do not need.
+# Profiles. Each changes only the knobs that its mutants need.
 
 
 def stale_leaders(knobs: Knobs) -> None:
@@ -155,7 +154,7 @@ def cut_off_leaders(knobs: Knobs) -> None:
 
 
 def slow_rounds(knobs: Knobs) -> None:
-    """An election takes longer than it takes to lose patience with it."""
+    """An election takes longer than the election timeout."""
     three_members(knobs)
     _fast_timers(knobs)
     knobs.crash_every, knobs.notice, knobs.hardware.sync_time, knobs.stay_dead = 2.0, 1.0, 0.15, 1
@@ -437,7 +436,7 @@ def slow_joiners(knobs: Knobs) -> None:
     knobs.hardware.sync_time, knobs.stall_every = 0.02, 1.0
 
 
-def founders_of_one_mind(knobs: Knobs) -> None:
+def bootstrap_expects_all(knobs: Knobs) -> None:
     """Told to wait for all; disks are lost before all have met."""
     changing_members(knobs)
     knobs.expect, knobs.wipe_every, knobs.chaos, knobs.partition_every = knobs.members, 0.5, 5.0, 0.5

@@ -1,4 +1,4 @@
-"""A change of the members that somebody has asked for, and what became of it."""
+"""A requested membership change and its outcome."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Order:
     fresh: bool = True
     #: Nobody starts, stops or loses anything because it was carried out.
     only: bool = False
-    wish: MembershipRequest | None = None
+    request: MembershipRequest | None = None
     #: It was answered; why it was not carried out, or "".
     answered: bool = False
     refused: str = ""
@@ -46,4 +46,4 @@ class Order:
         return MemberChange(self.kind, self.name, self.expected, self.address, self.learner, self.force)
 
     def is_told_to_force(self) -> bool:
-        return self.wish is not None and self.wish.reason.endswith("or force it")
+        return self.request is not None and self.request.reason.endswith("or force it")

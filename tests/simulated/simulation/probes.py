@@ -1,7 +1,7 @@
-"""Rare situations, by name, and how often the simulation comes to them: what is never met is not tested.
+"""Coverage probes: count how often the simulation reaches rarely executed code paths.
 
-Each probe stands before a statement of the product, which stays as it is on disk: the mark is put in while a simulation
-runs (`rewrite`). If the statement is no longer there, that is an error.
+Each probe is inserted before a statement of coord at run time (see `rewrite`). Inserting it fails if the statement no
+longer exists.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Promises: what a message says must be on its sender's disk at the moment it leaves.
+"""Checks that the state which a message promises is on the sender's disk when the message is sent.
 
-Held against the simulated disk, not against what the sender believes of it.
+The checker reads the simulated disk, not the sender's view of it.
 """
 
 from __future__ import annotations
@@ -35,17 +35,17 @@ from coord.wire.peer_messages import (
 from simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.simulator import World
+    from simulation.simulator import GroupSimulation
 
-#: A wish, an answer to one, bytes, or word to a stranger: they promise nothing.
+#: A request, an answer to one, bytes, or word to a stranger: they promise nothing.
 _HARMLESS = (Propose, Keepalive, SnapshotChunk, Unknown, Introduction, ChangeRequest, ChangeResponse)
 #: Only who leads says these.
 _LEADERS_WORDS = (Append, Heartbeat, LeaderPersisted, SnapshotOffer, KeepaliveResponse)
 
 
 class Promises:
-    def __init__(self, world: World, truth: Truth) -> None:
-        self._world = world
+    def __init__(self, sim: GroupSimulation, truth: Truth) -> None:
+        self._sim = sim
         self._truth = truth
         #: (term, candidate's name) to all disks whose members said they would vote for it.
         self._would_vote: dict[tuple[int, str], set[int]] = {}
@@ -54,7 +54,7 @@ class Promises:
 
     def sending(self, process: SimProcess, to: str, message: AnyMessage) -> None:
         own = process.replica.identity.incarnation
-        kind, view = type(message), self._world.disks[process.name].view
+        kind, view = type(message), self._sim.disks[process.name].view
         if kind is VoteRequest or kind is VoteResponse:
             self._on_vote_message(process, to, message)
         elif kind is AppendResponse and message.success:
@@ -96,7 +96,7 @@ class Promises:
             process,
         )
         self._truth.require(
-            message.term >= self._told.get(own, 0) or bool(self._world.atlas.harm(process.name)),
+            message.term >= self._told.get(own, 0) or bool(self._sim.atlas.harm(process.name)),
             f"P3: says term {message.term}, and said {self._told.get(own)} before",
             process,
         )
@@ -124,7 +124,7 @@ class Promises:
         truth.require(
             before == candidate, f"P1: voted for {before} in term {message.term}, now for {candidate}", process
         )
-        kept = self._world.disks[process.name].view.hard_state
+        kept = self._sim.disks[process.name].view.hard_state
         truth.require(
             kept.term > message.term or (kept.term == message.term and kept.vote.partition(" ")[0] == candidate),
             f"P1: votes for {candidate} in term {message.term}, its disk says {kept}",
@@ -139,12 +139,12 @@ class Promises:
             f"stands in term {message.term}, and may not even vote in {membership}",
             process,
         )
-        log, expect = process.replica.core.log, self._world.knobs.expect
-        if not log.last_index and process.name in self._world.initial_members:
+        log, expect = process.replica.core.log, self._sim.knobs.expect
+        if not log.last_index and process.name in self._sim.initial_members:
             count = len(self._would_vote.get((message.term, process.member), set()) | {own})
             truth.require(
-                count >= min(expect, len(self._world.initial_members)),
-                f"founds a group that only {count} wanted (trap 50)",
+                count >= min(expect, len(self._sim.initial_members)),
+                f"founds a group that only {count} wanted (pitfall 50)",
                 process,
             )
         if not message.transfer:
@@ -157,7 +157,7 @@ class Promises:
 
     def _on_acknowledgement(self, process: SimProcess, index: int, term: int) -> None:
         """P2: on disk, and the same as the leader's."""
-        truth, view = self._truth, self._world.disks[process.name].view
+        truth, view = self._truth, self._sim.disks[process.name].view
         on_disk = view.term_at(index)
         in_snapshot = index <= snapshot_of(process)
         truth.require(
@@ -165,7 +165,7 @@ class Promises:
             f"P2: acknowledges {index}, its disk ends at {view.last}",
             process,
         )
-        leader = self._world.leader_of(term)
+        leader = self._sim.leader_of(term)
         if leader is None:
             return
         log, to = leader.replica.core.log, leader.name
@@ -181,7 +181,7 @@ class Promises:
 
     def _on_verified(self, process: SimProcess, index: int) -> None:
         """A heartbeat is answered with how far the logs agree: no durability, but the truth."""
-        leader = self._world.leader_of(process.replica.core.term)
+        leader = self._sim.leader_of(process.replica.core.term)
         if leader is None:
             return
         theirs, ours = leader.replica.core.log.term_at(index), process.replica.core.log.term_at(index)

@@ -1,4 +1,4 @@
-"""Callers of registers at all members of a world, and the judge of what they were told."""
+"""Simulated register clients on every member, and the linearizability check of their results."""
 
 from __future__ import annotations
 
@@ -15,38 +15,38 @@ from paxos.checker import Noted, check
 _CALLS_PER_KEY = 10
 
 
-def _newest_roster(world):
-    return max((process.replica.machine.roster for process in world.alive()), default=Roster())
+def _newest_roster(sim):
+    return max((process.replica.machine.roster for process in sim.alive()), default=Roster())
 
 
-def has_lost_acceptors(world):
+def has_lost_acceptors(sim):
     """Faults spare a majority of the voters. While the acceptors change to those, the old ones may lose theirs for
     good. Then the registers stand still, and members are replaced only by force, as docs/guides/registers.md says."""
-    roster = _newest_roster(world)
+    roster = _newest_roster(sim)
     # One that was replaced may still run, but the group refuses its frames.
-    running = {process.replica.identity.incarnation for process in world.healthy()}
+    running = {process.replica.identity.incarnation for process in sim.healthy()}
     left = [seat.number for seat in roster.seats if seat.incarnation in running]
     return bool(roster.incoming) and not is_majority(left, roster.acceptors)
 
 
 class RegisterClients:
-    def __init__(self, world):
-        self._world, self._rng, self._ticks = world, stream(world.seed, "registers"), count()
+    def __init__(self, sim):
+        self._sim, self._rng, self._ticks = sim, stream(sim.seed, "registers"), count()
         self.history = {}
         self._last_reads = {}
-        if world.knobs.registers:
-            world.timeline.after(0.1, self._act, 0)
+        if sim.knobs.registers:
+            sim.timeline.after(0.1, self._act, 0)
 
     def _act(self, number):
-        world, rng = self._world, self._rng
-        if not world.calm:
-            if world.alive():
+        sim, rng = self._sim, self._rng
+        if not sim.calm:
+            if sim.alive():
                 calls = [(GET,), (SET,), (COLLECT,), (INCREMENT, b"", 1000), (SET, pack(number), rng.choice((0, ANY)))]
                 self._call(f"r{number // _CALLS_PER_KEY}", *rng.choice(calls))
-            world.timeline.after(rng.choice((0.0, 0.002, 0.3)), self._act, number + 1)
+            sim.timeline.after(rng.choice((0.0, 0.002, 0.3)), self._act, number + 1)
 
     def _call(self, key, kind, value=b"", number=ANY):
-        process, noted = self._rng.choice(self._world.alive()), Noted(key, kind, value, number, next(self._ticks))
+        process, noted = self._rng.choice(self._sim.alive()), Noted(key, kind, value, number, next(self._ticks))
         self.history.setdefault(key, []).append(noted)
         call = RegisterCall(kind, key, partial(self._answered, noted), value, number, process.local() + 1.0)
         process.calls.append(partial(process.replica.registers.add, call))
@@ -57,8 +57,8 @@ class RegisterClients:
         noted.answer, noted.ended = answer, next(self._ticks)
 
     def unfinished(self):
-        """In peace every key is read once more."""
-        if not _newest_roster(self._world).epoch or has_lost_acceptors(self._world):
+        """During recovery every key is read once more."""
+        if not _newest_roster(self._sim).epoch or has_lost_acceptors(self._sim):
             return []
         unread = []
         for key in self.history:

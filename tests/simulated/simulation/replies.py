@@ -1,6 +1,6 @@
-"""Replies: whatever a caller is told is what an independent model of the replicated state says, entry by entry.
+"""Checks every reply against an independent model of the replicated state.
 
-The model (`machine.reference`) shares no code with what it judges; neither does the reading of commands here.
+Neither the model (`machine.reference`) nor the command parsing here shares code with coord.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from machine.reference import Reference
 from simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.simulator import World
+    from simulation.simulator import GroupSimulation
 
 _LIMITS = ("value_bytes", "transaction_bytes", "state_bytes", "keys", "sessions", "lock_requests", "waiters")
 #: The commands of locks, by number.
@@ -26,8 +26,8 @@ _OK, _SESSION_ENDED, _STALE = 0, 2, 3
 
 
 class Replies:
-    def __init__(self, world: World, truth: Truth) -> None:
-        self._world = world
+    def __init__(self, sim: GroupSimulation, truth: Truth) -> None:
+        self._sim = sim
         self._truth = truth
         self._model = Reference(dict(zip(_LIMITS, Limits().row(), strict=True)))
         #: (session, sequence), in the order in which each was first applied: first in, first out for each session.
@@ -99,7 +99,7 @@ class Replies:
         self._check_locks("at the end")
 
     def _check_locks(self, when: str) -> None:
-        """Who holds, who waits, what is closed. After each entry, since at the end of most worlds nothing is left."""
+        """Compare holders, waiters and lock-delays after each entry, because few remain at the end of a run."""
         machine, model = self._truth.machine, self._model.locks
         found, expected = (machine.epoch, locks_of(machine.locks)), (model.epoch, model.view())
         if found != expected:

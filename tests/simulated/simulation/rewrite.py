@@ -1,7 +1,7 @@
-"""Changing the product's functions for a while: a few words become others, wherever the function is known by.
+"""Temporarily patches the source text of coord's functions, for mutants and probes.
 
-If the words are no longer there, that is an error, so what is built on this cannot silently come to do nothing. The
-code object is exchanged, not the function: so tables of handlers and names imported elsewhere all see the change.
+An edit fails if its text no longer exists. The function's code object is replaced, so handler tables and names imported
+elsewhere also see the patch.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any
 
 @dataclass(frozen=True)
 class Edit:
-    """In `owner.name`, `old`, which is there exactly once, becomes `new`."""
+    """Replaces `old`, which must occur exactly once in `owner.name`, with `new`."""
 
     owner: Any
     name: str
@@ -28,7 +28,7 @@ class Edit:
 
 @contextmanager
 def rewritten(edits: Iterable[Edit], names: dict[str, Any] | None = None) -> Iterator[None]:
-    """Within this context all `edits` hold. `names`: what the new words may use beside what the function knows."""
+    """Apply `edits` for the duration of the context. `names` are extra globals for the new text."""
     places: dict[types.FunctionType, list[Edit]] = {}
     for edit in edits:
         places.setdefault(function_of(edit), []).append(edit)
@@ -56,7 +56,7 @@ def function_of(edit: Edit) -> types.FunctionType:
         found = found.fget
     if isinstance(found, staticmethod | classmethod):
         found = found.__func__
-    assert isinstance(found, types.FunctionType), f"{edit.owner}.{edit.name} is no function"
+    assert isinstance(found, types.FunctionType), f"{edit.owner}.{edit.name} is not a function"
     return found
 
 
@@ -66,7 +66,7 @@ def _compiled(function: types.FunctionType, edits: list[Edit]) -> types.CodeType
         source = source.partition("\n")[2]
     for edit in edits:
         count = source.count(edit.old)
-        assert count == 1, f"{edit.name} has {count} times: {edit.old}"
+        assert count == 1, f"{edit.name} contains this text {count} times instead of once: {edit.old}"
         source = source.replace(edit.old, edit.new)
     names = function.__code__.co_freevars
     if "__class__" in names:

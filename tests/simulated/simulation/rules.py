@@ -1,6 +1,6 @@
-"""Rules: what may change inside a member, and when; and what all members together may never come to.
+"""Checks Raft's invariants, for each member and for the whole group.
 
-Looked at after every step, from outside and with knowledge no member has; each check looks only at what changed.
+The checks run after every step, use global knowledge that no member has, and examine only the state that changed.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from simulation.promises import snapshot_of
 from simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.simulator import World
+    from simulation.simulator import GroupSimulation
 
 #: So many of a member's streams a leader must know apart; a later one may push out the oldest.
 _STREAMS_REMEMBERED = 4
@@ -69,12 +69,12 @@ class Seen:
 
 
 class Rules:
-    def __init__(self, world: World, truth: Truth) -> None:
-        self._world = world
+    def __init__(self, sim: GroupSimulation, truth: Truth) -> None:
+        self._sim = sim
         self._truth = truth
         self._require = truth.require
         self._configs = truth.configs
-        self.members = MemberRules(world, truth)
+        self.members = MemberRules(sim, truth)
         #: (first index, term) to (the batch's bytes, term of the entry before it).
         self._appended: dict[tuple[int, int], tuple[bytes, int | None]] = {}
         self._seen: dict[str, Seen] = {}
@@ -84,11 +84,11 @@ class Rules:
         self._taken: dict[tuple[int, str], dict[int, int]] = {}
         #: Before the present step: end of log, term, vote, and what a leader thought of the sender.
         self._before: tuple[int, int, int, str, tuple[int, int]] = (0, 0, 0, "", (0, 0))
-        #: (term, incarnation): when that disk's member last followed that term's leader, in the world's time.
+        #: (term, incarnation): when that disk's member last followed that term's leader, in the simulation's time.
         self._followed_in: dict[tuple[int, int], float] = {}
         #: (place, name of a follower): how much its leader was last seen to count on.
         self._matches: dict[tuple[str, str], tuple[int, int]] = {}
-        #: (leader, session, number of a renewal): when the leader's process heard it, by its own clock and the world's.
+        #: (leader, session, renewal number): when the leader received it, by its own clock and in simulated time.
         self._renewals: dict[tuple[str, int, int], tuple[float, float]] = {}
         #: (leader, session): when the newest renewal arrived that was acknowledged, by the leader's clock; and since
         #: when each leads.
@@ -102,10 +102,10 @@ class Rules:
 
     def started(self, process: SimProcess) -> None:
         core = process.replica.core
-        self._require(core.role not in (LEADER, CANDIDATE), "leads or stands from the start (trap 6)", process)
-        if not self._world.atlas.harm(process.name):
+        self._require(core.role not in (LEADER, CANDIDATE), "leads or stands from the start (pitfall 6)", process)
+        if not self._sim.atlas.harm(process.name):
             self._require(
-                core.commit <= self._truth.committed, "starts with more committed than ever was (trap 43)", process
+                core.commit <= self._truth.committed, "starts with more committed than ever was (pitfall 43)", process
             )
             self._agrees(process, core.commit)
             self._same_state(process)
@@ -133,7 +133,7 @@ class Rules:
         elif type(message) is Keepalive:
             key = process.name, message.session, message.number
             # The first copy counts: what was acknowledged is that its owner lived then.
-            self._renewals.setdefault(key, (process.local(), self._world.timeline.now))
+            self._renewals.setdefault(key, (process.local(), self._sim.timeline.now))
 
     def _counts_vote(self, process: SimProcess, message: VoteResponse) -> None:
         """P1: a disk has one vote in a term, for one disk; whatever names these go by."""
@@ -175,11 +175,11 @@ class Rules:
             self._no_promise_broken(process)
         if kind in _FROM_LEADERS and core.leader == sender and core.term == message.term:
             self._followed[process.name] = process.local()
-            self._followed_in[core.term, process.replica.identity.incarnation] = self._world.timeline.now
+            self._followed_in[core.term, process.replica.identity.incarnation] = self._sim.timeline.now
         self.after_input(process)
 
     def _no_promise_broken(self, process: SimProcess) -> None:
-        """Trap 32: a lease is a promise of every follower to elect nobody else for the shortest timeout."""
+        """Pitfall 32: a lease is a promise of every follower to elect nobody else for the shortest timeout."""
         settings = process.replica.core.settings
         if settings.lease_reads:
             silence = process.local() - self._followed[process.name]
@@ -224,7 +224,7 @@ class Rules:
 
     def _on_persist(self, process: SimProcess, persist: Persist) -> None:
         core, log = process.replica.core, process.replica.core.log
-        view = self._world.disks[process.name].view
+        view = self._sim.disks[process.name].view
         if persist.reset is not None:
             self._require(
                 view.term_at(persist.reset.index) != persist.reset.term or view.last <= persist.reset.index,
@@ -269,7 +269,7 @@ class Rules:
     def _expires(self, process: SimProcess, payload: bytes) -> None:
         """S1: a leader ends a session only when it has led, and acknowledged no renewal that reached it, for a whole
         ttl."""
-        session = process.replica.machine.sessions.get(self._world.replies.session_in(payload))
+        session = process.replica.machine.sessions.get(self._sim.replies.session_in(payload))
         if session is None:
             return
         self._truth.note("session expired")
@@ -299,7 +299,7 @@ class Rules:
     def lease_confirmed(self, process: SimProcess, session: int, sent: float) -> None:
         """S6: a leader's own session is renewed like any other; by what it `sent`, by its clock, while it led."""
         if process.replica.core.role == LEADER and sent > self._leads_since[process.name]:
-            self._acknowledged(process, session, self._world.time_of(process.name, sent) - _ROUNDING)
+            self._acknowledged(process, session, self._sim.time_of(process.name, sent) - _ROUNDING)
 
     def _acknowledged(self, process: SimProcess, session: int, since: float) -> None:
         core = process.replica.core
@@ -313,9 +313,7 @@ class Rules:
         )
         if core.settings.lease_reads:
             # By its lease nobody can be elected yet, which is as good.
-            since = min(
-                since, self._world.timeline.now - core.settings.election_timeout[0] / max(self._world.knobs.rates)
-            )
+            since = min(since, self._sim.timeline.now - core.settings.election_timeout[0] / max(self._sim.knobs.rates))
         self._require(
             self._was_followed(core.term, since),
             f"S6: renews session {session:x}, and no majority has followed it since it was asked",
@@ -324,14 +322,14 @@ class Rules:
 
     def _was_followed(self, term: int, since: float) -> bool:
         """Have enough followed the leader of `term`, itself included, at `since` or later? Whatever answers were on
-        their way before prove nothing (trap 31)."""
+        their way before prove nothing (pitfall 31)."""
         leader, followed_in = self._truth.leaders.get(term), self._followed_in
 
         def follows(name: str, record: MemberRecord) -> bool:
-            disks = [record.incarnation] if record.incarnation else self._world.disks_of(name)
+            disks = [record.incarnation] if record.incarnation else self._sim.disks_of(name)
             return leader in disks or any(followed_in.get((term, disk), -1.0) >= since for disk in disks)
 
-        process = self._world.leader_of(term)
+        process = self._sim.leader_of(term)
         if process is not None:
             self._configs.leads_with(process)
         return any(every_half(membership, follows) for membership in self._configs.of_term(term, since))
@@ -346,7 +344,7 @@ class Rules:
         if core.term != seen.term:
             self._require(core.term > seen.term, f"I6: term falls from {seen.term}", process)
         elif core.vote != seen.vote:
-            self._require(not seen.vote, f"trap 3: vote {seen.vote!r} becomes {core.vote!r} in its term", process)
+            self._require(not seen.vote, f"pitfall 3: vote {seen.vote!r} becomes {core.vote!r} in its term", process)
         if core.role == LEADER and (seen.role != LEADER or core.term != seen.term):
             self._elected(process)
         if core.commit != seen.commit:
@@ -368,7 +366,7 @@ class Rules:
         )
         seen.applied = core.applied
         if log.persisted > log.base:
-            term, view = log.term_at(log.persisted), self._world.disks[process.name].view
+            term, view = log.term_at(log.persisted), self._sim.disks[process.name].view
             self._require(
                 term is not None and (view.holds(log.persisted, term) or log.persisted <= snapshot_of(process)),
                 f"thinks {log.persisted}/{term} is durable, its disk ends at {view.last}",
@@ -403,11 +401,11 @@ class Rules:
         record, term = core.membership.members.get(name), core.log.term_at(match)
         if record is None or not record.incarnation or not match or term is None:
             return
-        place = self._world.place_of(record.incarnation)
-        if place is not None and self._world.disks[place].view.hard_state.term > core.term:
+        place = self._sim.place_of(record.incarnation)
+        if place is not None and self._sim.disks[place].view.hard_state.term > core.term:
             return  # it had it when it said so, and has dropped it for a newer leader since
         self._require(
-            self._world.holds(record.incarnation, match, term),
+            self._sim.holds(record.incarnation, match, term),
             f"R2: counts on {name} for {match}/{term}, which its disk {record.incarnation:016x} does not hold",
             process,
         )
@@ -415,7 +413,7 @@ class Rules:
     def _check_verified(self, process: SimProcess) -> None:
         core = process.replica.core
         assert core.leader is not None
-        leader = self._world.leader_of(core.term)
+        leader = self._sim.leader_of(core.term)
         if leader is None:
             return
         log = leader.replica.core.log
@@ -435,7 +433,7 @@ class Rules:
         self._require(before == own, f"I1: {before:016x} led term {core.term}, now {own:016x}", process)
         membership = self._configs.before(process, core.leading.term_start)[1]
         self._require(self._configs.may_lead(process), f"R1: leads, and may not even vote in {membership}", process)
-        kept = self._world.disks[process.name].view.hard_state
+        kept = self._sim.disks[process.name].view.hard_state
         self._require((kept.term, kept.vote) == (core.term, process.member), f"R1: its own vote: {kept}", process)
         votes = {voter for (term, voter), who in truth.counted.items() if term == core.term and who == own} | {own}
         self._require(
@@ -458,7 +456,7 @@ class Rules:
     def _no_lease_of_another(self, process: SimProcess) -> None:
         """Lease exclusivity: while a leader may answer reads alone, nobody is elected in a newer term. One that finds
         late votes of an older term leads nobody."""
-        for other in self._world.alive():
+        for other in self._sim.alive():
             core = other.replica.core
             if other is not process and core.role == LEADER and core.term < process.replica.core.term:
                 self._require(
@@ -490,17 +488,17 @@ class Rules:
     def _rule_of_commit(self, process: SimProcess) -> None:
         core = process.replica.core
         term = core.log.term_at(core.commit)
-        self._require(term == core.term, f"R2: commits {core.commit} of term {term} (trap 1)", process)
+        self._require(term == core.term, f"R2: commits {core.commit} of term {term} (pitfall 1)", process)
         assert term is not None
-        world, index = self._world, core.commit
+        sim, index = self._sim, core.commit
         configs = self._configs.in_log(process)
         known = max(at for at, _ in configs if at <= index or at == configs[0][0])
         # Another one may have come into force in this very step, before that or after.
         first = max(known, min(self._seen[process.name].config, configs[-1][0]))
 
         def has_it(name: str, record: MemberRecord) -> bool:
-            disks = [record.incarnation] if record.incarnation else world.disks_of(name)
-            return any(world.holds(disk, index, term) for disk in disks)
+            disks = [record.incarnation] if record.incarnation else sim.disks_of(name)
+            return any(sim.holds(disk, index, term) for disk in disks)
 
         self._require(
             any(every_half(membership, has_it) for at, membership in configs if at >= first),
@@ -511,16 +509,16 @@ class Rules:
     def _rule_of_follower_commit(self, process: SimProcess) -> None:
         """R2 for a follower that commits before its leader. The committed membership counts, even if a newer one has
         been appended since the leader's announcement."""
-        core, world = process.replica.core, self._world
+        core, sim = process.replica.core, self._sim
         self._truth.note("a follower commits first")
         index, term = core.commit, core.log.term_at(core.commit)
-        self._require(term == core.term, f"R2: commits {index} of term {term} before its leader (trap 1)", process)
+        self._require(term == core.term, f"R2: commits {index} of term {term} before its leader (pitfall 1)", process)
         since, membership = self._configs.before(process, index + 1)
         self._require(since <= self._truth.committed, f"R2: commits membership {since} before its leader", process)
 
         def has_it(name: str, record: MemberRecord) -> bool:
-            disks = [record.incarnation] if record.incarnation else world.disks_of(name)
-            return any(world.holds(disk, index, core.term) for disk in disks)
+            disks = [record.incarnation] if record.incarnation else sim.disks_of(name)
+            return any(sim.holds(disk, index, core.term) for disk in disks)
 
         self._require(
             every_half(membership, has_it),
@@ -574,7 +572,7 @@ class Rules:
             index >= read.floor, f"R5: read at {index}, {read.floor} was committed before it was asked for", process
         )
         leads, leases = core.role == LEADER, core.settings.lease_reads
-        # A follower may have left that leader within this very turn: then any leader will do.
+        # A follower may have left that leader within this very iteration: then any leader will do.
         terms = (
             [core.term]
             if leads
@@ -583,8 +581,8 @@ class Rules:
         confirmed = any(self._was_followed(term, read.invoked) for term in terms)
         if leads and leases and not confirmed:
             # By its lease: a majority has promised not to elect anybody yet. Each counts by its own clock.
-            patience = core.settings.election_timeout[0] / max(self._world.knobs.rates)
-            confirmed = self._was_followed(core.term, self._world.timeline.now - patience)
+            timeout = core.settings.election_timeout[0] / max(self._sim.knobs.rates)
+            confirmed = self._was_followed(core.term, self._sim.timeline.now - timeout)
             truth.note("read answered within a lease")
         if leads or not leases:
             self._require(confirmed, "a read is answered, and no majority followed its leader since", process)

@@ -1,4 +1,4 @@
-"""Running seeds one after the other, in several processes, and what they add up to."""
+"""Runs many seeds, in one or more processes, and sums up their statistics."""
 
 from __future__ import annotations
 
@@ -10,12 +10,11 @@ from dataclasses import dataclass, field
 
 from simulation.case import Case
 from simulation.probes import PROBES, watched
-from simulation.simulator import World
+from simulation.simulator import GroupSimulation
 
-#: The worlds of every run of the tests, and when peace begins in them, if not sooner: new ones, and all of their chaos,
-#: are for `python tests simulation`.
+#: The seeds of the regular test run, and the limit on their chaos phase. `python tests simulation` has no such limit.
 SEEDS = range(1, 131)
-PEACE = 5.0
+CHAOS_SECONDS = 5.0
 #: Seeds one process runs before it reports.
 _CHUNK = 25
 
@@ -24,12 +23,12 @@ _CHUNK = 25
 class Failure:
     seed: int
     kind: str
-    said: str
+    message: str
 
 
 @dataclass
 class Totals:
-    """Of many worlds: so that one sees what was tried, not only that nothing was found."""
+    """Of many simulations: so that one sees what was tried, not only that nothing was found."""
 
     seeds: int = 0
     events: int = 0
@@ -41,30 +40,30 @@ class Totals:
     crashes: int = 0
     committed: int = 0
     operations: int = 0
-    #: Troubles by kind, rare things seen by the oracles, and probes passed.
-    troubles: dict[str, int] = field(default_factory=dict)
+    #: Faults by kind, rare things seen by the checkers, and probes passed.
+    faults: dict[str, int] = field(default_factory=dict)
     seen: dict[str, int] = field(default_factory=dict)
     probes: dict[str, int] = field(default_factory=lambda: dict.fromkeys(PROBES, 0))
     failures: list[Failure] = field(default_factory=list)
 
-    def add_world(self, world: World) -> None:
-        network = world.network
+    def add_simulation(self, sim: GroupSimulation) -> None:
+        network = sim.network
         self.seeds += 1
-        self.events += world.timeline.count
-        self.seconds += world.timeline.now
+        self.events += sim.timeline.count
+        self.seconds += sim.timeline.now
         self.messages += network.sent
-        self.crashes += world.crashes
-        self.committed += world.truth.committed
-        self.operations += world.clients.histories.count
-        _add(self.troubles, world.faults.struck)
+        self.crashes += sim.crashes
+        self.committed += sim.truth.committed
+        self.operations += sim.clients.histories.count
+        _add(self.faults, sim.faults.struck)
         links = {"frame lost": network.lost, "frame doubled": network.duplicated, "frame damaged": network.damaged}
-        _add(self.troubles, links)
-        _add(self.seen, world.truth.happened)
+        _add(self.faults, links)
+        _add(self.seen, sim.truth.happened)
 
     def add(self, other: Totals) -> None:
         for name in ("seeds", "events", "seconds", "cpu_seconds", "messages", "crashes", "committed", "operations"):
             setattr(self, name, getattr(self, name) + getattr(other, name))
-        _add(self.troubles, other.troubles)
+        _add(self.faults, other.faults)
         _add(self.seen, other.seen)
         _add(self.probes, other.probes)
         self.failures += other.failures
@@ -78,7 +77,7 @@ class Totals:
             f"{self.seeds} seeds, {self.events} events, {rate:.0f} a second and core; {self.seconds / 3600:.2f} "
             f"simulated hours, {self.messages} messages, {self.crashes} crashes, {self.operations} operations of "
             f"clients, {self.committed} entries committed",
-            f"  troubles: {_listed(self.troubles)}",
+            f"  faults: {_listed(self.faults)}",
             f"  seen: {_listed(self.seen)}",
             f"  probes: {len(self.probes) - len(self.never_met())} of {len(self.probes)} met",
         ]
@@ -103,14 +102,14 @@ def run_chunk(seeds: Iterable[int]) -> Totals:
     with watched() as passed:
         for seed in seeds:
             case = Case(seed)
-            world: World | None = None
+            sim: GroupSimulation | None = None
             try:
-                world = case.world()
-                world.run()
+                sim = case.build()
+                sim.run()
             except Exception as error:
                 totals.failures.append(Failure(seed, type(error).__name__, str(error)))
-            if world is not None:
-                totals.add_world(world)
+            if sim is not None:
+                totals.add_simulation(sim)
             else:
                 totals.seeds += 1
         totals.probes = dict(passed)

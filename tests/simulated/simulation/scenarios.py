@@ -1,6 +1,7 @@
-"""What chance finds too seldom, or found once: short stories told to a world in which nothing else goes wrong.
+"""Scripted scenarios for past bugs and for situations that random faults rarely produce.
 
-Seeds move when code does; stories stay. Each raises when the oracles do, or when the group does not recover.
+Unlike a seed, a scenario keeps its meaning when the code changes. No other faults are injected. A scenario raises if a
+checker fails or the group does not recover.
 """
 
 from __future__ import annotations
@@ -38,10 +39,10 @@ from coord.testing.process import SimProcess
 from coord.wire.peer_codec import encode
 from simulation.knobs import Knobs
 from simulation.rules import FlooredRead
-from simulation.simulator import World
+from simulation.simulator import GroupSimulation
 
 NAMES = {name: f"ipc://{name}" for name in "abc"}
-#: No story takes half as many: one in which more happens never ends.
+#: No scenario takes half as many: one in which more happens never ends.
 _EVENTS_MAX = 20_000
 
 
@@ -68,38 +69,38 @@ def persists(told: list[Command]) -> list[Persist]:
     return [command for command in told if isinstance(command, Persist)]
 
 
-def until(world: World, holds: Callable[[], object], what: str, seconds: float = 60.0) -> None:
+def until(sim: GroupSimulation, holds: Callable[[], object], what: str, seconds: float = 60.0) -> None:
     """Let one thing happen after the other until it holds."""
-    world.run_until(lambda: holds() or world.timeline.count > _EVENTS_MAX, world.timeline.now + seconds)
+    sim.run_until(lambda: holds() or sim.timeline.count > _EVENTS_MAX, sim.timeline.now + seconds)
     if not holds():
         raise AssertionError(f"it never came to this: {what}")
 
 
-def let_pass(world: World, seconds: float) -> None:
-    assert world.timeline.run(world.timeline.now + seconds, _EVENTS_MAX)
+def let_pass(sim: GroupSimulation, seconds: float) -> None:
+    assert sim.timeline.run(sim.timeline.now + seconds, _EVENTS_MAX)
 
 
-def leader_of(world: World, *, newer_than: int = 0) -> SimProcess:
+def leader_of(sim: GroupSimulation, *, newer_than: int = 0) -> SimProcess:
     """Wait until somebody leads a newer term and has committed in it."""
 
     def leading() -> list[SimProcess]:
-        cores = [(process, process.replica.core) for process in world.alive()]
+        cores = [(process, process.replica.core) for process in sim.alive()]
         return [process for process, core in cores if core.is_established_leader and core.term > newer_than]
 
-    until(world, leading, f"somebody leads a term after {newer_than}")
+    until(sim, leading, f"somebody leads a term after {newer_than}")
     return leading()[0]
 
 
-def read(world: World, process: SimProcess) -> list[Any]:
+def read(sim: GroupSimulation, process: SimProcess) -> list[Any]:
     """Where the answer to a linearizable read that begins now will be."""
     answers: list[Any] = []
 
     def done(answer: Any) -> None:
-        world.rules.answered(process, asked)
+        sim.rules.answered(process, asked)
         answers.append(answer)
 
     asked = FlooredRead(done)
-    asked.floor, asked.invoked = world.truth.committed, world.timeline.now
+    asked.floor, asked.invoked = sim.truth.committed, sim.timeline.now
     process.read(asked)
     return answers
 
@@ -113,7 +114,7 @@ def come_and_gone(seed: int) -> None:
     (persist,) = persists(core.take())
     view.apply(persist)
     assert [(kept.first, kept.term) for kept in view.batches] == [(1, 1), (2, 2)]
-    # What the disk was asked to keep, it must be told to drop, however late in the turn.
+    # What the disk was asked to keep, it must be told to drop, however late in the iteration.
     core.step(1.1, "a", 1, Append(3, 2, 2, 0, 1, [batch(3, 3), batch(4, 3)]))
     core.step(1.1, "b", 2, Append(4, 3, 3, 0, 1, [batch(4, 4)]))
     core.step(1.1, "a", 1, Append(5, 1, 1, 0, 1, [batch(2, 5)]))
@@ -154,113 +155,113 @@ def a_damaged_member_promises_nothing(seed: int) -> None:
 
 def longest_log_in_the_oldest_term(seed: int) -> None:
     """A leader that was cut off has the longest log and has not heard of the newer term, in which nothing was ever
-    written; the only other one alive has, and cannot win. It must learn the term from that one's answers (trap 9)."""
-    world = World(seed, quiet(sync_time=0.01))
-    old = leader_of(world)
-    others = [name for name in world.names if name != old.name]
-    world.network.cut(between([old.name], others))
-    world.write(old, 3)
+    written; the only other live member has, and cannot win. It must learn the term from the responses (pitfall 9)."""
+    sim = GroupSimulation(seed, quiet(sync_time=0.01))
+    old = leader_of(sim)
+    others = [name for name in sim.names if name != old.name]
+    sim.network.cut(between([old.name], others))
+    sim.write(old, 3)
 
     def elected() -> bool:
-        return any(process.replica.core.role == LEADER for process in world.alive() if process is not old)
+        return any(process.replica.core.role == LEADER for process in sim.alive() if process is not old)
 
     for _ in range(2):
         for name in others:
-            world.stay_dead.discard(name)
-            world.revive(name)
-        until(world, elected, "another leads")
-        world.stay_dead.update(others)
+            sim.stay_dead.discard(name)
+            sim.revive(name)
+        until(sim, elected, "another leads")
+        sim.stay_dead.update(others)
         for name in others:
             # Nothing of what the new leader wrote was kept, or arrived.
-            world.kill(name, power=True)
-        let_pass(world, 0.1)
-    until(world, lambda: old.replica.core.role != LEADER, "the older leader gives up")
-    world.network.heal()
-    world.stay_dead.discard(others[0])
-    world.revive(others[0])
-    leader_of(world, newer_than=old.replica.core.term)
-    let_pass(world, 5)
+            sim.kill(name, power=True)
+        let_pass(sim, 0.1)
+    until(sim, lambda: old.replica.core.role != LEADER, "the older leader gives up")
+    sim.network.heal()
+    sim.stay_dead.discard(others[0])
+    sim.revive(others[0])
+    leader_of(sim, newer_than=old.replica.core.term)
+    let_pass(sim, 5)
 
 
 def late_word_to_take_over(seed: int) -> None:
     """The word to take over is late: when it arrives the leader has just given the handing over up. Nobody else has
-    heard of that, so it still wins an election, and the leader must not take its lease for valid (trap 32)."""
-    world = World(seed, quiet(lease_reads=True, hold=True))
-    leader = leader_of(world)
-    let_pass(world, 1.0)
+    heard of that, so it still wins an election, and the leader must not take its lease for valid (pitfall 32)."""
+    sim = GroupSimulation(seed, quiet(lease_reads=True, hold=True))
+    leader = leader_of(sim)
+    let_pass(sim, 1.0)
     core = leader.replica.core
-    target, third = (name for name in world.names if name != leader.name)
-    world.network.cut([(leader.name, target)])
-    assert world.transfer(leader, target)
+    target, third = (name for name in sim.names if name != leader.name)
+    sim.network.cut([(leader.name, target)])
+    assert sim.transfer(leader, target)
     transfer = core.leading.transfer_state
     assert transfer is not None and transfer.told
-    let_pass(world, (transfer.deadline - leader.local()) - 0.02)
-    world.network.cut([*between([leader.name], [third]), (target, leader.name)])
-    world.network.restore([(leader.name, target)])
-    other = leader_of(world, newer_than=core.term)
+    let_pass(sim, (transfer.deadline - leader.local()) - 0.02)
+    sim.network.cut([*between([leader.name], [third]), (target, leader.name)])
+    sim.network.restore([(leader.name, target)])
+    other = leader_of(sim, newer_than=core.term)
     assert other.name == target and core.role == LEADER
-    until(world, lambda: core.leading is None or core.leading.transfer_state is None, "the handing over is given up")
-    answers = read(world, leader)
-    world.network.heal()
-    let_pass(world, 5)
+    until(sim, lambda: core.leading is None or core.leading.transfer_state is None, "the handing over is given up")
+    answers = read(sim, leader)
+    sim.network.heal()
+    let_pass(sim, 5)
     assert answers == [None]
 
 
 def rests_without_a_leader(seed: int) -> None:
     """A member with writes on their way to a leader that is gone must wait for the next, not look for it without pause:
     its thread would keep the host's interpreter busy for nothing."""
-    world = World(seed, quiet())
-    leader = leader_of(world)
-    process = next(other for other in world.alive() if other is not leader)
-    world.write(process, 3)
-    let_pass(world, 0.0005)
-    for name in world.names:
+    sim = GroupSimulation(seed, quiet())
+    leader = leader_of(sim)
+    process = next(other for other in sim.alive() if other is not leader)
+    sim.write(process, 3)
+    let_pass(sim, 0.0005)
+    for name in sim.names:
         if name != process.name:
-            world.stay_dead.add(name)
-            world.kill(name)
-    let_pass(world, 10)
-    before = world.timeline.count
-    let_pass(world, 60)
-    assert world.timeline.count - before < 1000, f"{world.timeline.count - before} events in a minute, all for nothing"
+            sim.stay_dead.add(name)
+            sim.kill(name)
+    let_pass(sim, 10)
+    before = sim.timeline.count
+    let_pass(sim, 60)
+    assert sim.timeline.count - before < 1000, f"{sim.timeline.count - before} events in a minute, all for nothing"
 
 
 def falls_due_in_an_idle_group(seed: int) -> None:
-    """A key's time to live ends while nothing else happens: one turn sees to it, not hundreds; and while a new leader
-    may not yet act on it, none."""
-    world = World(seed, quiet())
-    leader = leader_of(world)
+    """A key expires in an idle group. That must take one loop iteration, not hundreds, and none while a new leader
+    may not expire keys yet."""
+    sim = GroupSimulation(seed, quiet())
+    leader = leader_of(sim)
     for number in range(20):
         leader.propose(commands.put, (f"t{number}", b"x", False, 10**8 * (number + 1)), lambda reply: None)
-    let_pass(world, 0.05)
-    before = world.timeline.count
-    let_pass(world, 3)
-    assert len(world.truth.machine.store) == 0
-    busy = world.timeline.count - before
+    let_pass(sim, 0.05)
+    before = sim.timeline.count
+    let_pass(sim, 3)
+    assert len(sim.truth.machine.store) == 0
+    busy = sim.timeline.count - before
     assert busy < 1500, f"{busy} events"
     leader.propose(commands.put, ("late", b"x", False, 2 * 10**8), lambda reply: None)
-    let_pass(world, 0.05)
-    world.network.cut(between(world.names, world.names))
-    let_pass(world, 1)
-    assert world.timeline.count - before < busy + 1000
+    let_pass(sim, 0.05)
+    sim.network.cut(between(sim.names, sim.names))
+    let_pass(sim, 1)
+    assert sim.timeline.count - before < busy + 1000
 
 
 def a_watch_after_a_restart(seed: int) -> None:
     """A member starts from a snapshot; a watch that begins before anything is applied is told what is there once."""
     knobs = quiet()
     knobs.options["snapshot_entries"] = 5
-    world = World(seed, knobs)
-    process = leader_of(world)
-    world.write(process, 12)
-    let_pass(world, 1)
-    world.kill(process.name, power=False)
-    world.revive(process.name)
-    process = world.process(process.name)
+    sim = GroupSimulation(seed, knobs)
+    process = leader_of(sim)
+    sim.write(process, 12)
+    let_pass(sim, 1)
+    sim.kill(process.name, power=False)
+    sim.revive(process.name)
+    process = sim.process(process.name)
     assert process.replica.machine.store.revision > 0
     watch = Watch("", conflate=False, timeout=None, decode=lambda change: change, notify=None, on_close=lambda w: None)
     begin_watch(process.replica, watch, None, True)
-    leader = leader_of(world)
-    world.write(leader, 1)
-    let_pass(world, 3)
+    leader = leader_of(sim)
+    sim.write(leader, 1)
+    let_pass(sim, 3)
     told = []
     while (change := watch.take()) is not None:
         told.append(change.revision)
@@ -270,71 +271,71 @@ def a_watch_after_a_restart(seed: int) -> None:
 def power_lost_after_a_lonely_mark(seed: int) -> None:
     """A mark, never synced, is the last record of a segment; the next segment is begun, and power is lost. What follows
     must not make the lost mark look like corruption."""
-    world = World(seed, quiet(sync_time=0.001))
-    leader = leader_of(world)
-    world.write(leader, 3)
-    let_pass(world, 1)
+    sim = GroupSimulation(seed, quiet(sync_time=0.001))
+    leader = leader_of(sim)
+    sim.write(leader, 3)
+    let_pass(sim, 1)
     # More than fits in what is left of the segment.
-    world.write(leader, 300)
-    let_pass(world, 0.5)
+    sim.write(leader, 300)
+    let_pass(sim, 0.5)
     for _ in range(3):
-        for name in world.names:
-            world.kill(name, power=True)
-        until(world, lambda: len(world.alive()) == len(world.names), "all are back")
-        leader = leader_of(world)
-        let_pass(world, 1)
-        world.write(leader, 300)
-        let_pass(world, 0.004)
+        for name in sim.names:
+            sim.kill(name, power=True)
+        until(sim, lambda: len(sim.alive()) == len(sim.names), "all are back")
+        leader = leader_of(sim)
+        let_pass(sim, 1)
+        sim.write(leader, 300)
+        let_pass(sim, 0.004)
 
 
 def late_word_when_the_lease_is_back(seed: int) -> None:
     """The word to take over is so late that the leader has its lease again. It names the end of a log that has grown
-    since, so it means nothing any more (trap 32)."""
-    world = World(seed, quiet(lease_reads=True))
-    leader = leader_of(world)
-    let_pass(world, 1.0)
+    since, so it means nothing any more (pitfall 32)."""
+    sim = GroupSimulation(seed, quiet(lease_reads=True))
+    leader = leader_of(sim)
+    let_pass(sim, 1.0)
     core = leader.replica.core
-    target = next(name for name in world.names if name != leader.name)
-    world.network.cut([(leader.name, target)])
+    target = next(name for name in sim.names if name != leader.name)
+    sim.network.cut([(leader.name, target)])
     word = TimeoutNow(core.term, core.log.last_index)
-    assert world.transfer(leader, target)
-    until(world, lambda: core.leading is None or core.leading.transfer_state is None, "the handing over is given up")
-    world.network.heal()
-    follower = world.process(target).replica.core
-    until(world, lambda: core.lease_until() > leader.local(), "the lease is back")
-    until(world, lambda: follower.log.last_index == core.log.last_index, "the target has the whole log")
-    world.network.send(leader.name, target, encode(leader.replica.identity, target, word))
-    let_pass(world, 1.0)
+    assert sim.transfer(leader, target)
+    until(sim, lambda: core.leading is None or core.leading.transfer_state is None, "the handing over is given up")
+    sim.network.heal()
+    follower = sim.process(target).replica.core
+    until(sim, lambda: core.lease_until() > leader.local(), "the lease is back")
+    until(sim, lambda: follower.log.last_index == core.log.last_index, "the target has the whole log")
+    sim.network.send(leader.name, target, encode(leader.replica.identity, target, word))
+    let_pass(sim, 1.0)
     assert core.role == LEADER and not follower.term > core.term, "an old word to take over is obeyed"
 
 
 def a_leader_whose_disk_hangs(seed: int) -> None:
-    """Its heartbeats go on, so nobody else can end this: it must let another lead (trap 45)."""
-    world = World(seed, quiet(sync_time=0.001))
-    leader = leader_of(world)
-    let_pass(world, 1.0)
-    world.stall(leader.name, 100.0)
-    world.write(leader, 3)
-    assert leader_of(world, newer_than=leader.replica.core.term).name != leader.name
+    """Its heartbeats go on, so nobody else can end this: it must let another lead (pitfall 45)."""
+    sim = GroupSimulation(seed, quiet(sync_time=0.001))
+    leader = leader_of(sim)
+    let_pass(sim, 1.0)
+    sim.stall(leader.name, 100.0)
+    sim.write(leader, 3)
+    assert leader_of(sim, newer_than=leader.replica.core.term).name != leader.name
 
 
 def a_question_gets_lost(seed: int) -> None:
     """A follower's question for a read never arrives, and nobody there wants to read anything else: it asks again."""
-    world = World(seed, quiet())
-    leader = leader_of(world)
-    let_pass(world, 1.0)
-    asker = next(process for process in world.alive() if process is not leader)
-    world.network.cut([(asker.name, leader.name)])
-    answers = read(world, asker)
-    let_pass(world, 0.1)
-    world.network.heal()
-    let_pass(world, 3.0)
+    sim = GroupSimulation(seed, quiet())
+    leader = leader_of(sim)
+    let_pass(sim, 1.0)
+    asker = next(process for process in sim.alive() if process is not leader)
+    sim.network.cut([(asker.name, leader.name)])
+    answers = read(sim, asker)
+    let_pass(sim, 0.1)
+    sim.network.heal()
+    let_pass(sim, 3.0)
     assert answers == [None], "a read is never answered"
 
 
 def the_membership_changes_one_step_at_a_time(seed: int) -> None:
     """A leader has heard of one member after the other. It writes down what it learned of the second only when what it
-    learned of the first has committed (trap 22)."""
+    learned of the first has committed (pitfall 22)."""
     core = Core(
         "a", 7, RaftSettings(), random.Random(seed), InitialState(membership_of(dict.fromkeys("abcde", ""))), 0.0
     )
@@ -354,8 +355,8 @@ def the_membership_changes_one_step_at_a_time(seed: int) -> None:
     assert core.role == LEADER
     core.propose(9.0, [encode_entry(b"")])
     durable()
-    for index, stranger in ((1, "d"), (2, "e")):
-        hears(stranger, HeartbeatResponse(1, 1, 0))
+    for index, foreign in ((1, "d"), (2, "e")):
+        hears(foreign, HeartbeatResponse(1, 1, 0))
         for sender in "bc":
             hears(sender, AppendResponse(1, True, index, 1))
         durable()
@@ -368,37 +369,37 @@ def a_session_comes_and_goes_within_a_snapshot(seed: int) -> None:
     able to write again, though the leader stays the same."""
     knobs = quiet()
     knobs.options |= {"snapshot_entries": 10, "max_batch_bytes": 300, "session_ttl": 6.0}
-    world = World(seed, knobs)
-    leader = leader_of(world)
-    let_pass(world, 1)
-    behind = next(name for name in world.names if name != leader.name)
-    others = [name for name in world.names if name != behind]
-    world.stay_dead.add(behind)
-    world.kill(behind, power=False)
+    sim = GroupSimulation(seed, knobs)
+    leader = leader_of(sim)
+    let_pass(sim, 1)
+    behind = next(name for name in sim.names if name != leader.name)
+    others = [name for name in sim.names if name != behind]
+    sim.stay_dead.add(behind)
+    sim.kill(behind, power=False)
     # Its older session would have to be replaced by name, and it is not going to hear of it.
-    until(world, lambda: not world.truth.machine.session_of(behind), "its older session is over")
-    world.stay_dead.discard(behind)
-    world.network.cut([(name, behind) for name in others if name != leader.name])
-    world.revive(behind)
-    process = world.process(behind)
-    until(world, lambda: process.replica.core.leader == leader.name, "it follows")
+    until(sim, lambda: not sim.truth.machine.session_of(behind), "its older session is over")
+    sim.stay_dead.discard(behind)
+    sim.network.cut([(name, behind) for name in others if name != leader.name])
+    sim.revive(behind)
+    process = sim.process(behind)
+    until(sim, lambda: process.replica.core.leader == leader.name, "it follows")
     # Asked to open its session, the leader does; the member hears nothing any more.
-    world.network.cut([(leader.name, behind)])
+    sim.network.cut([(leader.name, behind)])
     replies: list[Any] = []
     process.propose(commands.put, ("k", b"1"), replies.append)
-    until(world, lambda: world.truth.machine.store.get("k"), "it is written")
-    world.network.cut(between([behind], others))
+    until(sim, lambda: sim.truth.machine.store.get("k"), "it is written")
+    sim.network.cut(between([behind], others))
     assert not process.replica.session_open and not replies
     for _ in range(40):
-        world.write(leader, 3)
-        let_pass(world, 0.25)
-    assert not any(session.owner == behind for session in world.truth.machine.sessions.values())
+        sim.write(leader, 3)
+        let_pass(sim, 0.25)
+    assert not any(session.owner == behind for session in sim.truth.machine.sessions.values())
     term = leader.replica.core.term
-    world.network.heal()
-    until(world, lambda: process.replica.counters.snapshots_installed, "it is taken past all that")
-    until(world, lambda: replies, "its caller is told")
+    sim.network.heal()
+    until(sim, lambda: process.replica.counters.snapshots_installed, "it is taken past all that")
+    until(sim, lambda: replies, "its caller is told")
     process.propose(commands.put, ("k", b"2"), replies.append)
-    until(world, lambda: len(replies) == 2, "it writes again")
+    until(sim, lambda: len(replies) == 2, "it writes again")
     assert isinstance(replies[0], OutcomeUnknown) and replies[1][0] == 0
     assert leader.replica.core.term == term
 
@@ -408,25 +409,25 @@ def a_watch_ahead_of_its_member(seed: int) -> None:
     key it never had, so it has nothing to tell of that; the watch must not go on as if nothing had been missed."""
     knobs = quiet()
     knobs.options |= {"snapshot_entries": 10, "max_batch_bytes": 300}
-    world = World(seed, knobs)
-    leader = leader_of(world)
-    let_pass(world, 1)
-    behind = next(name for name in world.names if name != leader.name)
-    world.network.cut(between([behind], [name for name in world.names if name != behind]))
+    sim = GroupSimulation(seed, knobs)
+    leader = leader_of(sim)
+    let_pass(sim, 1)
+    behind = next(name for name in sim.names if name != leader.name)
+    sim.network.cut(between([behind], [name for name in sim.names if name != behind]))
     leader.propose(commands.put, ("k", b"there"), lambda reply: None)
-    let_pass(world, 0.5)
+    let_pass(sim, 0.5)
     known = leader.replica.machine.store.revision
-    process = world.process(behind)
+    process = sim.process(behind)
     assert process.replica.machine.store.revision < known
     watch = Watch("k", conflate=False, timeout=None, decode=lambda change: change, notify=None, on_close=lambda w: None)
     begin_watch(process.replica, watch, known + 1, False)
     leader.propose(commands.delete, ("k",), lambda reply: None)
     for _ in range(20):
-        world.write(leader, 3)
-        let_pass(world, 0.2)
-    world.network.heal()
-    until(world, lambda: process.replica.counters.snapshots_installed, "it is taken past all that")
-    let_pass(world, 1)
+        sim.write(leader, 3)
+        let_pass(sim, 0.2)
+    sim.network.heal()
+    until(sim, lambda: process.replica.counters.snapshots_installed, "it is taken past all that")
+    let_pass(sim, 1)
     told = []
     try:
         while (change := watch.take()) is not None:
@@ -442,23 +443,23 @@ def refusals_do_not_multiply(seed: int) -> None:
     knobs = quiet()
     knobs.conditions.in_order, knobs.conditions.jitter, knobs.conditions.delay = False, 0.05, 0.005
     knobs.options |= {"max_batch_bytes": 300, "max_append_bytes": 300, "max_inflight_messages": 64}
-    world = World(seed, knobs)
-    leader = leader_of(world)
-    let_pass(world, 1.0)
-    name = next(name for name in world.names if name != leader.name)
-    world.network.cut(between([name], [other for other in world.names if other != name]))
+    sim = GroupSimulation(seed, knobs)
+    leader = leader_of(sim)
+    let_pass(sim, 1.0)
+    name = next(name for name in sim.names if name != leader.name)
+    sim.network.cut(between([name], [other for other in sim.names if other != name]))
     for _ in range(100):
-        world.write(leader, 3)
-        let_pass(world, 0.01)
-    let_pass(world, 1.0)
-    world.network.heal()
-    before, machine = world.network.sent, world.process(name).replica.machine
-    until(world, lambda: machine.applied_index == world.truth.committed, "it has caught up")
-    sent = world.network.sent - before
+        sim.write(leader, 3)
+        let_pass(sim, 0.01)
+    let_pass(sim, 1.0)
+    sim.network.heal()
+    before, machine = sim.network.sent, sim.process(name).replica.machine
+    until(sim, lambda: machine.applied_index == sim.truth.committed, "it has caught up")
+    sent = sim.network.sent - before
     assert sent < 2800, f"{sent} messages to bring a member up to date by about a hundred batches"
 
 
-STORIES = [
+SCENARIOS = [
     a_session_comes_and_goes_within_a_snapshot,
     a_watch_ahead_of_its_member,
     come_and_gone,

@@ -1,4 +1,4 @@
-"""Scenarios in which a follower could commit before its leader. As in `stories`, the oracles check every step."""
+"""Scenarios in which a follower could commit before its leader. As in `scenarios`, the checkers check every step."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from coord.raft.membership import ADD
 from coord.raft.messages import Append, AppendResponse, LeaderPersisted, Propose
 from simulation.scenarios import leader_of, let_pass, quiet, read, until
 from simulation.scenarios_changes import add_voter, ask, carried_out, furnish, others, out
-from simulation.simulator import World
+from simulation.simulator import GroupSimulation
 from support.raft_cluster import Member, batch, membership_with, messages
 
 #: Seconds for which a disk hangs here. The leader does not notice a stall this short.
@@ -17,84 +17,84 @@ STALL = 1.0
 
 
 def steady_group(seed, lease_reads=False):
-    """Return the world, its leader and the two followers."""
-    world = World(seed, quiet(lease_reads, sync_time=0.001))
-    leader = leader_of(world)
-    let_pass(world, 2.0)
-    return world, leader, *map(world.process, others(world, leader.name))
+    """Return the simulation, its leader and the two followers."""
+    sim = GroupSimulation(seed, quiet(lease_reads, sync_time=0.001))
+    leader = leader_of(sim)
+    let_pass(sim, 2.0)
+    return sim, leader, *map(sim.process, others(sim, leader.name))
 
 
-def forward_a_write(world, leader, follower):
+def forward_a_write(sim, leader, follower):
     """Have `follower` propose a write, and return its log index once the leader has appended it."""
     log = leader.replica.core.log
     index = log.last_index + 1
-    world.write(follower, 1)
-    until(world, lambda: log.last_index >= index, "the leader appends the write")
+    sim.write(follower, 1)
+    until(sim, lambda: log.last_index >= index, "the leader appends the write")
     return index
 
 
 def a_read_includes_what_only_a_follower_has_committed(seed: int) -> None:
     """The third member confirms the leader's rounds, but no acknowledgement of the write arrives."""
-    world, leader, writer, third = steady_group(seed)
-    world.stall(third.name, STALL)
-    index = forward_a_write(world, leader, writer)
-    world.network.cut([(writer.name, leader.name)])
-    let_pass(world, 0.05)
+    sim, leader, writer, third = steady_group(seed)
+    sim.stall(third.name, STALL)
+    index = forward_a_write(sim, leader, writer)
+    sim.network.cut([(writer.name, leader.name)])
+    let_pass(sim, 0.05)
     assert leader.replica.core.commit < index <= writer.replica.machine.applied_index
-    answers = [read(world, leader), read(world, third)]
-    until(world, lambda: leader.replica.core.commit >= index, "the third member acknowledges the write")
-    let_pass(world, 0.01)
+    answers = [read(sim, leader), read(sim, third)]
+    until(sim, lambda: leader.replica.core.commit >= index, "the third member acknowledges the write")
+    let_pass(sim, 0.01)
     assert answers == [[None], [None]], "the reads still wait after the commit"
 
 
 def a_read_gets_no_index_that_could_be_truncated(seed: int) -> None:
-    world, leader, writer, third = steady_group(seed)
-    world.stall(writer.name, STALL)
-    world.stall(third.name, STALL)
-    forward_a_write(world, leader, writer)
-    let_pass(world, 0.05)
-    answers = read(world, third)
-    until(world, lambda: answers, "the read is answered")
+    sim, leader, writer, third = steady_group(seed)
+    sim.stall(writer.name, STALL)
+    sim.stall(third.name, STALL)
+    forward_a_write(sim, leader, writer)
+    let_pass(sim, 0.05)
+    answers = read(sim, third)
+    until(sim, lambda: answers, "the read is answered")
 
 
 def reads_wait_for_no_disk_while_a_follower_is_down(seed: int) -> None:
-    world, leader, writer, third = steady_group(seed)
-    out(world, third.name)
-    let_pass(world, 1.0)
-    world.stall(writer.name, STALL)
-    forward_a_write(world, leader, writer)
-    let_pass(world, 0.05)
-    answers = read(world, leader)
-    let_pass(world, 0.05)
+    sim, leader, writer, third = steady_group(seed)
+    out(sim, third.name)
+    let_pass(sim, 1.0)
+    sim.stall(writer.name, STALL)
+    forward_a_write(sim, leader, writer)
+    let_pass(sim, 0.05)
+    answers = read(sim, leader)
+    let_pass(sim, 0.05)
     assert answers == [None], "the read waits for the follower's disk"
 
 
 def a_leader_with_a_read_lease_commits_first(seed: int) -> None:
-    world, leader, writer, _ = steady_group(seed, lease_reads=True)
-    forward_a_write(world, leader, writer)
-    let_pass(world, 0.1)
+    sim, leader, writer, _ = steady_group(seed, lease_reads=True)
+    forward_a_write(sim, leader, writer)
+    let_pass(sim, 0.1)
 
 
 def two_of_four_voters_commit_nothing(seed: int) -> None:
-    world, leader, writer, third = steady_group(seed)
-    add_voter(world, leader, "d")
-    let_pass(world, 1.0)
-    world.stall(third.name, STALL)
-    world.stall("d", STALL)
-    forward_a_write(world, leader, writer)
-    let_pass(world, 0.1)
+    sim, leader, writer, third = steady_group(seed)
+    add_voter(sim, leader, "d")
+    let_pass(sim, 1.0)
+    sim.stall(third.name, STALL)
+    sim.stall("d", STALL)
+    forward_a_write(sim, leader, writer)
+    let_pass(sim, 0.1)
 
 
 def a_learner_and_the_leader_commit_nothing(seed: int) -> None:
-    world, leader, *voters = steady_group(seed)
-    furnish(world, "d", "d")
-    world.revive("d")
-    carried_out(world, ask(world, leader, ADD, "d", "d", learner=True))
-    let_pass(world, 3.0)
+    sim, leader, *voters = steady_group(seed)
+    furnish(sim, "d", "d")
+    sim.revive("d")
+    carried_out(sim, ask(sim, leader, ADD, "d", "d", learner=True))
+    let_pass(sim, 3.0)
     for voter in voters:
-        world.stall(voter.name, STALL)
-    forward_a_write(world, leader, world.process("d"))
-    let_pass(world, 0.1)
+        sim.stall(voter.name, STALL)
+    forward_a_write(sim, leader, sim.process("d"))
+    let_pass(sim, 0.1)
 
 
 # Scenarios for a single core, which need messages in an exact order.
@@ -121,7 +121,7 @@ def announces(leader):
 
 
 def followers_commit_only_after_the_leaders_first_commit(seed: int) -> None:
-    """Otherwise a follower that has only the older entries would commit those (trap 1)."""
+    """Otherwise a follower that has only the older entries would commit those (pitfall 1)."""
     leader = new_leader(protocol=3)
     assert not announces(leader), "announces entries of an older term"
     leader.acknowledged_by("b", "c")
@@ -172,7 +172,7 @@ def an_announcement_ends_with_its_term(seed: int) -> None:
     assert follower.applied == [(1, "new")]
 
 
-FOLLOWER_COMMIT_STORIES = [
+FOLLOWER_COMMIT_SCENARIOS = [
     a_read_includes_what_only_a_follower_has_committed,
     a_read_gets_no_index_that_could_be_truncated,
     reads_wait_for_no_disk_while_a_follower_is_down,

@@ -1,6 +1,6 @@
-"""Making a failing case smaller: fewer blows, less of everything, and it still fails in the same way.
+"""Shrinks a failing case: removes faults and load as long as the case still fails in the same way.
 
-Every part has its own stream of chance, so what is taken away moves nothing else.
+Each component has its own random stream, so removing one does not affect the others.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from simulation.case import Case, kind_of
 from simulation.knobs import NEVER
-from simulation.simulator import Blow
+from simulation.simulator import FaultId
 
 #: (knob, what would be simpler).
 _SIMPLER: list[tuple[str, float | int | bool]] = [
@@ -46,21 +46,21 @@ class Shrinker:
 
     def run(self) -> Case:
         """The smallest case found in so many tries; the case itself must fail."""
-        world = self._best.world()
+        sim = self._best.build()
         try:
-            world.run()
+            sim.run()
         except AssertionError as error:
             self._kind = kind_of(error)
         else:
             raise ValueError(f"nothing goes wrong: {self._best.command()}")
-        end = world.timeline.now
-        if end < world.knobs.chaos:
-            # What was to come after the failure is no part of it; peace begins where it happened.
+        end = sim.timeline.now
+        if end < sim.knobs.chaos:
+            # End the chaos phase at the time of the failure.
             self._try(self._best.with_change("chaos", round(end + 0.001, 3)))
-        self._fewer_blows(world.blows)
+        self._remove_faults(sim.blows)
         for name, value in _SIMPLER:
             self._try(self._best.with_change(name, value))
-        self._fewer_blows(sorted(self._best.kept or ()))
+        self._remove_faults(sorted(self._best.kept or ()))
         return self._best
 
     def _try(self, case: Case) -> bool:
@@ -69,7 +69,7 @@ class Shrinker:
             return False
         self._left -= 1
         try:
-            case.world().run()
+            case.build().run()
         except AssertionError as error:
             if kind_of(error) == self._kind:
                 self._best = case
@@ -79,7 +79,7 @@ class Shrinker:
             return False
         return False
 
-    def _fewer_blows(self, blows: list[Blow]) -> None:
+    def _remove_faults(self, blows: list[FaultId]) -> None:
         """Delta debugging: leave out ever smaller parts."""
         if not self._try(replace(self._best, kept=frozenset(blows))) and self._best.kept is None:
             return

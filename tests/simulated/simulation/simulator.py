@@ -1,6 +1,6 @@
-"""A whole group in one process and in virtual time: chaos first, then peace, in which it must recover.
+"""Simulates a whole group in one process and in virtual time: a chaos phase, then a recovery phase.
 
-Everything depends on the seed alone, so a failure comes back by its number, as a story one can read.
+A run depends only on its seed, so a failure can be replayed and traced.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ from simulation.knobs import Knobs, draw
 from simulation.leases import Leases
 from simulation.lock_clients import LockClients
 from simulation.lock_rules import LockRules
+from simulation.membership_operator import Operator
 from simulation.promises import Promises
 from simulation.register_clients import RegisterClients
 from simulation.replies import Replies
 from simulation.rules import Rules
 from simulation.steady_load import SteadyLoad
-from simulation.steward import Steward
 from simulation.truth import Truth
 
 #: How long a group may take to recover, in longest election timeouts.
@@ -46,83 +46,83 @@ RECOVERY_TIMEOUTS = 10
 #: Bytes of uncommitted entries a leader may have, for it never to be short of room.
 _ROOMY = 1 << 20
 #: A leader that reaches no quorum steps down within so many longest election timeouts, by its own clock.
-_PATIENCE_TIMEOUTS = 1.5
+_STEP_DOWN_TIMEOUTS = 1.5
 _LOOK_EVERY = 0.1
-#: A world that is busier than this never ends.
+#: A simulation that is busier than this never ends.
 _EVENTS_MAX = 300_000
 
 
-#: A kind of trouble, and which of its kind.
-Blow = tuple[str, int]
+#: A kind of fault, and which of its kind.
+FaultId = tuple[str, int]
 
 
 class Stuck(AssertionError):
     """The group did not recover though nothing was wrong any more."""
 
 
-class _Oracles(Watcher):
-    """Everything members do, told to everybody who judges it."""
+class _Checkers(Watcher):
+    """Forwards the members' events to the checkers."""
 
-    def __init__(self, world: World) -> None:
-        self._world = world
+    def __init__(self, sim: GroupSimulation) -> None:
+        self._sim = sim
 
     def started(self, process: SimProcess) -> None:
-        self._world.know(process)
-        self._world.rules.started(process)
-        self._world.leases.started(process)
+        self._sim.know(process)
+        self._sim.rules.started(process)
+        self._sim.leases.started(process)
 
     def before_step(self, process: SimProcess, sender: str, message: AnyMessage) -> None:
         if type(message) is Unknown:
-            self._world.refused(process)
-        self._world.rules.before_step(process, sender, message)
+            self._sim.refused(process)
+        self._sim.rules.before_step(process, sender, message)
 
     def after_step(self, process: SimProcess, sender: str, message: AnyMessage) -> None:
-        self._world.rules.after_step(process, sender, message)
+        self._sim.rules.after_step(process, sender, message)
 
     def after_disk(self, process: SimProcess) -> None:
-        self._world.rules.after_input(process)
+        self._sim.rules.after_input(process)
 
     def before_command(self, process: SimProcess, command: Command) -> None:
-        self._world.rules.before_command(process, command)
+        self._sim.rules.before_command(process, command)
         if type(command) is RoleChange and command.role == LEADER:
-            self._world.faults.new_leader(process)
+            self._sim.faults.new_leader(process)
 
     def sending(self, process: SimProcess, to: str, message: AnyMessage) -> None:
         if isinstance(message, KeepaliveResponse):
-            self._world.rules.acknowledges(process, message)
-            self._world.acknowledgement_leaves = True
-        self._world.promises.sending(process, to, message)
-        self._world.rules.members.sending(process, message)
+            self._sim.rules.acknowledges(process, message)
+            self._sim.acknowledgement_leaves = True
+        self._sim.promises.sending(process, to, message)
+        self._sim.rules.members.sending(process, message)
 
     def applied(self, process: SimProcess, batch: Batch) -> None:
-        self._world.rules.applied(process, batch)
+        self._sim.rules.applied(process, batch)
 
     def installed(self, process: SimProcess, command: InstallSnapshot) -> None:
-        self._world.installed[process.name] = command.meta.index
-        self._world.rules.installed(process, command)
+        self._sim.installed[process.name] = command.meta.index
+        self._sim.rules.installed(process, command)
 
     def settling(self, process: SimProcess, sequence: int, reply: Any) -> None:
-        self._world.replies.settling(process, sequence, reply)
+        self._sim.replies.settling(process, sequence, reply)
 
     def after_iteration(self, process: SimProcess) -> None:
         if process.failure is None:
-            self._world.rules.after_iteration(process)
-            self._world.leases.after_iteration(process)
-            self._world.truth.check_age(process)
+            self._sim.rules.after_iteration(process)
+            self._sim.leases.after_iteration(process)
+            self._sim.truth.check_age(process)
 
 
-class World(Simulation):
+class GroupSimulation(Simulation):
     def __init__(
         self,
         seed: int,
         knobs: Knobs | None = None,
         trace: Callable[[str], None] | None = None,
         *,
-        kept: frozenset[Blow] | None = None,
+        kept: frozenset[FaultId] | None = None,
     ) -> None:
-        """`kept`: the only blows that fall; None: all."""
-        #: Blows in the order in which they fell.
-        self.blows: list[Blow] = []
+        """`kept`: the faults to inject, or None for all."""
+        #: The faults that were injected, in order.
+        self.injected: list[FaultId] = []
         self.kept = kept
         self.knobs = knobs if knobs is not None else draw(seed)
         names = "abcde"[: self.knobs.members]
@@ -136,12 +136,12 @@ class World(Simulation):
             hardware=self.knobs.hardware,
             rates=dict(zip(names, self.knobs.rates, strict=True)),
             notice=self.knobs.notice,
-            watcher=_Oracles(self),
+            watcher=_Checkers(self),
             trace=trace,
         )
         self.calm = False
-        #: Where each member is at home, the newest place of each name; and who was there from the start.
-        self.homes = {name: name for name in self.names}
+        #: The latest place of each member name.
+        self.current_places = {name: name for name in self.names}
         #: See `refused`.
         self.outsiders: set[SimProcess] = set()
         self.initial_members = self.names
@@ -169,7 +169,7 @@ class World(Simulation):
         #: Places where nobody starts anything again.
         self.stay_dead: set[str] = set()
         #: Of these: members that are dead though the group counts them.
-        self.buried_for_good: set[str] = set()
+        self.permanently_dead: set[str] = set()
         #: The newest snapshot each member has taken in from another.
         self.installed: dict[str, int] = {}
         #: Members whose disk was made to fail since their start.
@@ -185,7 +185,7 @@ class World(Simulation):
         self._cut_off_since: dict[str, float] = {}
         self._starting = stream(seed, "starting")
         self.faults = Faults(self)
-        self.steward = Steward(self)
+        self.operator = Operator(self)
         #: By when the group must have recovered.
         self._recovered_by = float("inf")
         for name in self.names:
@@ -207,13 +207,13 @@ class World(Simulation):
     def _run(self) -> None:
         while self.timeline.now < self.knobs.chaos:
             self._advance(min(self.timeline.now + _LOOK_EVERY, self.knobs.chaos))
-        self._make_peace()
+        self._begin_recovery()
         self.allow_time()
         while unfinished := self.steady_load.stalled() or self._unfinished() or self.register_clients.unfinished():
             if self.timeline.now > self._recovered_by:
                 raise Stuck(f"at {self.timeline.now:.4f}: " + "; ".join(unfinished) + self._describe_all())
             self._advance(self.timeline.now + _LOOK_EVERY)
-            self.steward.look()
+            self.operator.look()
         self._check_end()
         self.register_clients.check()
 
@@ -240,8 +240,8 @@ class World(Simulation):
     def commit_time(self) -> float:
         """An upper estimate of the seconds that a healthy group takes to commit one entry."""
         hardware = self.knobs.hardware
-        turn = hardware.iteration_delay + hardware.timer_delay
-        return 2 * (2 * hardware.sync_time + 3 * self.knobs.conditions.delay + turn) + 0.02
+        iteration = hardware.iteration_delay + hardware.timer_delay
+        return 2 * (2 * hardware.sync_time + 3 * self.knobs.conditions.delay + iteration) + 0.02
 
     def _locks_left(self) -> float:
         """How long what dead members held may be in the way: until their sessions are over, and then its delay."""
@@ -253,13 +253,13 @@ class World(Simulation):
             raise Stuck(
                 f"{self.timeline.count} events by {self.timeline.now:.4f}: they never end{self._describe_all()}"
             )
-        self._look_for_usurpers()
+        self._check_quorum()
 
-    def _make_peace(self) -> None:
+    def _begin_recovery(self) -> None:
         self.calm = self.network.calm = True
-        self.trace_event("peace", "")
+        self.trace_event("recovery", "")
         self.heal()
-        self._bury_some()
+        self._choose_dead_members()
         # What has failed by now may not have been noticed yet.
         self.failing = {process.name for process in self.alive() if process.storage.failure is not None}
         for name in self.names:
@@ -274,21 +274,21 @@ class World(Simulation):
                 self.kill(name)
             else:
                 self.revive(name)
-        self.steward.make_peace()
-        self.clients.make_peace()
-        self.lock_clients.make_peace()
+        self.operator.begin_recovery()
+        self.clients.begin_recovery()
+        self.lock_clients.begin_recovery()
 
-    def _bury_some(self) -> None:
-        """Some members stay dead for good; those who are left can do without them."""
+    def _choose_dead_members(self) -> None:
+        """Some members stay dead permanently; those who are left can do without them."""
         rng = stream(self.seed, "survivors")
-        whole = [name for name in self.names if name in self.homes.values() and not self.atlas.harm(name)]
+        whole = [name for name in self.names if name in self.current_places.values() and not self.atlas.harm(name)]
         self.atlas.reserve = 0
         for name in rng.sample(whole, len(whole)):
-            if self.knobs.stay_dead <= len(self.buried_for_good):
+            if self.knobs.stay_dead <= len(self.permanently_dead):
                 return
             if name not in self.stay_dead and self.atlas.may_harm(name):
                 self.stay_dead.add(name)
-                self.buried_for_good.add(name)
+                self.permanently_dead.add(name)
 
     def is_healthy(self, process: SimProcess) -> bool:
         """It is expected to serve: it is a member, by what is committed."""
@@ -298,7 +298,7 @@ class World(Simulation):
             return False
         # A name that nobody has heard yet: whoever is at home there is meant.
         known = membership.members[process.member].incarnation
-        return bool(known) or self.homes.get(process.member) == process.name
+        return bool(known) or self.current_places.get(process.member) == process.name
 
     def healthy(self) -> list[SimProcess]:
         """Those of whom it is expected that they serve."""
@@ -326,7 +326,7 @@ class World(Simulation):
         if not missing:
             missing += [*self.clients.unfinished(), *self.lock_clients.unfinished(), *self.lock_rules.unfinished()]
             missing += [left for process in healthy for left in self.leases.left_behind(process)]
-        return [*missing, *self.steward.unfinished()]
+        return [*missing, *self.operator.unfinished()]
 
     def _abandon(self, process: SimProcess) -> None:
         self.clients.died(process)
@@ -340,9 +340,9 @@ class World(Simulation):
             found = process.replica.machine.state_hash
             self.truth.require(found == self.truth.machine.state_hash, "I7: another state at the end", process)
 
-    def _look_for_usurpers(self) -> None:
-        """Check-quorum: who leads and reaches no majority gives up in time (trap 8)."""
-        now, patience = self.timeline.now, _PATIENCE_TIMEOUTS * self.options[self.names[0]].election_timeout[1]
+    def _check_quorum(self) -> None:
+        """Check-quorum: who leads and reaches no majority gives up in time (pitfall 8)."""
+        now, timeout = self.timeline.now, _STEP_DOWN_TIMEOUTS * self.options[self.names[0]].election_timeout[1]
         for process in self.alive():
             name = process.name
             if process.replica.core.role != LEADER:
@@ -357,11 +357,11 @@ class World(Simulation):
                 self._cut_off_since.pop(name, None)
                 continue
             since = self._cut_off_since.setdefault(name, now)
-            if (now - since) * min(self.knobs.rates) > patience + self.network.slowest + self.hardware.timer_delay:
+            if (now - since) * min(self.knobs.rates) > timeout + self.network.slowest + self.hardware.timer_delay:
                 self.truth.require(False, "leads since long without a quorum", process)
 
     # -----------------------------------------------------------------------------------------------------------------
-    # Members' lives.
+    # Member processes and disks.
 
     def know(self, process: SimProcess) -> None:
         """A process has begun on the disk at its place."""
@@ -415,7 +415,7 @@ class World(Simulation):
         """Has every other voter on its disk which disk is at that place? Until then a lost one cannot be told from a
         new one."""
         newest, member = self.truth.configs.newest, self.members[name]
-        if newest is None or any(self._may_found(place) for place in self.members if place != name):
+        if newest is None or any(self._may_bootstrap(place) for place in self.members if place != name):
             return False
         for other, record in newest[1].members.items():
             if other == member or not record.voter:
@@ -441,7 +441,7 @@ class World(Simulation):
         if told and not replica.core.log.last_index:
             self.outsiders.add(process)
 
-    def _may_found(self, place: str) -> bool:
+    def _may_bootstrap(self, place: str) -> bool:
         """Has whoever is there not met the group yet? With one that has lost its disk it might found another."""
         process = self.processes.get(place)
         if process is None:
@@ -454,7 +454,7 @@ class World(Simulation):
         return self.processes[name]
 
     def revive(self, name: str) -> None:
-        """Start it, unless it lives or is out for good. A disk that lies stays out, whoever asks for it."""
+        """Start it, unless it lives or is out permanently. A disk that lies stays out, whoever asks for it."""
         if self.live_process(name) is not None or name in self.stay_dead or self.disks[name].has_hidden_corruption:
             return
         crash_countdown = -1
@@ -494,7 +494,7 @@ class World(Simulation):
             for each, record in membership.members.items():
                 if peers.get(each) != record.address:
                     peers.pop(each, None)
-        peers = {each: address for each, address in peers.items() if not self.steward.moves(each, address)}
+        peers = {each: address for each, address in peers.items() if not self.operator.moves(each, address)}
         self.starts[name] = replace(self.starts[name], peers={**peers, self.members[name]: address_of(name)})
 
     def _disk_fails(self, name: str) -> bool:
@@ -553,7 +553,7 @@ class World(Simulation):
             super().stopped(process)
             return
         if isinstance(failure, IdentityError) and process.replica.core.removed:
-            self.steward.removed(process)
+            self.operator.removed(process)
             super().stopped(process)
             return
         harm, failing = self.atlas.harm(name), self._disk_fails(name)
@@ -565,7 +565,7 @@ class World(Simulation):
             self.truth.note("out for good")
         super().stopped(process)
 
-    def light(self, name: str, crash_countdown: int, down: float) -> None:
+    def schedule_crash(self, name: str, crash_countdown: int, down: float) -> None:
         """Crash it after `crash_countdown` more commands and file operations, and start it again `down` seconds
         later."""
         process = self.live_process(name)
@@ -641,7 +641,7 @@ class World(Simulation):
     writes = 0
 
     # -----------------------------------------------------------------------------------------------------------------
-    # The story.
+    # Failure reports.
 
     def describe(self, process: SimProcess) -> str:
         core: Core = process.replica.core

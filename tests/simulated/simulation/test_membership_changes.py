@@ -1,4 +1,7 @@
-"""Members that find their group by seeds, and leave the vote when they stop. ``COORD_WORLDS``: how many at random."""
+"""Members that discover their group through seeds, and give up their vote when they stop.
+
+``COORD_WORLDS`` sets the number of random runs.
+"""
 
 import os
 import random
@@ -21,10 +24,10 @@ from coord.testing.network import NetworkConditions, between
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import DiskWatcher
 
-WORLDS = range(int(os.environ.get("COORD_WORLDS", "6")))
+SEEDS = range(int(os.environ.get("COORD_WORLDS", "6")))
 
 
-class Judge(DiskWatcher):
+class SafetyChecker(DiskWatcher):
     def __init__(self):
         self.groups, self.leaders, self.log, self.fewest = set(), {}, {}, 0
 
@@ -44,7 +47,7 @@ class Hosts(Simulation):
     def __init__(self, places, seeds="abc", expect=None, seed=1, rough=False):
         faults = {"loss": 0.1, "duplicate": 0.05, "late": 0.03, "jitter": 0.05, "hold": seed % 2 == 0} if rough else {}
         super().__init__(
-            seed, (), {}, conditions=NetworkConditions(**faults), hardware=Hardware(0.002), watcher=Judge()
+            seed, (), {}, conditions=NetworkConditions(**faults), hardware=Hardware(0.002), watcher=SafetyChecker()
         )
         for place in places:
             self.furnish(place, place, seeds, expect)
@@ -94,8 +97,8 @@ class Hosts(Simulation):
 
     def change(self, place, kind, name):
         answers = []
-        wish = MembershipRequest(kind, name, "", True, False, answers.append)
-        self.call(place, lambda: self.replica(place).membership_requests.begin(wish))
+        request = MembershipRequest(kind, name, "", True, False, answers.append)
+        self.call(place, lambda: self.replica(place).membership_requests.begin(request))
         self.until(lambda: answers)
         return answers[0]
 
@@ -139,21 +142,21 @@ class Hosts(Simulation):
         return self.up(self.names)
 
 
-@pytest.mark.parametrize("seed", WORLDS)
+@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("seeds", "expect"), [("abc", 3), ("abc", 2), ("abcde", 3)])
-def test_one_group_comes_of_any_starts_crashes_and_cuts(seeds, expect, seed):
+def test_one_group_forms_under_random_starts_crashes_and_partitions(seeds, expect, seed):
     hosts = Hosts(seeds + "x", seeds, expect, seed, rough=True)
     hosts.shake(random.Random(seed), 40, 0.6, lambda place: None).vote(hosts.names)
 
 
-@pytest.mark.parametrize("seed", WORLDS)
-def test_one_group_comes_of_it_though_a_seed_loses_its_disk_again_and_again(seed):
+@pytest.mark.parametrize("seed", SEEDS)
+def test_one_group_forms_although_a_seed_repeatedly_loses_its_disk(seed):
     hosts = Hosts("abc", seed=seed, rough=True)
     hosts.shake(random.Random(seed), 60, 1.0, lambda place: place == "a" and hosts.wipe(place)).vote("abc")
 
 
-@pytest.mark.parametrize("seed", WORLDS)
-def test_three_voters_stay_and_all_vote_again_whoever_stops_or_crashes(seed):
+@pytest.mark.parametrize("seed", SEEDS)
+def test_three_voters_remain_under_stops_and_crashes_and_all_vote_again(seed):
     hosts = Hosts("abcde", seed=seed, rough=True).up("abcde").vote("abcde")
     hosts.watcher.fewest = 3
     hosts.shake(random.Random(seed), 40, 1.5, hosts.stop).vote("abcde")
@@ -168,7 +171,7 @@ def test_a_seed_remembers_after_a_crash_what_it_has_accepted():
     hosts.up("abc").vote("abc")
 
 
-def test_a_damaged_pledge_is_not_taken_for_none():
+def test_a_corrupt_bootstrap_record_prevents_the_start():
     hosts = Hosts("a").up("a")
     hosts.kill("a", power=False)
     disk = hosts.disks["a"]
@@ -176,7 +179,7 @@ def test_a_damaged_pledge_is_not_taken_for_none():
     assert isinstance(hosts.start("a"), StorageError)
 
 
-def test_too_few_seeds_wait_and_say_for_whom():
+def test_too_few_seeds_wait_and_report_the_missing_seeds():
     hosts = Hosts("abcx").up("abx")
     hosts.furnish("y", "y", seeds="ay")
     hosts.up("y").wait(30)
@@ -194,18 +197,18 @@ def test_a_seed_does_not_count_under_a_name_twice_or_if_it_only_joins(third):
 
 
 @pytest.mark.parametrize("places", ["a", "abcdefg"])
-def test_groups_of_any_size_are_founded(places):
+def test_groups_of_any_size_bootstrap(places):
     Hosts(places, places).up(places).vote(places)
 
 
-def test_each_may_name_only_the_others():
+def test_a_seed_list_may_omit_the_member_itself():
     hosts = Hosts("")
     for place in "abc":
         hosts.furnish(place, place, "abc".replace(place, ""), 3)
     hosts.up("abc").vote("abc")
 
 
-def test_two_wiped_seeds_found_nothing_beside_the_third():
+def test_two_wiped_seeds_do_not_bootstrap_a_second_group():
     hosts = Hosts("abc", expect=2).up("abc").vote("abc")
     hosts.wipe("a"), hosts.wipe("b")
     hosts.up("ab").wait(30)
@@ -295,13 +298,13 @@ def left():
     return hosts.vote("abc")
 
 
-def test_one_that_left_and_lost_its_disk_votes_again():
+def test_a_member_that_left_and_lost_its_disk_votes_again():
     hosts = left()
     hosts.wipe("d")
     hosts.up("d").vote("abcd")
 
 
-def test_one_that_was_demoted_while_away_stays_a_learner():
+def test_a_member_that_was_demoted_while_away_stays_a_learner():
     hosts = left()
     assert hosts.change("a", DEMOTE, "d") is None
     hosts.up("d").wait(20)
@@ -311,14 +314,14 @@ def test_one_that_was_demoted_while_away_stays_a_learner():
     hosts.vote("abc")
 
 
-def test_one_that_was_removed_while_away_is_told():
+def test_a_member_removed_while_down_stops_after_its_restart():
     hosts = left()
     assert hosts.change("a", REMOVE, "d") is None
     hosts.wait(10)
     hosts.up("d").until(lambda: isinstance(hosts.processes["d"].failure, IdentityError))
 
 
-def test_one_that_returns_by_way_of_a_snapshot_votes_again():
+def test_a_member_that_returns_through_a_snapshot_votes_again():
     hosts = Hosts("abcde")
     hosts.options = dict.fromkeys("abcde", Options(snapshot_entries=100))
     hosts.up("abcd").vote("abcd").stop("d")
@@ -332,7 +335,7 @@ def test_one_that_returns_by_way_of_a_snapshot_votes_again():
     hosts.up("d").vote("abcde")
 
 
-def test_a_newcomer_asks_again_if_its_addition_is_taken_back():
+def test_a_newcomer_asks_again_if_its_addition_is_rolled_back():
     hosts = Hosts("abcx").up("abc").vote("abc")
     hosts.wait(5)
     leader = hosts.replica("a").core.leader

@@ -1,8 +1,4 @@
-"""Stories: what was found once, or what chance would find too seldom.
-
-``COORD_STORIES`` is how many seeds each is told for. One is enough to catch the mistakes that are known, but for those
-stories of which `caught` knows better.
-"""
+"""Runs the scripted scenarios, with ``COORD_STORIES`` seeds each and with every seed that catches a mutant."""
 
 from __future__ import annotations
 
@@ -12,31 +8,31 @@ from collections.abc import Callable
 import pytest
 
 from simulation import caught
-from simulation.mutant import MUTANTS
-from simulation.scenarios import STORIES
-from simulation.scenarios_changes import CHANGE_STORIES
-from simulation.scenarios_demotions import DEMOTION_STORIES
-from simulation.scenarios_disks import DISK_STORIES
-from simulation.scenarios_follower_commit import FOLLOWER_COMMIT_STORIES
-from simulation.scenarios_locks import LOCK_STORIES
-from simulation.scenarios_members import MEMBER_STORIES
-from simulation.scenarios_silence import SILENCE_STORIES
+from simulation.mutants import MUTANTS
+from simulation.scenarios import SCENARIOS
+from simulation.scenarios_changes import CHANGE_SCENARIOS
+from simulation.scenarios_demotions import DEMOTION_SCENARIOS
+from simulation.scenarios_disks import DISK_SCENARIOS
+from simulation.scenarios_follower_commit import FOLLOWER_COMMIT_SCENARIOS
+from simulation.scenarios_locks import LOCK_SCENARIOS
+from simulation.scenarios_members import MEMBER_SCENARIOS
+from simulation.scenarios_silence import SILENCE_SCENARIOS
 
-_ALL = [*STORIES, *DISK_STORIES, *MEMBER_STORIES, *CHANGE_STORIES, *LOCK_STORIES, *SILENCE_STORIES]
-_ALL += DEMOTION_STORIES + FOLLOWER_COMMIT_STORIES
+_ALL = [*SCENARIOS, *DISK_SCENARIOS, *MEMBER_SCENARIOS, *CHANGE_SCENARIOS, *LOCK_SCENARIOS, *SILENCE_SCENARIOS]
+_ALL += DEMOTION_SCENARIOS + FOLLOWER_COMMIT_SCENARIOS
 _SEEDS = range(1, 1 + int(os.environ.get("COORD_STORIES", "1")))
 _CAUGHT = caught.read()
-#: Each story and seed, once; among them all by which a mistake is caught.
-_TOLD = dict.fromkeys(
-    [(story, seed) for story in _ALL for seed in _SEEDS]
-    + [(mutant.story, _CAUGHT[mutant.name].seed) for mutant in MUTANTS if mutant.story and mutant.name in _CAUGHT]
+#: Pairs of a scenario and a seed, without duplicates.
+_CASES = dict.fromkeys(
+    [(scenario, seed) for scenario in _ALL for seed in _SEEDS]
+    + [(mutant.scenario, _CAUGHT[mutant.name].seed) for mutant in MUTANTS if mutant.scenario and mutant.name in _CAUGHT]
 )
 
 
-@pytest.mark.parametrize(("story", "seed"), _TOLD, ids=lambda what: getattr(what, "__name__", str(what)))
-def test_story(story: Callable[[int], None], seed: int) -> None:
-    story(seed)
+@pytest.mark.parametrize(("scenario", "seed"), _CASES, ids=lambda what: getattr(what, "__name__", str(what)))
+def test_scenario(scenario: Callable[[int], None], seed: int) -> None:
+    scenario(seed)
 
 
-def test_every_story_that_catches_a_mistake_is_told() -> None:
-    assert {mutant.story for mutant in MUTANTS if mutant.story} <= set(_ALL)
+def test_every_scenario_that_catches_a_mutant_also_runs_without_it() -> None:
+    assert {mutant.scenario for mutant in MUTANTS if mutant.scenario} <= set(_ALL)

@@ -1,6 +1,6 @@
-"""Many worlds, each with its own troubles: nothing promised is broken in any, and each recovers.
+"""Random simulations with fixed seeds: no invariant is violated, and the group recovers.
 
-They are the same in every run. ``python tests simulation --count 1000`` runs new ones; what those find becomes a story.
+``python tests simulation --count 1000`` runs new seeds. Turn any failure that it finds into a scenario.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ import pytest
 
 from simulation.case import Case, kind_of, read_case
 from simulation.knobs import draw
-from simulation.mutant import MUTANTS, applied
+from simulation.mutants import MUTANTS, applied
 from simulation.probes import PROBES, watched
-from simulation.run import PEACE, SEEDS, Totals, run_chunk
+from simulation.run import CHAOS_SECONDS, SEEDS, Totals, run_chunk
 from simulation.shrink import shrink
 
-#: What must have happened somewhere, or the worlds are too quiet to prove anything.
+#: Events that must occur in some simulation. Otherwise the simulations are too quiet to be meaningful.
 _RARE = {
     "a former member comes back",
     "added with its old disk",
@@ -58,21 +58,21 @@ _RARE = {
 }
 
 
-#: Between them these worlds meet all of that, and `_PROBES` of the probes.
+#: Together, these seeds produce all of those events and reach `_PROBES` probes.
 _EVENTFUL = (35, 27, 42, 77, 18, 59, 14, 65, 2, 7, 76, 25, 74, 54, 46, 307, 845, 6182)
 _PROBES = 120
-#: Once the code has moved so far that they no longer do, more are looked at: so many at a time, and at most.
+#: If they stop doing so after a code change, more seeds are tried: the batch size, and the limit.
 _MORE, _MOST = 25, 600
 
 
 @pytest.mark.parametrize("seed", [seed for seed in SEEDS if seed not in _EVENTFUL])
-def test_a_world_keeps_its_promises_and_recovers(seed: int) -> None:
+def test_a_group_stays_safe_and_recovers(seed: int) -> None:
     case = Case(seed)
-    case.with_change("chaos", min(PEACE, case.knobs().chaos)).run()
+    case.with_change("chaos", min(CHAOS_SECONDS, case.knobs().chaos)).run()
 
 
 #: Seeds that have failed, by what has to hold in each.
-_MENDED = {
+_REGRESSION_SEEDS = {
     "a change that was lost keeps nobody from replacing a member": 6000030,
     "a removal that needs force is given up": 7010473,
     "a former member does not come back with a disk that lies": 7027039,
@@ -84,42 +84,42 @@ _MENDED = {
 }
 
 
-@pytest.mark.parametrize("seed", _MENDED.values(), ids=_MENDED)
-def test_a_world_that_once_failed(seed: int) -> None:
+@pytest.mark.parametrize("seed", _REGRESSION_SEEDS.values(), ids=_REGRESSION_SEEDS)
+def test_a_seed_that_once_failed(seed: int) -> None:
     Case(seed).run()
 
 
-def test_what_is_rare_happens_somewhere() -> None:
+def test_the_simulations_cover_rare_events() -> None:
     totals = Totals()
     for seeds in (_EVENTFUL, *(range(first, first + _MORE) for first in range(1, _MOST, _MORE))):
         totals.add(run_chunk(seeds))
-        told = [f"{f.kind}: {f.said}\n  replay: {Case(f.seed).command()} --trace" for f in totals.failures]
-        assert not told, "\n".join(told)
+        failures = [f"{f.kind}: {f.message}\n  replay: {Case(f.seed).command()} --trace" for f in totals.failures]
+        assert not failures, "\n".join(failures)
         missing, met = _RARE - totals.seen.keys(), len(PROBES) - len(totals.never_met())
         if not missing and met >= _PROBES:
             return
-        # To look on takes long, but comes to an end: it does not hang.
+        # Trying more seeds may exceed the hang timeout, but is bounded.
         faulthandler.cancel_dump_traceback_later()
-    pytest.fail(f"in {totals.seeds} worlds there never was {sorted(missing)}, and only {met} probes were met")
+    pytest.fail(f"in {totals.seeds} simulations, {sorted(missing)} never occurred, and {met} probes were reached")
 
 
 @pytest.mark.parametrize("seed", range(300))
-def test_troubles_leave_a_majority_that_can_promise_something(seed: int) -> None:
+def test_the_drawn_faults_leave_a_working_majority(seed: int) -> None:
     knobs = draw(seed)
     unable = sum(priority < 0 for priority in knobs.priorities) + knobs.stay_dead
     assert 2 * unable < knobs.members
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# A failure can be seen again, and made smaller.
+# Replaying and shrinking failures.
 
 
-def test_a_failure_is_made_smaller_and_named_in_one_command() -> None:
+def test_a_failure_shrinks_to_a_command_that_reproduces_it() -> None:
     (mutant,) = (mutant for mutant in MUTANTS if mutant.name == "the vote is forgotten on stepping down")
     with applied(mutant):
         for seed in range(1, 200):
             try:
-                before = Case(seed).world()
+                before = Case(seed).build()
                 before.run()
             except AssertionError as error:
                 kind = kind_of(error)
@@ -134,16 +134,16 @@ def test_a_failure_is_made_smaller_and_named_in_one_command() -> None:
             again.run()
     assert kind_of(caught.value) == kind
     assert smaller != Case(seed), "nothing was left out"
-    assert smaller.kept is None or len(smaller.kept) <= len(before.blows)
+    assert smaller.kept is None or len(smaller.kept) <= len(before.injected)
     again.run()
 
 
-def test_a_word_that_is_no_knob_is_refused() -> None:
-    with pytest.raises(ValueError, match="no knob"):
+def test_an_unknown_knob_is_rejected() -> None:
+    with pytest.raises(ValueError, match="is not a knob"):
         read_case(1, ["conditions.weather=1.0"], None)
 
 
-def test_every_probe_stands_where_it_says() -> None:
+def test_every_probe_applies_and_is_reverted() -> None:
     assert len(set(PROBES)) == len(PROBES) >= 60
     with watched() as passed:
         Case(1).run()

@@ -1,6 +1,6 @@
-"""What nobody inside knows: who led which term, who voted for whom, what was committed, and what all states must be.
+"""Global knowledge that no member has: each term's leader and votes, the committed log, and the correct state.
 
-The oracles write here what they see and look up what others saw.
+The checkers record their observations here and share them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from simulation.configs import Configs
 if TYPE_CHECKING:
     from coord.raft.core import Core
     from coord.testing.process import SimProcess
-    from simulation.simulator import World
+    from simulation.simulator import GroupSimulation
 
 #: Seconds by which two floating-point computations of one duration may differ.
 _ROUNDING = 1e-6
@@ -28,15 +28,15 @@ class Violation(AssertionError):
 
 
 class Truth:
-    def __init__(self, world: World) -> None:
-        self.world = world
+    def __init__(self, sim: GroupSimulation) -> None:
+        self.sim = sim
         #: Who led each term (election safety), by the incarnation of its disk: names and places come and go.
         self.leaders: dict[int, int] = {}
         #: (term, voter's incarnation) to the name the vote went to, the candidate's own included.
         self.votes: dict[tuple[int, int], str] = {}
         #: The same, to the incarnation of the candidate that counted it.
         self.counted: dict[tuple[int, int], int] = {}
-        self.configs = Configs(world)
+        self.configs = Configs(sim)
         #: What is committed, and in which term that became known.
         self.golden: list[Batch] = []
         self._firsts: list[int] = []
@@ -61,11 +61,11 @@ class Truth:
         return self.machine.applied_index
 
     def fail(self, what: str) -> NoReturn:
-        raise Violation(f"at {self.world.timeline.now:.4f}: {what}")
+        raise Violation(f"at {self.sim.timeline.now:.4f}: {what}")
 
     def require(self, holds: bool, what: str, process: SimProcess) -> None:
         if not holds:
-            self.fail(f"{process.name}: {what}\n  {self.world.describe(process)}")
+            self.fail(f"{process.name}: {what}\n  {self.sim.describe(process)}")
 
     def note(self, what: str) -> None:
         self.happened[what] = self.happened.get(what, 0) + 1
@@ -79,7 +79,7 @@ class Truth:
             self.golden.append(batch)
             self._firsts.append(batch.first)
             self._committed_in.append(core.term)
-            self._committed_at.append(self.world.timeline.now)
+            self._committed_at.append(self.sim.timeline.now)
             self._apply(batch)
             self.hashes[batch.last] = self.machine.state_hash
 
@@ -113,12 +113,12 @@ class Truth:
         """Return the seconds since the first entry after log index `applied` was committed; 0 if there is none."""
         if applied >= self.committed:
             return 0.0
-        return self.world.timeline.now - self._committed_at[bisect_right(self._firsts, applied + 1) - 1]
+        return self.sim.timeline.now - self._committed_at[bisect_right(self._firsts, applied + 1) - 1]
 
     def check_age(self, process: SimProcess) -> None:
         """A1: `age()` is an upper bound on the staleness of the member's copy, measured by the member's own clock."""
         replica = process.replica
-        stale = self.staleness(replica.machine.applied_index) * self.world.clocks[process.name].rate
+        stale = self.staleness(replica.machine.applied_index) * self.sim.clocks[process.name].rate
         age = replica.status.age(process.local())
         if age + _ROUNDING < stale:
             self.require(False, f"A1: reports an age of {age:.4f} s, but its copy is {stale:.4f} s stale", process)

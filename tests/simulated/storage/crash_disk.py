@@ -1,8 +1,7 @@
-"""A disk that knows which of its files a start looked into, and what came of starts on disks that look the same.
+"""A disk that records which files a recovery read, and a cache of recovery results.
 
-What a crash leaves differs mostly in unfinished files, which a start removes unread. A start is deterministic: where
-the names are the same, and the bytes of every file it looked into, it does the same again, so it need not be made
-again.
+Crash states mostly differ in temporary files, which recovery deletes unread. Recovery is deterministic, so it need not
+run again on a disk with the same file names and the same bytes in every file that it read.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a member has promised about its disk, and the verdict on what a recovery found there."""
+"""A model of the data that storage has acknowledged, and the check of a recovery's result against that model."""
 
 from __future__ import annotations
 
@@ -142,7 +142,7 @@ class Promises:
         possible = self.states[self.acknowledged :]
         return all(state.term_at(index) == term for state in possible for index, term in self.kept)
 
-    def judge(self, found: Found, *, newest_lost: bool = False) -> ModelState:
+    def check(self, found: Found, *, newest_lost: bool = False) -> ModelState:
         """Return the state that was found; Lost if it is none that may be. `newest_lost`: the newest snapshot rotted,
         so the one before it will do."""
         if found.refusal:
@@ -169,7 +169,7 @@ class Promises:
 
     def adopt(self, found: Found, kept: list[tuple[int, int]]) -> ModelState:
         """A start has reported this: from now on it is promised."""
-        state = self.judge(found).begun_after(found.snapshot)
+        state = self.check(found).begun_after(found.snapshot)
         self.states.append(state)
         self.acknowledged = len(self.states) - 1
         self.kept = kept

@@ -1,9 +1,9 @@
-"""Stops a member's machine before and after every file operation of a workload, in every way, and starts it again.
+"""Cuts the power before and after every file operation of a workload, and recovers from each possible disk state.
 
-The storage is the real one, over a `CrashDisk`, which says what a power cut may leave. Each disk so left must start by
-itself, hold all that was promised and nothing else, keep what it reports, go on, and survive a stop inside its start.
-Disks that a start cannot tell apart (`crash_disk`) are started once; each verdict is by what was promised when it came
-about.
+The real storage runs on a `CrashDisk`, which enumerates the states that a power cut can leave. Recovery from each state
+must succeed, return all acknowledged data and nothing that was never written, make its result durable, accept further
+writes, and survive a second crash. Equivalent disks (see `crash_disk`) are recovered once, but the result is checked at
+every crash point.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ class Counts:
 
     #: Moments at which the power was cut.
     points: int = 0
-    #: Disks judged, against what was promised at that moment; and how many different ones there were among them.
-    judged: int = 0
+    #: Disks checked, against what was promised at that moment; and how many different ones there were among them.
+    checked: int = 0
     disks: int = 0
     #: Of them: left by a cut inside a start; with a rotten snapshot; after a kill and a start.
     nested: int = 0
@@ -56,7 +56,7 @@ class Counts:
 
 
 class CrashRunner:
-    """Judges every disk a crash in one workload may leave. Lost: the first that breaks a promise.
+    """Checks every disk a crash in one workload may leave. Lost: the first that breaks a promise.
 
     `part` of `parts`: only every so many moments are looked at, so that several runs share the work.
     """
@@ -113,17 +113,17 @@ class CrashRunner:
         how = self._thoroughness
         return disk.crash_subsets(whole_up_to=how.whole_up_to, torn_step=how.torn_step)
 
-    def _judge(self, found: Found, promises: Promises) -> None:
-        self.counts.judged += 1
+    def _check(self, found: Found, promises: Promises) -> None:
+        self.counts.checked += 1
         if id(found) not in self._kept_its_promise:
-            promises.judge(found)
+            promises.check(found)
             self._kept_its_promise.add(id(found))
 
     def _examine(self, disk: CrashDisk, promises: Promises) -> None:
         before = disk.picture()
         found = self._seen.get(before)
         if found is not None:
-            self._judge(found, promises)
+            self._check(found, promises)
             return
         self.counts.disks += 1
         # A disk after a power cut has nothing left to lose: what it may leave is itself.
@@ -131,7 +131,7 @@ class CrashRunner:
         found, storage = self._start(disk)
         found = self._findings.setdefault(found, found)
         key = self._seen.add(before, disk.looked_into, found)
-        self._judge(found, promises)
+        self._check(found, promises)
         # By what is on the disk, not by its number: which are looked at closer does not depend on what came before.
         number, how = int.from_bytes(key[:4], "little"), self._thoroughness
         assert storage is not None
@@ -192,7 +192,7 @@ class CrashRunner:
             if kind in CHANGING:
                 for survivor in self._survivors(disk):
                     self.counts.nested += 1
-                    self._judge(self._found_on(survivor), promises)
+                    self._check(self._found_on(survivor), promises)
 
         disk.before = cut_here
         self._start(disk)
@@ -203,10 +203,10 @@ class CrashRunner:
         path = newest_snapshot(disk)
         assert path is not None
         disk.flip(path, disk.size(path) // 2, 0x10)
-        self.counts.judged += 1
+        self.counts.checked += 1
         self.counts.rotten += 1
         found, _ = self._start(disk)
-        promises.judge(found, newest_lost=True)
+        promises.check(found, newest_lost=True)
 
     def _kill_here(self, disk: CrashDisk, promises: Promises) -> None:
         """The process dies and the machine lives. A start sees what the page cache shows; the power is cut before each
@@ -220,12 +220,12 @@ class CrashRunner:
             if kind in CHANGING:
                 for survivor in self._survivors(twin):
                     self.counts.killed += 1
-                    self._judge(self._found_on(survivor), promises)
+                    self._check(self._found_on(survivor), promises)
 
         twin.before = cut_here
         reported, _ = self._start(twin)
         twin.before = None
-        promises.judge(reported)
+        promises.check(reported)
         self._stays(twin, reported)
 
 

@@ -1,6 +1,6 @@
-"""Everything a member does to its disk, drawn from a seed: a few hundred steps over a `MemoryDisk`, crashes among them.
+"""A random workload of every storage operation, including crashes, on a `MemoryDisk`.
 
-Every step keeps `Promises` beside what it asks of the storage.
+Each step updates `Promises`, the model of acknowledged data.
 """
 
 from __future__ import annotations

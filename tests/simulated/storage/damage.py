@@ -1,4 +1,4 @@
-"""A small directory of every kind of file, what was promised of it, and what a start may make of it once damaged."""
+"""Builds a small data directory with every kind of file, for tests that corrupt it and check recovery."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""Stop the machine at every file operation of a recorded workload, in every legal way, and start again; and the proof
-that it would notice.
+"""Recovery from a power cut at every file operation of a workload, and mutants that this test must catch.
 
-`COORD_CRASH_POINTS=all` looks at far more: longer workloads, other seeds, more of what a crash may leave, writes torn
-every few bytes, more stops inside a start.
+`COORD_CRASH_POINTS=all` adds longer workloads, more seeds, more crash states, finer torn writes and more crashes during
+recovery.
 """
 
 from __future__ import annotations
@@ -19,15 +18,15 @@ from storage.builders import PATH
 from storage.crash_model import Found, Lost, look
 from storage.crash_runner import Counts, CrashRunner, Thoroughness
 from storage.crash_workload import mint_from
-from storage.mutants import MISTAKES, Mistake, made
+from storage.mutants import MUTANTS, Mutant, applied
 
 ALL = os.environ.get("COORD_CRASH_POINTS") == "all"
-#: The workload that notices every mistake of `storage.mistakes`: its seed, and the size of its segments.
-NOTICES = (7, 1000)
-WORKLOADS = [NOTICES, (2, 2000), *([(1, 600), (3, 450), (4, 1200)] if ALL else [])]
+#: The seed and segment size of the workload that catches every mutant.
+MUTANT_WORKLOAD = (7, 1000)
+WORKLOADS = [MUTANT_WORKLOAD, (2, 2000), *([(1, 600), (3, 450), (4, 1200)] if ALL else [])]
 USUAL_STEPS = 30
 STEPS = 300 if ALL else USUAL_STEPS
-#: Each workload is looked at in so many tests, none of which takes long enough to be taken for hanging.
+#: Each workload is split into this many tests, so that none reaches the hang timeout.
 PARTS = 60 if ALL else 1
 #: Every kind of thing a member does to its disk.
 STEPS_TAKEN = {
@@ -40,11 +39,11 @@ def thoroughness() -> Thoroughness:
     return Thoroughness(torn_step=8, whole_up_to=10, nested_every=5) if ALL else Thoroughness()
 
 
-def say(capsys: pytest.CaptureFixture[str], counts: Counts, what: str) -> None:
+def report(capsys: pytest.CaptureFixture[str], counts: Counts, what: str) -> None:
     with capsys.disabled():
         print(
-            f"\n{what}: {counts.points} crash points, {counts.judged} disks judged, {counts.disks} of them different "
-            f"and gone on with; {counts.nested} were left by a stop inside a start, {counts.killed} by one after a "
+            f"\n{what}: {counts.points} crash points, {counts.checked} disks checked, {counts.disks} of them different "
+            f"and written to; {counts.nested} were left by a crash during recovery, {counts.killed} by one after a "
             f"kill, {counts.rotten} had a rotten snapshot"
         )
 
@@ -58,7 +57,7 @@ def test_every_crash_point_recovers(
     on_a_real_disk = RealDisk(tmp_path, segment_bytes)
     runner.on_sample = on_a_real_disk
     counts = runner.run(STEPS)
-    say(capsys, counts, f"seed {seed}, segments of {segment_bytes} bytes, part {part + 1} of {PARTS}")
+    report(capsys, counts, f"seed {seed}, segments of {segment_bytes} bytes, part {part + 1} of {PARTS}")
     assert runner.workload.taken.keys() == STEPS_TAKEN, "the workload leaves something out"
     assert counts.points > 40, "hardly any crash points"
     assert counts.disks > 100, "hardly any disks"
@@ -88,11 +87,11 @@ class RealDisk:
         self.compared += 1
 
 
-@pytest.mark.parametrize("mistake", MISTAKES, ids=lambda mistake: mistake.name)
-def test_a_mistake_put_back_in_is_noticed(mistake: Mistake, capsys: pytest.CaptureFixture[str]) -> None:
-    """By what `test_every_crash_point_recovers` does each time."""
-    runner = CrashRunner(*NOTICES, Thoroughness())
-    with made(mistake), pytest.raises(Lost):
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_mutant_is_caught(mutant: Mutant, capsys: pytest.CaptureFixture[str]) -> None:
+    """`test_every_crash_point_recovers` runs the same workload without a mutant."""
+    runner = CrashRunner(*MUTANT_WORKLOAD, Thoroughness())
+    with applied(mutant), pytest.raises(Lost):
         runner.run(USUAL_STEPS)
     with capsys.disabled():
-        print(f"\n{mistake.name}: noticed on disk {runner.counts.judged}, at crash point {runner.counts.points}")
+        print(f"\n{mutant.name}: caught on disk {runner.counts.checked}, at crash point {runner.counts.points}")

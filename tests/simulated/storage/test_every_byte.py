@@ -1,10 +1,10 @@
-"""Every byte of a member's directory damaged, and every file cut at every length.
+"""Corrupts every byte of a data directory, and truncates every file at every length.
 
-A start then says that something is wrong, or finds a state that was promised; never wrong data, never less than what a
-mark that is still there says was on disk, and never another error. `test_log` flips two bits of every byte of a log
-without snapshots; here are other bits, whole bytes, every length, and directories with snapshots.
+Recovery must either report the damage or return an acknowledged state. It must never return wrong data, lose data that
+a surviving mark declares durable, or raise another error. `test_log` flips two bits of every byte of a log without
+snapshots. These tests cover other bits, whole bytes, every length, and directories with snapshots.
 
-Each byte is changed in one way, by turns; with `COORD_CRASH_POINTS=all` in each of them.
+Each byte is changed with one of several masks, or with all of them if `COORD_CRASH_POINTS=all`.
 """
 
 from __future__ import annotations
@@ -138,7 +138,7 @@ def test_every_byte_and_every_length_of_the_identity(clean: bool) -> None:
 
 
 @pytest.mark.parametrize("name", ["LOCK", "reserve"])
-def test_what_holds_nothing_can_rot(name: str) -> None:
+def test_corruption_of_files_without_data_is_harmless(name: str) -> None:
     made = directory(clean=False, snapshots=1)
     for at in range(made.size(name)):
         for cut in (True, False):

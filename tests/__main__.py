@@ -13,7 +13,7 @@ from support.checkout import FOLDERS, ROOT
 COMMANDS = {
     "conformance": "the public API on every entry point, with a matrix of the results",
     "simulation": "whole groups in virtual time, under every fault, seed after seed",
-    "mutants": "known mistakes put back in, and how soon the simulation catches each",
+    "mutants": "known bugs, injected one at a time, and how soon the simulation catches each",
     "commits": "two-phase commits in virtual time, with coordinators that die anywhere",
     "paxos": "random schedules of the registers alone, and of three-phase commit",
     "scheduling": "schedules for days or months in virtual time, with outages, restarts and changes of leader",
@@ -40,7 +40,7 @@ _CAMPAIGNS = ("faults", "locks", "membership", "deployed", "starved", "hostile",
 _MODULES = {
     **{name: f"campaigns.{name}" for name in _CAMPAIGNS},
     "sharded": "campaigns.shards",
-    "mutants": "simulation.mutants",
+    "mutants": "simulation.mutant_search",
     "rollouts": "elastic.rollouts",
     "kubernetes": "elastic.kubernetes",
 }

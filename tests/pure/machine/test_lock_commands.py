@@ -913,7 +913,7 @@ def test_reclaiming_is_under_the_limit_of_requests_but_not_under_that_of_the_que
     assert locks.ask(70, reclaim=True)[1][0] == replies.GRANTED
 
 
-def test_trap_55_a_waiter_whose_session_ended_is_passed_over_and_the_token_is_of_the_grant() -> None:
+def test_pitfall_55_a_waiter_whose_session_ended_is_passed_over_and_the_token_is_of_the_grant() -> None:
     """etcd did not look at the lease again after the wait (Jepsen, etcd 3.4.3)."""
     locks = Locks()
     first = locks.hold(A)

@@ -218,7 +218,7 @@ def digest_of_runs() -> str:
     return digest.hexdigest()
 
 
-def test_trap_52_a_difference_anywhere_shows_in_the_state_hash() -> None:
+def test_pitfall_52_a_difference_anywhere_shows_in_the_state_hash() -> None:
     """One wrong bit in any row of a table, and the hash differs."""
     machine = Machine(WIDE)
     for entry in Historian(random.Random(3)).entries(200):

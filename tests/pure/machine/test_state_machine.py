@@ -74,10 +74,12 @@ def group() -> Group:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Traps.
+# Pitfalls.
 
 
-def test_trap_44_the_applied_index_moves_with_the_state_and_no_entry_is_taken_twice_or_left_out(group: Group) -> None:
+def test_pitfall_44_the_applied_index_moves_with_the_state_and_no_entry_is_taken_twice_or_left_out(
+    group: Group,
+) -> None:
     payload = commands.put(A, 1, 0, "k", b"v")
     group.machine.apply(3, TERM, 0, payload)
     for index in (2, 3, 5):
@@ -92,7 +94,7 @@ def test_trap_44_the_applied_index_moves_with_the_state_and_no_entry_is_taken_tw
     assert (restored.applied_index, restored.store.revision) == (10, 3)
 
 
-def test_trap_51_duplicate_is_answered_from_the_cache(group: Group) -> None:
+def test_pitfall_51_duplicate_is_answered_from_the_cache(group: Group) -> None:
     payload = commands.put(A, 1, 0, "k", b"first")
     first = group.apply(payload)
     group.put(B, "k", b"second")
@@ -102,7 +104,7 @@ def test_trap_51_duplicate_is_answered_from_the_cache(group: Group) -> None:
     assert (record.value, record.revision, record.version) == (b"second", 4, 2)
 
 
-def test_trap_51_a_duplicate_of_a_refused_write_is_refused_again_though_it_would_do_now(group: Group) -> None:
+def test_pitfall_51_a_duplicate_of_a_refused_write_is_refused_again_though_it_would_do_now(group: Group) -> None:
     group.put(B, "k", b"in the way")
     payload = commands.put(A, 1, 0, "k", b"mine", expected=ABSENT)
     refused = group.apply(payload)
@@ -112,7 +114,7 @@ def test_trap_51_a_duplicate_of_a_refused_write_is_refused_again_though_it_would
     assert group.keys() == []
 
 
-def test_trap_51_a_duplicate_whose_reply_was_taken_does_nothing(group: Group) -> None:
+def test_pitfall_51_a_duplicate_whose_reply_was_taken_does_nothing(group: Group) -> None:
     late = commands.put(A, 1, 0, "k", b"late")
     group.apply(late)
     group.apply(commands.delete(A, 2, 1, "k"))
@@ -120,7 +122,7 @@ def test_trap_51_a_duplicate_whose_reply_was_taken_does_nothing(group: Group) ->
     assert group.keys() == []
 
 
-def test_trap_51_sequences_may_come_in_any_order_within_the_window(group: Group) -> None:
+def test_pitfall_51_sequences_may_come_in_any_order_within_the_window(group: Group) -> None:
     for sequence in (WINDOW, 3, 1, 2):
         assert group.reply(commands.put(A, sequence, 0, f"k{sequence}", b"")) == (replies.OK, group.index, 1)
     # One that says the first three were taken: their replies are forgotten, and nothing else.
@@ -130,7 +132,7 @@ def test_trap_51_sequences_may_come_in_any_order_within_the_window(group: Group)
     assert group.reply(commands.put(A, 2, 0, "k2", b"")) == (replies.STALE,)
 
 
-def test_trap_51_the_replies_of_a_session_are_bounded_and_a_leap_of_the_low_water_is_cheap(group: Group) -> None:
+def test_pitfall_51_the_replies_of_a_session_are_bounded_and_a_leap_of_the_low_water_is_cheap(group: Group) -> None:
     for sequence in range(1, WINDOW + 1):
         group.apply(commands.delete(A, sequence, 0, "k"))
     session = group.machine.sessions[A]
@@ -140,7 +142,7 @@ def test_trap_51_the_replies_of_a_session_are_bounded_and_a_leap_of_the_low_wate
     assert session.replies == {1 << 60: (replies.OK, group.index, 0)}
 
 
-def test_trap_51_an_ended_session_cannot_be_opened_or_used_again(group: Group) -> None:
+def test_pitfall_51_an_ended_session_cannot_be_opened_or_used_again(group: Group) -> None:
     opening = commands.open_session(9, "late", 1, 10)
     writing = commands.put(9, 1, 0, "k", b"v")
     group.apply(opening)
@@ -170,7 +172,7 @@ def test_the_memory_of_ended_sessions_is_bounded(group: Group) -> None:
     assert restored.state_hash == group.machine.state_hash
 
 
-def test_trap_54_what_has_no_session_certainly_has_no_effect(group: Group) -> None:
+def test_pitfall_54_what_has_no_session_certainly_has_no_effect(group: Group) -> None:
     before = group.machine.store.digest()
     for payload in (
         commands.put(5, 1, 0, "k", b""),

@@ -1,4 +1,4 @@
-"""Promises of the core that no trap is named after."""
+"""Promises of the core that no pitfall is named after."""
 
 from __future__ import annotations
 

@@ -151,7 +151,7 @@ def test_a_member_that_is_removed_is_told_and_stops() -> None:
     assert cluster["b"].applied == cluster.leader().applied
 
 
-def test_trap_28_a_leader_that_is_removed_hands_over_and_stops() -> None:
+def test_pitfall_28_a_leader_that_is_removed_hands_over_and_stops() -> None:
     cluster = group("a", "b", "c")
     leader = cluster["a"]
     ask(leader, REMOVE, "a", cluster=cluster)
@@ -196,7 +196,7 @@ def test_the_successor_of_a_lost_disk_takes_its_place_at_once() -> None:
     assert successor.applied == leader.applied and successor.applied[-1][1] == "x"
 
 
-def test_trap_46_the_place_of_a_lost_disk_is_kept_until_its_successor_has_the_log() -> None:
+def test_pitfall_46_the_place_of_a_lost_disk_is_kept_until_its_successor_has_the_log() -> None:
     """Were the successor to count at once, "a" and "b" would be a majority without what "b" has forgotten."""
     cluster = group("a", "b", "c")
     leader = cluster.leader()
@@ -260,7 +260,7 @@ def test_one_that_is_awaited_has_something_from_the_leader_before() -> None:
 
 
 def test_a_founder_that_leaves_unheard_stays_who_it_is() -> None:
-    """Its vote still counts with the outgoing ones, and may be given once only (trap 46)."""
+    """Its vote still counts with the outgoing ones, and may be given once only (pitfall 46)."""
     known = {name: MemberRecord(f"ipc://{name}", incarnation_of(name)) for name in "ab"}
     before = Membership({**known, "c": MemberRecord("ipc://c")}, 7)
     member = Member("a", "abc")
@@ -294,7 +294,7 @@ def test_three_become_five_become_three_others() -> None:
     assert all(cluster[name].applied[-1][1] == "x" for name in "defg")
 
 
-def test_trap_26_a_new_member_takes_a_snapshot_that_does_not_name_it() -> None:
+def test_pitfall_26_a_new_member_takes_a_snapshot_that_does_not_name_it() -> None:
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     for round_number in range(2):
@@ -315,7 +315,7 @@ def test_trap_26_a_new_member_takes_a_snapshot_that_does_not_name_it() -> None:
 # What is refused.
 
 
-def test_trap_22_no_change_before_an_entry_of_the_own_term_has_committed() -> None:
+def test_pitfall_22_no_change_before_an_entry_of_the_own_term_has_committed() -> None:
     member = Member("a", "abc")
     member.stand()
     assert member.core.role == LEADER and not member.core.is_established_leader
@@ -326,7 +326,7 @@ def test_trap_22_no_change_before_an_entry_of_the_own_term_has_committed() -> No
     assert ask(member, ADD, "d").index
 
 
-def test_trap_29_a_change_is_made_of_the_membership_it_was_decided_on() -> None:
+def test_pitfall_29_a_change_is_made_of_the_membership_it_was_decided_on() -> None:
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     seen = leader.core.history.latest_index
@@ -419,7 +419,7 @@ def test_who_listens_nowhere_cannot_be_joined() -> None:
 # Promotion.
 
 
-def test_trap_27_who_has_not_caught_up_is_not_promoted() -> None:
+def test_pitfall_27_who_has_not_caught_up_is_not_promoted() -> None:
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     ask(leader, ADD, "d")
@@ -433,7 +433,7 @@ def test_trap_27_who_has_not_caught_up_is_not_promoted() -> None:
     assert voters(leader) == ("a", "b", "c", "d")
 
 
-def test_trap_27_catching_up_does_not_mean_to_hold_all_there_is() -> None:
+def test_pitfall_27_catching_up_does_not_mean_to_hold_all_there_is() -> None:
     """Under a steady load nobody ever does."""
     cluster = group("a", "b", "c")
     leader = cluster.leader()
@@ -453,7 +453,7 @@ def test_trap_27_catching_up_does_not_mean_to_hold_all_there_is() -> None:
 # In force from the log, and taken back with it.
 
 
-def test_trap_23_a_membership_is_in_force_when_it_is_appended() -> None:
+def test_pitfall_23_a_membership_is_in_force_when_it_is_appended() -> None:
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     cluster.partition("a")
@@ -465,7 +465,7 @@ def test_trap_23_a_membership_is_in_force_when_it_is_appended() -> None:
     assert follower.core.quorums == leader.core.quorums
 
 
-def test_trap_24_a_restart_and_a_truncation_go_by_the_log() -> None:
+def test_pitfall_24_a_restart_and_a_truncation_go_by_the_log() -> None:
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     cluster.partition("a")
@@ -539,7 +539,7 @@ def test_a_vote_is_for_a_disk_and_not_for_a_name() -> None:
     assert voter.disk.hard_state.vote == placeholder_of("b", 77)
 
 
-def test_trap_47_a_fresh_disk_under_an_old_name_does_not_campaign_by_an_old_membership() -> None:
+def test_pitfall_47_a_fresh_disk_under_an_old_name_does_not_campaign_by_an_old_membership() -> None:
     old = Membership({"c": MemberRecord("ipc://c", 5)}, 7)
     fresh = Member("c", "ab", incarnation=6)
     fresh.receive("a", Append(3, 0, 0, 1, 1, [membership_batch(1, 1, old)]))
@@ -552,7 +552,7 @@ def test_trap_47_a_fresh_disk_under_an_old_name_does_not_campaign_by_an_old_memb
 # Founding.
 
 
-def test_trap_50_a_group_is_founded_by_all_or_patiently_by_most() -> None:
+def test_pitfall_50_a_group_is_founded_by_all_or_patiently_by_most() -> None:
     member = Member("a", "abc")
     member.core.schedule_first_election(0.0)
     member.time_out()
@@ -580,7 +580,7 @@ def test_a_refusal_of_an_older_term_begins_no_election_of_a_founder() -> None:
     assert (member.core.role, member.core.term) == (PRE_CANDIDATE, 2)
 
 
-def test_trap_50_who_expects_all_waits_for_all() -> None:
+def test_pitfall_50_who_expects_all_waits_for_all() -> None:
     member = Member("a", "abc")
     member.core.election.expect = 3
     for _ in range(5):

@@ -1,7 +1,7 @@
-"""Where each of the known mistakes of other systems, the traps, is tested: by number, and by the names of the tests.
+"""Checks that each known pitfall (see docs/internals/design.md) has a test whose name starts with its number.
 
-Those that concern the core are beside this file, each with a test that fails in a core that makes the mistake; the
-others are beside what they concern.
+The pitfalls of the Raft core are tested in this directory, each by a test that fails if the core has that bug. The
+others are tested with the package that they concern.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ WHERE = {
 }
 
 
-def test_every_trap_has_a_place() -> None:
+def test_every_pitfall_is_assigned_to_a_package() -> None:
     assert sorted(WHERE) == list(range(1, 56))
 
 
-def test_the_tests_of_a_trap_are_where_the_table_says() -> None:
-    found = {where: traps_in(where) for where in set(WHERE.values())}
+def test_each_pitfall_has_a_test_in_its_package() -> None:
+    found = {where: pitfalls_in(where) for where in set(WHERE.values())}
     assert not [number for number, where in sorted(WHERE.items()) if number not in found[where]]
 
 
-def traps_in(where: str) -> set[int]:
-    """The numbers of all traps tested there."""
+def pitfalls_in(where: str) -> set[int]:
+    """Return the numbers of the pitfalls that the tests of this package cover."""
     places = [kind / where for kind in FOLDERS]
     sources = [path for place in places for path in ([place] if place.is_file() else place.glob("*.py"))]
-    pattern = re.compile(r"^ *def test_trap_(\d\d)_", re.MULTILINE)
+    pattern = re.compile(r"^ *def test_pitfall_(\d\d)_", re.MULTILINE)
     return {int(number) for source in sources for number in pattern.findall(source.read_text(encoding="utf-8"))}

@@ -1,4 +1,4 @@
-"""Traps 1 to 12: elections and terms. Each test fails in a core that makes the mistake."""
+"""Pitfalls 1 to 12: elections and terms. Each test fails in a core that makes the mistake."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from support.raft_cluster import (
 )
 
 
-def test_trap_01_an_entry_of_an_older_term_is_not_committed_by_counting() -> None:
+def test_pitfall_01_an_entry_of_an_older_term_is_not_committed_by_counting() -> None:
     # Figure 8: "a" spreads its old entry 2/2 to a majority of five, but "e", with 2/3, can still be elected by them.
     leader = started(1, 2, term=3, members="abcde")
     leader.stand()
@@ -45,7 +45,7 @@ def test_trap_01_an_entry_of_an_older_term_is_not_committed_by_counting() -> Non
     assert leader.core.commit == 3
 
 
-def test_trap_02_a_vote_is_not_told_before_it_is_on_disk() -> None:
+def test_pitfall_02_a_vote_is_not_told_before_it_is_on_disk() -> None:
     voter = Member("a", "abc")
     voter.hold_disk = True
     assert voter.receive("b", VoteRequest(1, 0, 0)) == []
@@ -56,7 +56,7 @@ def test_trap_02_a_vote_is_not_told_before_it_is_on_disk() -> None:
     assert voter.disk.hard_state == HardState(1, "b")
 
 
-def test_trap_02_a_candidates_own_vote_counts_once_it_is_on_disk() -> None:
+def test_pitfall_02_a_candidates_own_vote_counts_once_it_is_on_disk() -> None:
     member = Member("a", "abc")
     member.hold_disk = True
     member.time_out()
@@ -74,7 +74,7 @@ def test_trap_02_a_candidates_own_vote_counts_once_it_is_on_disk() -> None:
     assert lone.core.role == LEADER
 
 
-def test_trap_03_stepping_down_within_a_term_keeps_the_vote() -> None:
+def test_pitfall_03_stepping_down_within_a_term_keeps_the_vote() -> None:
     member = Member("a", "abc")
     member.time_out()
     member.receive("b", VoteResponse(1, True, pre=True))
@@ -90,7 +90,7 @@ def test_trap_03_stepping_down_within_a_term_keeps_the_vote() -> None:
     assert leader.disk.hard_state == HardState(1, "a")
 
 
-def test_trap_04_entries_and_votes_reach_the_disk_in_one_order() -> None:
+def test_pitfall_04_entries_and_votes_reach_the_disk_in_one_order() -> None:
     member = Member("a", "abc")
     member.hold_disk = True
     member.receive("b", Append(1, 0, 0, 0, 1, [batch(1, 1, "x")]))
@@ -102,7 +102,7 @@ def test_trap_04_entries_and_votes_reach_the_disk_in_one_order() -> None:
     assert message(member.sync(1), VoteResponse).granted
 
 
-def test_trap_05_term_and_vote_are_one_record() -> None:
+def test_pitfall_05_term_and_vote_are_one_record() -> None:
     member = Member("a", "abc")
     member.hold_disk = True
     member.receive("b", VoteRequest(5, 0, 0))
@@ -110,7 +110,7 @@ def test_trap_05_term_and_vote_are_one_record() -> None:
     assert persist.hard_state == HardState(5, "b")
 
 
-def test_trap_06_a_leader_that_restarts_is_a_follower() -> None:
+def test_pitfall_06_a_leader_that_restarts_is_a_follower() -> None:
     leader = Member("a", "abc").lead()
     again = Member("a", "abc", disk=leader.disk)
     assert (again.core.role, again.core.leader, again.core.vote) == (FOLLOWER, None, "a")
@@ -118,7 +118,7 @@ def test_trap_06_a_leader_that_restarts_is_a_follower() -> None:
     assert again.propose("x") == 0
 
 
-def test_trap_07_a_member_that_was_cut_off_does_not_disturb_the_others() -> None:
+def test_pitfall_07_a_member_that_was_cut_off_does_not_disturb_the_others() -> None:
     cluster = Cluster("a", "b", "c")
     cluster.elect("a")
     cluster.partition("c")
@@ -131,7 +131,7 @@ def test_trap_07_a_member_that_was_cut_off_does_not_disturb_the_others() -> None
 
 @pytest.mark.parametrize("pre", [True, False])
 @pytest.mark.parametrize("term", [1, 2, 9])
-def test_trap_08_a_voter_that_hears_a_leader_refuses_and_keeps_its_term(pre: bool, term: int) -> None:
+def test_pitfall_08_a_voter_that_hears_a_leader_refuses_and_keeps_its_term(pre: bool, term: int) -> None:
     voter = Member("a", "abc")
     voter.receive("b", Heartbeat(1, 0, 1))
     voter.wait(1.0)
@@ -141,7 +141,7 @@ def test_trap_08_a_voter_that_hears_a_leader_refuses_and_keeps_its_term(pre: boo
     assert voter.core.election.due > voter.now
 
 
-def test_trap_08_a_leader_that_hears_nobody_steps_down() -> None:
+def test_pitfall_08_a_leader_that_hears_nobody_steps_down() -> None:
     cluster = Cluster("a", "b", "c")
     cluster.elect("a")
     cluster.deafen("a")
@@ -151,7 +151,7 @@ def test_trap_08_a_leader_that_hears_nobody_steps_down() -> None:
     assert cluster.leader().core.term == 2
 
 
-def test_trap_08_a_preference_does_not_disturb_a_leader() -> None:
+def test_pitfall_08_a_preference_does_not_disturb_a_leader() -> None:
     member = Member("a", "abc", RaftSettings(priority=5))
     member.receive("b", Heartbeat(3, 0, 1))
     # "c" missed an election; it asks for the term that "b" leads.
@@ -161,14 +161,14 @@ def test_trap_08_a_preference_does_not_disturb_a_leader() -> None:
     assert member.core.election.vetoes == 0
 
 
-def test_trap_09_a_pre_candidate_of_an_older_term_is_told_the_term() -> None:
+def test_pitfall_09_a_pre_candidate_of_an_older_term_is_told_the_term() -> None:
     member = started(1, term=5)
     answer = message(member.receive("b", VoteRequest(3, 0, 0, pre=True)), VoteResponse)
     assert answer == VoteResponse(5, False, pre=True)
 
 
 @pytest.mark.parametrize("pre", [True, False])
-def test_trap_09_a_candidate_that_is_not_known_yet_learns_the_newer_term(pre: bool) -> None:
+def test_pitfall_09_a_candidate_that_is_not_known_yet_learns_the_newer_term(pre: bool) -> None:
     """It may be a member by entries that the voter lacks, and may need this very vote."""
     voter = started(1, term=7)
     answer = message(voter.receive("d", VoteRequest(5, 2, 4, pre)), VoteResponse)
@@ -177,7 +177,7 @@ def test_trap_09_a_candidate_that_is_not_known_yet_learns_the_newer_term(pre: bo
 
 
 @pytest.mark.parametrize("old", [Append(3, 1, 1, 1, 1), Heartbeat(3, 1, 1)])
-def test_trap_09_a_leader_of_an_older_term_is_told_the_term(old: Append | Heartbeat) -> None:
+def test_pitfall_09_a_leader_of_an_older_term_is_told_the_term(old: Append | Heartbeat) -> None:
     member = started(1, term=5)
     (answer,) = member.receive("b", old)
     assert isinstance(answer.message, AppendResponse | HeartbeatResponse)
@@ -187,7 +187,7 @@ def test_trap_09_a_leader_of_an_older_term_is_told_the_term(old: Append | Heartb
     assert (leader.core.role, leader.core.term) == (FOLLOWER, 5)
 
 
-def test_trap_09_a_pre_candidate_forgets_its_leader_and_older_answers() -> None:
+def test_pitfall_09_a_pre_candidate_forgets_its_leader_and_older_answers() -> None:
     member = Member("a", "abcde")
     member.time_out()
     member.receive("b", VoteResponse(1, True, pre=True))
@@ -200,7 +200,7 @@ def test_trap_09_a_pre_candidate_forgets_its_leader_and_older_answers() -> None:
     assert message(member.receive("d", VoteRequest(2, 0, 0, pre=True)), VoteResponse).granted
 
 
-def test_trap_09_a_refused_pre_candidate_takes_on_the_newer_term() -> None:
+def test_pitfall_09_a_refused_pre_candidate_takes_on_the_newer_term() -> None:
     member = Member("a", "abc")
     member.time_out()
     member.receive("b", VoteResponse(7, False, pre=True))
@@ -210,7 +210,7 @@ def test_trap_09_a_refused_pre_candidate_takes_on_the_newer_term() -> None:
     assert member.core.role == PRE_CANDIDATE
 
 
-def test_trap_09_late_answers_to_a_pre_vote_are_no_votes() -> None:
+def test_pitfall_09_late_answers_to_a_pre_vote_are_no_votes() -> None:
     member = Member("a", "abcde")
     member.time_out()
     for peer in "bc":
@@ -222,7 +222,7 @@ def test_trap_09_late_answers_to_a_pre_vote_are_no_votes() -> None:
     assert (member.core.role, member.core.term, member.core.election.granted) == (CANDIDATE, 1, {"a"})
 
 
-def test_trap_10_a_granted_pre_vote_speaks_of_the_term_asked_for() -> None:
+def test_pitfall_10_a_granted_pre_vote_speaks_of_the_term_asked_for() -> None:
     member = started(1, 1, term=4)
     assert message(member.receive("b", VoteRequest(9, 2, 1, pre=True)), VoteResponse) == VoteResponse(9, True, pre=True)
     assert message(member.receive("b", VoteRequest(9, 1, 1, pre=True)), VoteResponse) == VoteResponse(
@@ -235,7 +235,7 @@ def test_trap_10_a_granted_pre_vote_speaks_of_the_term_asked_for() -> None:
     assert (asker.core.role, asker.core.term) == (CANDIDATE, 9)
 
 
-def test_trap_11_the_same_candidate_is_granted_again() -> None:
+def test_pitfall_11_the_same_candidate_is_granted_again() -> None:
     member = Member("a", "abc")
     for _ in range(2):
         assert message(member.receive("b", VoteRequest(1, 0, 0)), VoteResponse).granted
@@ -244,7 +244,7 @@ def test_trap_11_the_same_candidate_is_granted_again() -> None:
     assert message(again.receive("b", VoteRequest(1, 0, 0)), VoteResponse).granted
 
 
-def test_trap_12_a_learner_votes_when_asked_and_does_not_ask() -> None:
+def test_pitfall_12_a_learner_votes_when_asked_and_does_not_ask() -> None:
     member = Member("a", "abc")
     # Committed: until then it might have to lead once more, see test_review_members.
     member.receive("b", Append(1, 0, 0, 1, 1, [membership_batch(1, 1, membership_with("a"))]))

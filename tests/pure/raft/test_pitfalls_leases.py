@@ -1,4 +1,4 @@
-"""Traps 30 to 35: reads, leases, leadership handed over. Each test fails in a core that makes the mistake."""
+"""Pitfalls 30 to 35: reads, leases, leadership handed over. Each test fails in a core that makes the mistake."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from support.raft_cluster import (
 LEASES = RaftSettings(lease_reads=True)
 
 
-def test_trap_30_a_read_waits_for_the_first_commit_of_the_term() -> None:
+def test_pitfall_30_a_read_waits_for_the_first_commit_of_the_term() -> None:
     leader = started(1, 1, term=1)
     leader.stand()
     leader.read(1)
@@ -43,7 +43,7 @@ def test_trap_30_a_read_waits_for_the_first_commit_of_the_term() -> None:
     assert leader.reads == {1: 3}
 
 
-def test_trap_30_a_lease_waits_for_the_first_commit_of_the_term() -> None:
+def test_pitfall_30_a_lease_waits_for_the_first_commit_of_the_term() -> None:
     leader = started(1, 1, term=1, settings=LEASES)
     leader.stand()
     leader.read(1)
@@ -51,7 +51,7 @@ def test_trap_30_a_lease_waits_for_the_first_commit_of_the_term() -> None:
     assert leader.reads == {}
 
 
-def test_trap_31_only_an_answer_to_a_later_round_confirms_a_read() -> None:
+def test_pitfall_31_only_an_answer_to_a_later_round_confirms_a_read() -> None:
     leader = Member("a", "abc").lead()
     before = leader.core.leading.rounds.newest
     leader.read(1)
@@ -67,7 +67,7 @@ def test_trap_31_only_an_answer_to_a_later_round_confirms_a_read() -> None:
     assert leader.core.leading.rounds.newest == before + 2
 
 
-def test_trap_31_a_round_of_an_older_term_confirms_nothing() -> None:
+def test_pitfall_31_a_round_of_an_older_term_confirms_nothing() -> None:
     leader = Member("a", "abc").lead()
     leader.wait(10.0)
     leader.stand()
@@ -96,7 +96,7 @@ def answer_heartbeat(leader: Member) -> None:
         )
 
 
-def test_trap_32_a_lease_ends_before_leadership_is_handed_over() -> None:
+def test_pitfall_32_a_lease_ends_before_leadership_is_handed_over() -> None:
     leader = with_lease()
     leader.core.transfer_leadership(leader.now, "b")
     assert leader.core.lease_until() < leader.now
@@ -104,7 +104,7 @@ def test_trap_32_a_lease_ends_before_leadership_is_handed_over() -> None:
     assert leader.reads == {}
 
 
-def test_trap_32_after_a_failed_transfer_the_lease_waits_for_a_new_entry_to_commit() -> None:
+def test_pitfall_32_after_a_failed_transfer_the_lease_waits_for_a_new_entry_to_commit() -> None:
     leader = with_lease()
     leader.core.transfer_leadership(leader.now, "b")
     (told,) = messages(leader.work(), TimeoutNow)
@@ -125,7 +125,7 @@ def test_trap_32_after_a_failed_transfer_the_lease_waits_for_a_new_entry_to_comm
     assert target.core.role == FOLLOWER
 
 
-def test_trap_32_after_a_failed_transfer_the_lease_waits_an_election_timeout() -> None:
+def test_pitfall_32_after_a_failed_transfer_the_lease_waits_an_election_timeout() -> None:
     leader = with_lease()
     leader.core.transfer_leadership(leader.now, "b")
     leader.work()
@@ -136,7 +136,7 @@ def test_trap_32_after_a_failed_transfer_the_lease_waits_an_election_timeout() -
     assert leader.core.lease_until() < leader.now
 
 
-def test_trap_33_a_lease_counts_from_when_the_round_was_sent() -> None:
+def test_pitfall_33_a_lease_counts_from_when_the_round_was_sent() -> None:
     leader = with_lease()
     sent_at = leader.core.leading.heartbeat_due
     leader.wait(sent_at - leader.now)
@@ -150,7 +150,7 @@ def test_trap_33_a_lease_counts_from_when_the_round_was_sent() -> None:
     assert leader.core.lease_until() <= sent_at + promised * (1 - leader.core.settings.clock_drift)
 
 
-def test_trap_33_a_lease_needs_a_quorum() -> None:
+def test_pitfall_33_a_lease_needs_a_quorum() -> None:
     leader = Member("a", "abcde", LEASES).lead()
     leader.wait(leader.core.leading.heartbeat_due - leader.now + 1.0)
     newest = leader.core.leading.rounds.newest
@@ -161,7 +161,7 @@ def test_trap_33_a_lease_needs_a_quorum() -> None:
 
 
 @pytest.mark.parametrize("term", [1, 2, 5])
-def test_trap_33_who_promised_a_lease_grants_no_vote_in_it(term: int) -> None:
+def test_pitfall_33_who_promised_a_lease_grants_no_vote_in_it(term: int) -> None:
     voter = Member("a", "abc", LEASES)
     voter.wait(5.0)
     voter.receive("b", Heartbeat(1, 0, 1))
@@ -175,7 +175,7 @@ def test_trap_33_who_promised_a_lease_grants_no_vote_in_it(term: int) -> None:
     assert message(voter.receive("c", VoteRequest(max(term, 2), 9, 2)), VoteResponse).granted
 
 
-def test_trap_33_a_promise_made_before_a_restart_is_kept() -> None:
+def test_pitfall_33_a_promise_made_before_a_restart_is_kept() -> None:
     voter = Member("a", "abc", LEASES, now=100.0)
     assert not message(voter.receive("c", VoteRequest(1, 0, 0)), VoteResponse).granted
     assert voter.core.deadline() >= 100.0 + LEASES.election_timeout[0]
@@ -183,7 +183,7 @@ def test_trap_33_a_promise_made_before_a_restart_is_kept() -> None:
     assert message(voter.receive("c", VoteRequest(1, 0, 0)), VoteResponse).granted
 
 
-def test_trap_33_who_is_alone_since_its_leader_left_keeps_its_promise_to_it() -> None:
+def test_pitfall_33_who_is_alone_since_its_leader_left_keeps_its_promise_to_it() -> None:
     """Its leader may not know yet that this member has the entry by which it is no member any more."""
     alone = membership_of({"a": "ipc://a"})
     disk = Disk(hard_state=HardState(1, "b"), batches=[membership_batch(1, 1, alone)])
@@ -193,7 +193,7 @@ def test_trap_33_who_is_alone_since_its_leader_left_keeps_its_promise_to_it() ->
     assert Member("a", "a", LEASES, now=100.0).core.deadline() <= 100.0, "nobody else ever led this group"
 
 
-def test_trap_33_even_proof_that_the_leader_is_gone_waits_its_lease_out() -> None:
+def test_pitfall_33_even_proof_that_the_leader_is_gone_waits_its_lease_out() -> None:
     voter = Member("a", "abc", LEASES)
     voter.receive("b", Heartbeat(1, 0, 1))
     voter.wait(0.2)
@@ -203,7 +203,7 @@ def test_trap_33_even_proof_that_the_leader_is_gone_waits_its_lease_out() -> Non
     assert not message(voter.receive("c", VoteRequest(2, 9, 9)), VoteResponse).granted
 
 
-def test_trap_34_a_lease_is_checked_when_it_is_used() -> None:
+def test_pitfall_34_a_lease_is_checked_when_it_is_used() -> None:
     leader = with_lease()
     leader.read(1)
     assert leader.reads == {1: 1}
@@ -213,7 +213,7 @@ def test_trap_34_a_lease_is_checked_when_it_is_used() -> None:
     assert leader.reads == {1: 1}
 
 
-def test_trap_35_a_transfer_waits_until_the_target_holds_all_and_takes_no_more_entries() -> None:
+def test_pitfall_35_a_transfer_waits_until_the_target_holds_all_and_takes_no_more_entries() -> None:
     leader = Member("a", "abc").lead()
     index = leader.propose("x")
     assert leader.core.transfer_leadership(leader.now, "b") == ""
@@ -226,7 +226,7 @@ def test_trap_35_a_transfer_waits_until_the_target_holds_all_and_takes_no_more_e
     assert message(leader.wait(leader.core.settings.heartbeat), TimeoutNow) == TimeoutNow(1, index)
 
 
-def test_trap_35_the_leader_itself_appends_nothing_while_handing_over() -> None:
+def test_pitfall_35_the_leader_itself_appends_nothing_while_handing_over() -> None:
     leader = Member("a", "abc")
     leader.time_out()
     leader.receive("b", VoteResponse(1, True, pre=True))
@@ -240,7 +240,7 @@ def test_trap_35_the_leader_itself_appends_nothing_while_handing_over() -> None:
     assert leader.core.log.last_index == index
 
 
-def test_trap_35_the_target_campaigns_at_once_and_stickiness_yields() -> None:
+def test_pitfall_35_the_target_campaigns_at_once_and_stickiness_yields() -> None:
     target = Member("b", "abc")
     target.receive("a", Append(1, 0, 0, 1, 1, [batch(1, 1, "x")]))
     asked = messages(target.receive("a", TimeoutNow(1, 1)), VoteRequest)
@@ -250,7 +250,7 @@ def test_trap_35_the_target_campaigns_at_once_and_stickiness_yields() -> None:
     assert message(voter.receive("b", asked[0]), VoteResponse).granted
 
 
-def test_trap_35_a_target_that_cannot_says_so_and_the_leader_leads_on() -> None:
+def test_pitfall_35_a_target_that_cannot_says_so_and_the_leader_leads_on() -> None:
     target = Member("b", "abc", RaftSettings(priority=-1))
     target.receive("a", Append(1, 0, 0, 1, 1, [batch(1, 1, "x")]))
     assert message(target.receive("a", TimeoutNow(1, 1)), TransferRefused).term == 1
@@ -279,7 +279,7 @@ def test_who_did_not_take_over_is_asked_again_last() -> None:
     assert targets == ["b", "c", "b"]
 
 
-def test_trap_35_a_transfer_that_takes_too_long_is_given_up() -> None:
+def test_pitfall_35_a_transfer_that_takes_too_long_is_given_up() -> None:
     leader = Member("a", "abc").lead()
     leader.core.transfer_leadership(leader.now, "b")
     leader.work()

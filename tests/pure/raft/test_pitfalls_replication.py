@@ -1,4 +1,4 @@
-"""Traps 13 to 25: replication and membership. Each test fails in a core that makes the mistake."""
+"""Pitfalls 13 to 25: replication and membership. Each test fails in a core that makes the mistake."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from support.raft_cluster import (
 # Replication.
 
 
-def test_trap_13_an_append_that_arrives_late_truncates_nothing() -> None:
+def test_pitfall_13_an_append_that_arrives_late_truncates_nothing() -> None:
     member = Member("a", "abc")
     run = [batch(1, index, str(index)) for index in range(1, 6)]
     member.receive("b", Append(1, 0, 0, 0, 1, run))
@@ -47,7 +47,7 @@ def test_trap_13_an_append_that_arrives_late_truncates_nothing() -> None:
     assert member.disk.batches == run
 
 
-def test_trap_14_an_acknowledgement_covers_what_the_message_proved_and_no_more() -> None:
+def test_pitfall_14_an_acknowledgement_covers_what_the_message_proved_and_no_more() -> None:
     member = started(1, 1, 1)
     assert message(member.receive("b", Append(2, 1, 1, 3, 1)), AppendResponse).index == 1
     # Nor is anything beyond that committed: entries 2 and 3 may be other leaders'.
@@ -56,7 +56,7 @@ def test_trap_14_an_acknowledgement_covers_what_the_message_proved_and_no_more()
     assert member.core.commit == 2
 
 
-def test_trap_15_a_conflicting_tail_goes_before_the_new_entries_come() -> None:
+def test_pitfall_15_a_conflicting_tail_goes_before_the_new_entries_come() -> None:
     member = started(1, 1, 1, 1)
     member.hold_disk = True
     member.receive("b", Append(2, 1, 1, 0, 1, [batch(2, 2, "new")]))
@@ -67,7 +67,7 @@ def test_trap_15_a_conflicting_tail_goes_before_the_new_entries_come() -> None:
     assert [one.term for one in member.disk.batches] == [1, 2]
 
 
-def test_trap_16_an_answer_from_an_older_term_counts_for_nothing() -> None:
+def test_pitfall_16_an_answer_from_an_older_term_counts_for_nothing() -> None:
     leader = Member("a", "abc").lead()
     index = leader.propose("x")
     leader.wait(10.0)
@@ -81,7 +81,7 @@ def test_trap_16_an_answer_from_an_older_term_counts_for_nothing() -> None:
     assert leader.core.leading.progress["b"].match == 0
 
 
-def test_trap_16_an_acknowledgement_waiting_for_the_disk_dies_with_its_term() -> None:
+def test_pitfall_16_an_acknowledgement_waiting_for_the_disk_dies_with_its_term() -> None:
     member = Member("a", "abc")
     member.hold_disk = True
     member.receive("b", Append(1, 0, 0, 0, 1, [batch(1, 1, "x")]))
@@ -90,7 +90,7 @@ def test_trap_16_an_acknowledgement_waiting_for_the_disk_dies_with_its_term() ->
     assert [(answer.term, answer.index) for answer in answers] == [(2, 1)]
 
 
-def test_trap_17_a_heartbeat_commits_nothing_the_follower_was_not_seen_to_hold() -> None:
+def test_pitfall_17_a_heartbeat_commits_nothing_the_follower_was_not_seen_to_hold() -> None:
     # A member that lost its disk, or whose log is another's, believes none of it.
     for member in (Member("b", "abc"), started(1, 1, 1)):
         member.receive("c", Heartbeat(3, 3, 1))
@@ -104,12 +104,12 @@ def test_trap_17_a_heartbeat_commits_nothing_the_follower_was_not_seen_to_hold()
 @pytest.mark.parametrize(
     ("matches", "committed"), [("7 9 0 0 0", 0), ("7 9 8 0 0", 7), ("4 9", 4), ("9 4 2 2", 2), ("9 4 3 2", 3), ("5", 5)]
 )
-def test_trap_18_a_quorum_is_a_majority(matches: str, committed: int) -> None:
+def test_pitfall_18_a_quorum_is_a_majority(matches: str, committed: int) -> None:
     values = {str(place): int(match) for place, match in enumerate(matches.split())}
     assert held_by_quorum(tuple(values), lambda name: values[name]) == committed
 
 
-def test_trap_19_a_long_diverging_tail_is_skipped_term_by_term() -> None:
+def test_pitfall_19_a_long_diverging_tail_is_skipped_term_by_term() -> None:
     cluster = Cluster("a", "b", "c")
     shared = [1] * 10
     logs = {"a": [*shared, *[3] * 300], "b": [*shared, *[2] * 400], "c": [*shared, *[3] * 300]}
@@ -128,7 +128,7 @@ def test_trap_19_a_long_diverging_tail_is_skipped_term_by_term() -> None:
     assert refusals <= 2
 
 
-def test_trap_20_a_lost_probe_is_sent_again() -> None:
+def test_pitfall_20_a_lost_probe_is_sent_again() -> None:
     leader = Member("a", "abc")
     leader.stand()
     assert leader.core.leading.progress["b"].paused
@@ -139,7 +139,7 @@ def test_trap_20_a_lost_probe_is_sent_again() -> None:
     assert message(sent, Append).prev_index == 0
 
 
-def test_trap_20_a_window_full_of_lost_appends_is_sent_again() -> None:
+def test_pitfall_20_a_window_full_of_lost_appends_is_sent_again() -> None:
     cluster = Cluster("a", "b", "c", settings=RaftSettings(max_inflight_messages=2))
     leader = cluster.elect("a")
     cluster.run(0.2)
@@ -155,7 +155,7 @@ def test_trap_20_a_window_full_of_lost_appends_is_sent_again() -> None:
 
 
 @pytest.mark.parametrize("members", ["ab", "abc"])
-def test_trap_20_a_lost_acknowledgement_is_asked_for_again(members: str) -> None:
+def test_pitfall_20_a_lost_acknowledgement_is_asked_for_again(members: str) -> None:
     cluster = Cluster(*members, settings=RaftSettings(max_inflight_messages=1))
     leader = cluster.elect("a")
     cluster.run(0.2)
@@ -172,7 +172,7 @@ def test_trap_20_a_lost_acknowledgement_is_asked_for_again(members: str) -> None
     assert cluster["b"].core.log.last_index == last
 
 
-def test_trap_20_a_slow_disk_is_not_asked_again_and_again() -> None:
+def test_pitfall_20_a_slow_disk_is_not_asked_again_and_again() -> None:
     leader = Member("a", "abc").lead()
     index = leader.propose("x")
     leader.outbox.clear()
@@ -187,7 +187,7 @@ def test_trap_20_a_slow_disk_is_not_asked_again_and_again() -> None:
     assert message(leader.outbox, Append) == Append(1, index, 1, 1, leader.core.leading.rounds.newest)
 
 
-def test_trap_21_the_disk_answers_in_order_and_an_old_answer_proves_nothing_new() -> None:
+def test_pitfall_21_the_disk_answers_in_order_and_an_old_answer_proves_nothing_new() -> None:
     leader = Member("a", "abc").lead()
     leader.hold_disk = True
     for text in "xyz":
@@ -201,7 +201,7 @@ def test_trap_21_the_disk_answers_in_order_and_an_old_answer_proves_nothing_new(
     assert leader.core.log.persisted == 4
 
 
-def test_trap_21_a_sync_begun_before_a_truncation_proves_nothing_about_what_came_after() -> None:
+def test_pitfall_21_a_sync_begun_before_a_truncation_proves_nothing_about_what_came_after() -> None:
     member = Member("a", "abc")
     member.hold_disk = True
     member.receive("b", Append(1, 0, 0, 0, 1, [batch(1, 1, "x"), batch(1, 2, "y")]))
@@ -216,7 +216,7 @@ def test_trap_21_a_sync_begun_before_a_truncation_proves_nothing_about_what_came
 # Membership.
 
 
-def test_trap_22_a_membership_is_not_changed_on_top_of_an_uncommitted_one() -> None:
+def test_pitfall_22_a_membership_is_not_changed_on_top_of_an_uncommitted_one() -> None:
     unsure = make_batch(
         MEMBERSHIP, 1, 1, 0, [encode_entry(membership_of({n: f"ipc://{n}" for n in "abc"}).encode())], 1
     )
@@ -231,7 +231,7 @@ def test_trap_22_a_membership_is_not_changed_on_top_of_an_uncommitted_one() -> N
     assert leader.core.log.batch_at(3).kind == MEMBERSHIP
 
 
-def test_trap_23_a_membership_is_in_force_when_it_is_appended() -> None:
+def test_pitfall_23_a_membership_is_in_force_when_it_is_appended() -> None:
     member = Member("a", "abc")
     member.receive("b", Append(1, 0, 0, 0, 1, [membership_batch(1, 1, membership_with("c"))]))
     assert member.core.commit == 0
@@ -242,14 +242,14 @@ def test_trap_23_a_membership_is_in_force_when_it_is_appended() -> None:
     assert [(change.index, change.committed) for change in member.all(MembershipChange)] == [(1, False), (1, True)]
 
 
-def test_trap_24_a_restart_goes_by_the_newest_membership_in_the_log() -> None:
+def test_pitfall_24_a_restart_goes_by_the_newest_membership_in_the_log() -> None:
     member = Member("a", "abc")
     member.receive("b", Append(1, 0, 0, 0, 1, [membership_batch(1, 1, membership_with("c"))]))
     again = Member("a", "abc", disk=member.disk)
     assert (again.core.commit, voters(again)) == (0, "ab")
 
 
-def test_trap_24_truncation_takes_a_membership_back() -> None:
+def test_pitfall_24_truncation_takes_a_membership_back() -> None:
     member = Member("a", "abc")
     first, second = membership_batch(1, 1, membership_with()), membership_batch(1, 2, membership_with("c"))
     member.receive("b", Append(1, 0, 0, 0, 1, [first, second]))
@@ -259,7 +259,7 @@ def test_trap_24_truncation_takes_a_membership_back() -> None:
     assert member.core.history.latest_index == 1
 
 
-def test_trap_25_a_snapshot_carries_the_membership_as_of_its_index() -> None:
+def test_pitfall_25_a_snapshot_carries_the_membership_as_of_its_index() -> None:
     member = Member("a", "abc")
     run = [membership_batch(1, 1, membership_with()), batch(1, 2, "x"), membership_batch(1, 3, membership_with("c"))]
     member.receive("b", Append(1, 0, 0, 2, 1, run))
@@ -270,7 +270,7 @@ def test_trap_25_a_snapshot_carries_the_membership_as_of_its_index() -> None:
     assert Member("a", "abc", disk=member.disk).core.voters == ("a", "b")
 
 
-def test_trap_25_an_installed_snapshot_ends_the_memberships_of_the_log_it_replaces() -> None:
+def test_pitfall_25_an_installed_snapshot_ends_the_memberships_of_the_log_it_replaces() -> None:
     leader = Member("b", "abc", disk=Disk(hard_state=HardState(1))).lead()
     leader.propose("x")
     leader.acknowledged_by("a", "c")

@@ -1,4 +1,4 @@
-"""Traps 36 to 54, as far as they are the core's: its disk, its identity, snapshots and proposals."""
+"""Pitfalls 36 to 54, as far as they are the core's: its disk, its identity, snapshots and proposals."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ from support.raft_cluster import (
 # Storage, as far as the core decides it.
 
 
-def test_trap_36_alone_nothing_commits_before_the_own_disk_has_it() -> None:
+def test_pitfall_36_alone_nothing_commits_before_the_own_disk_has_it() -> None:
     lone = Member("a", "a")
     lone.time_out()
     lone.hold_disk = True
@@ -60,7 +60,7 @@ def test_trap_36_alone_nothing_commits_before_the_own_disk_has_it() -> None:
     assert lone.core.commit == index + 1
 
 
-def test_trap_36_a_quorum_of_others_need_not_wait_for_the_leaders_disk() -> None:
+def test_pitfall_36_a_quorum_of_others_need_not_wait_for_the_leaders_disk() -> None:
     leader = Member("a", "abc").lead()
     leader.hold_disk = True
     index = leader.propose("x")
@@ -70,7 +70,7 @@ def test_trap_36_a_quorum_of_others_need_not_wait_for_the_leaders_disk() -> None
     assert leader.core.commit == index
 
 
-def test_trap_43_a_commit_index_beyond_the_log_is_cut_to_it() -> None:
+def test_pitfall_43_a_commit_index_beyond_the_log_is_cut_to_it() -> None:
     disk = Disk(hard_state=HardState(1), batches=[batch(1, 1, "u", "v"), batch(1, 3, "w", "x")])
     for recorded, believed in [(9, 4), (4, 4), (3, 2), (2, 2), (1, 0)]:
         start = disk.start(membership_of({name: f"ipc://{name}" for name in "abc"}))
@@ -82,7 +82,7 @@ def test_trap_43_a_commit_index_beyond_the_log_is_cut_to_it() -> None:
         assert len(member.applied) == believed
 
 
-def test_trap_45_a_leader_whose_disk_stands_still_hands_over() -> None:
+def test_pitfall_45_a_leader_whose_disk_stands_still_hands_over() -> None:
     leader = Member("a", "abc").lead()
     leader.hold_disk = True
     index = leader.propose("x")
@@ -95,7 +95,7 @@ def test_trap_45_a_leader_whose_disk_stands_still_hands_over() -> None:
     assert message(sent, TimeoutNow) == TimeoutNow(1, index)
 
 
-def test_trap_45_a_leader_whose_disk_stands_still_leaves_if_nobody_takes_over() -> None:
+def test_pitfall_45_a_leader_whose_disk_stands_still_leaves_if_nobody_takes_over() -> None:
     leader = Member("a", "abc").lead()
     leader.hold_disk = True
     leader.propose("x")
@@ -140,7 +140,7 @@ def test_a_leader_kept_standing_still_hands_over_to_who_answers_once_it_is_awake
     assert leader.core.role == LEADER
 
 
-def test_trap_45_a_follower_whose_disk_stands_still_says_so_and_does_not_stand() -> None:
+def test_pitfall_45_a_follower_whose_disk_stands_still_says_so_and_does_not_stand() -> None:
     follower = Member("a", "abc")
     follower.hold_disk = True
     follower.receive("b", Append(1, 0, 0, 0, 1, [batch(1, 1, "x")]))
@@ -163,7 +163,7 @@ def test_trap_45_a_follower_whose_disk_stands_still_says_so_and_does_not_stand()
 # Identity.
 
 
-def test_trap_46_a_late_request_of_another_data_directory_does_not_displace_the_member() -> None:
+def test_pitfall_46_a_late_request_of_another_data_directory_does_not_displace_the_member() -> None:
     voter = started(1, term=7)
     voter.receive("b", VoteRequest(8, 2, 4, pre=True))
     answer = message(voter.receive("b", VoteRequest(5, 2, 4), incarnation=999), VoteResponse)
@@ -172,7 +172,7 @@ def test_trap_46_a_late_request_of_another_data_directory_does_not_displace_the_
     assert (voter.core.vote, voter.core.provisional_senders) == ("b", {})
 
 
-def test_trap_46_a_member_that_lost_its_disk_neither_votes_nor_acknowledges() -> None:
+def test_pitfall_46_a_member_that_lost_its_disk_neither_votes_nor_acknowledges() -> None:
     cluster = Cluster("a", "b", "c")
     leader = cluster.elect("a")
     leader.propose("x")
@@ -199,7 +199,7 @@ def test_trap_46_a_member_that_lost_its_disk_neither_votes_nor_acknowledges() ->
     assert wiped.all(Refused) == [Refused("a", refusal.reason)]
 
 
-def test_trap_46_the_first_leader_writes_down_who_the_members_are() -> None:
+def test_pitfall_46_the_first_leader_writes_down_who_the_members_are() -> None:
     cluster = Cluster("a", "b", "c")
     cluster.elect("a")
     cluster.run(0.5)
@@ -210,7 +210,7 @@ def test_trap_46_the_first_leader_writes_down_who_the_members_are() -> None:
         assert member.core.membership_committed == member.core.history.latest_index
 
 
-def test_trap_46_a_member_that_may_have_forgotten_its_vote_never_votes_or_stands() -> None:
+def test_pitfall_46_a_member_that_may_have_forgotten_its_vote_never_votes_or_stands() -> None:
     member = Member("a", "abc", damage="entry 3 is corrupt")
     assert not message(member.receive("b", VoteRequest(1, 9, 1)), VoteResponse).granted
     assert not message(member.receive("b", VoteRequest(2, 9, 1, pre=True)), VoteResponse).granted
@@ -220,7 +220,7 @@ def test_trap_46_a_member_that_may_have_forgotten_its_vote_never_votes_or_stands
     assert set(roles(member)) <= {FOLLOWER}
 
 
-def test_trap_50_a_group_is_founded_once() -> None:
+def test_pitfall_50_a_group_is_founded_once() -> None:
     cluster = Cluster("a", "b", "c")
     cluster.elect("a")
     cluster.run(0.5)
@@ -254,7 +254,7 @@ def snapshot_pair(count: int = 6) -> tuple[Member, Member]:
     return leader, Member("a", "abc")
 
 
-def test_trap_53_a_piece_that_comes_twice_is_stored_once() -> None:
+def test_pitfall_53_a_piece_that_comes_twice_is_stored_once() -> None:
     leader, follower = snapshot_pair()
     assert leader.core.snapshot is not None
     offer = SnapshotOffer(1, 1, leader.core.snapshot)
@@ -266,7 +266,7 @@ def test_trap_53_a_piece_that_comes_twice_is_stored_once() -> None:
     assert [(piece.offset, len(piece.data)) for piece in follower.all(StoreSnapshot) if piece.data] == [(0, 8)]
 
 
-def test_trap_53_a_lost_piece_is_asked_for_again_from_where_one_stands() -> None:
+def test_pitfall_53_a_lost_piece_is_asked_for_again_from_where_one_stands() -> None:
     leader, follower = snapshot_pair()
     assert leader.core.snapshot is not None
     first = message(follower.receive("b", SnapshotOffer(1, 1, leader.core.snapshot)), SnapshotPull)
@@ -280,7 +280,7 @@ def test_trap_53_a_lost_piece_is_asked_for_again_from_where_one_stands() -> None
     assert message(leader.wait(0.4), SnapshotOffer, to="a").meta == leader.core.snapshot
 
 
-def test_trap_53_a_pull_without_a_leader_wakes_nobody() -> None:
+def test_pitfall_53_a_pull_without_a_leader_wakes_nobody() -> None:
     leader, follower = snapshot_pair()
     assert leader.core.snapshot is not None
     follower.receive("b", SnapshotOffer(1, 1, leader.core.snapshot))
@@ -292,7 +292,7 @@ def test_trap_53_a_pull_without_a_leader_wakes_nobody() -> None:
     assert follower.core.deadline() > follower.now
 
 
-def test_trap_53_a_piece_being_stored_wakes_nobody() -> None:
+def test_pitfall_53_a_piece_being_stored_wakes_nobody() -> None:
     leader, follower = snapshot_pair()
     assert leader.core.snapshot is not None
     core = follower.core
@@ -307,7 +307,7 @@ def test_trap_53_a_piece_being_stored_wakes_nobody() -> None:
     assert core.pull is None
 
 
-def test_trap_53_an_older_snapshot_is_not_installed() -> None:
+def test_pitfall_53_an_older_snapshot_is_not_installed() -> None:
     leader, follower = snapshot_pair()
     assert leader.core.snapshot is not None
     meta = leader.core.snapshot
@@ -321,7 +321,7 @@ def test_trap_53_an_older_snapshot_is_not_installed() -> None:
     assert follower.applied == leader.applied
 
 
-def test_trap_53_a_log_that_catches_up_ends_the_pull() -> None:
+def test_pitfall_53_a_log_that_catches_up_ends_the_pull() -> None:
     leader, follower = snapshot_pair()
     assert leader.core.snapshot is not None
     follower.receive("b", SnapshotOffer(1, 1, leader.core.snapshot))
@@ -332,7 +332,7 @@ def test_trap_53_a_log_that_catches_up_ends_the_pull() -> None:
     assert messages(follower.time_out(), VoteRequest) != []
 
 
-def test_trap_53_a_snapshot_under_way_holds_up_nobody_else() -> None:
+def test_pitfall_53_a_snapshot_under_way_holds_up_nobody_else() -> None:
     cluster = Cluster("a", "b", "c", settings=RaftSettings(max_append_bytes=200))
     leader = cluster.elect("a")
     cluster.partition("c")
@@ -361,7 +361,7 @@ def test_trap_53_a_snapshot_under_way_holds_up_nobody_else() -> None:
     assert leader.core.leading.progress["c"].state == "replicate"
 
 
-def test_trap_53_a_snapshot_older_than_the_newest_is_enough_if_the_log_goes_on_from_it() -> None:
+def test_pitfall_53_a_snapshot_older_than_the_newest_is_enough_if_the_log_goes_on_from_it() -> None:
     leader, _ = snapshot_pair()
     leader.propose("more")
     leader.acknowledged_by("c")
@@ -375,7 +375,7 @@ def test_trap_53_a_snapshot_older_than_the_newest_is_enough_if_the_log_goes_on_f
     assert message(sent, Append, to="a").prev_index == first.index
 
 
-def test_trap_53_a_slow_pull_goes_on_while_its_snapshot_is_kept() -> None:
+def test_pitfall_53_a_slow_pull_goes_on_while_its_snapshot_is_kept() -> None:
     leader, _ = snapshot_pair()
     first = leader.core.snapshot
     assert first is not None
@@ -396,7 +396,7 @@ def test_trap_53_a_slow_pull_goes_on_while_its_snapshot_is_kept() -> None:
     assert message(offered, SnapshotOffer, to="a").meta.index > second.index
 
 
-def test_trap_54_a_refused_proposal_has_no_effect() -> None:
+def test_pitfall_54_a_refused_proposal_has_no_effect() -> None:
     follower = Member("a", "abc")
     assert follower.propose("x") == 0
     leader = Member("a", "abc", RaftSettings(max_uncommitted_bytes=100)).lead()
@@ -407,7 +407,7 @@ def test_trap_54_a_refused_proposal_has_no_effect() -> None:
     assert leader.propose("y") == taken + 1
 
 
-def test_trap_54_the_fate_of_a_lost_proposal_is_told_by_what_commits_in_its_place() -> None:
+def test_pitfall_54_the_fate_of_a_lost_proposal_is_told_by_what_commits_in_its_place() -> None:
     cluster = Cluster("a", "b", "c")
     leader = cluster.elect("a")
     cluster.run(0.2)
@@ -423,7 +423,7 @@ def test_trap_54_the_fate_of_a_lost_proposal_is_told_by_what_commits_in_its_plac
     assert "lost" not in [payload for _, payload in leader.applied]
 
 
-def test_trap_54_forwarded_proposals_are_taken_in_order_and_once() -> None:
+def test_pitfall_54_forwarded_proposals_are_taken_in_order_and_once() -> None:
     leader = Member("a", "abc").lead()
     entries = [encode_entry(text.encode()) for text in "uvwx"]
 

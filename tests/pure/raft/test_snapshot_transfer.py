@@ -1,4 +1,4 @@
-"""Who a member pulls a snapshot from, at what pace, and what goes on meanwhile (traps 26, 53)."""
+"""Who a member pulls a snapshot from, at what pace, and what goes on meanwhile (pitfalls 26, 53)."""
 
 from __future__ import annotations
 

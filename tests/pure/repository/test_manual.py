@@ -71,7 +71,7 @@ def test_packages_import_in_the_order_of_the_page() -> None:
 
 
 def test_every_pitfall_has_a_rule_and_a_test() -> None:
-    row = r"^\| (\d+) \| [^|]+\. \| `(test_trap_(\d\d)_\w+)` \|$"
+    row = r"^\| (\d+) \| [^|]+\. \| `(test_pitfall_(\d\d)_\w+)` \|$"
     told = re.findall(row, section("design", "Known pitfalls"), re.MULTILINE)
     assert [int(number) for number, _, _ in told] == list(range(1, PITFALLS + 1))
     assert [int(number) for number, _, named in told if int(number) != int(named)] == []

@@ -1,4 +1,4 @@
-"""The traps others fell into, by number (those of storage; 49 is in test_processes)."""
+"""The pitfalls others fell into, by number (those of storage; 49 is in test_processes)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from storage.crash_runner import killed_and_recovered
 from storage.test_log import last_segment, power_cut, record_offsets, segments
 
 
-def test_trap_2_a_vote_is_durable_when_it_is_said_to_be() -> None:
+def test_pitfall_2_a_vote_is_durable_when_it_is_said_to_be() -> None:
     disk, storage = fresh_storage()
     storage.write(voted(1, 1, "a"))
     assert storage.durable() == 0
@@ -44,7 +44,7 @@ def test_trap_2_a_vote_is_durable_when_it_is_said_to_be() -> None:
     assert open_storage(power_cut(disk)).recover().hard_state == HardState(1, "a")
 
 
-def test_trap_4_a_vote_and_the_entries_before_it_are_never_reordered() -> None:
+def test_pitfall_4_a_vote_and_the_entries_before_it_are_never_reordered() -> None:
     """Whatever a crash leaves of entry, vote, entry: never the later without the earlier."""
     disk, storage = fresh_storage(segment_bytes=10_000)
     for persist in (appended(1, 1, 1, size=700), voted(2, 2, "b"), appended(3, 2, 2, size=700)):
@@ -63,7 +63,7 @@ def test_trap_4_a_vote_and_the_entries_before_it_are_never_reordered() -> None:
     assert hit == {(0, ""), (1, ""), (1, "b"), (2, "b")}
 
 
-def test_trap_5_term_vote_and_entries_of_one_persist_are_one_record() -> None:
+def test_pitfall_5_term_vote_and_entries_of_one_persist_are_one_record() -> None:
     disk, storage = fresh_storage(segment_bytes=10_000)
     put(storage, appended(1, 1, 1), appended(2, 2, 1))
     storage.write(Persist(3, HardState(2, "b"), None, 2, [batch(2, 2, size=600), batch(3, 2, size=600)]))
@@ -80,7 +80,7 @@ def test_trap_5_term_vote_and_entries_of_one_persist_are_one_record() -> None:
     assert len(seen) > 20
 
 
-def test_trap_37_failed_fsync_is_terminal() -> None:
+def test_pitfall_37_failed_fsync_is_terminal() -> None:
     disk, storage = fresh_storage()
     put(storage, appended(1, 1, 1))
     disk.fail("sync", 1, errno.EIO)
@@ -96,7 +96,7 @@ def test_trap_37_failed_fsync_is_terminal() -> None:
     assert storage.durable() == 1
 
 
-def test_trap_37_what_is_queued_when_the_disk_fails_is_never_written() -> None:
+def test_pitfall_37_what_is_queued_when_the_disk_fails_is_never_written() -> None:
     disk, storage = fresh_storage()
     for index in range(1, 10):
         put(storage, appended(index, index, 1, size=100))
@@ -112,7 +112,7 @@ def test_trap_37_what_is_queued_when_the_disk_fails_is_never_written() -> None:
     assert storage.durable() == 9
 
 
-def test_trap_37_what_a_failed_fsync_left_in_the_page_cache_is_not_trusted() -> None:
+def test_pitfall_37_what_a_failed_fsync_left_in_the_page_cache_is_not_trusted() -> None:
     """The next start reads it, as the kernel shows it; so it must write it anew, or a power cut takes it away."""
     disk, storage = fresh_storage()
     put(storage, voted(1, 1, "a"))
@@ -125,7 +125,7 @@ def test_trap_37_what_a_failed_fsync_left_in_the_page_cache_is_not_trusted() -> 
     assert reported == {HardState(2, "b")}
 
 
-def test_trap_38_names_are_durable_before_anything_is_promised() -> None:
+def test_pitfall_38_names_are_durable_before_anything_is_promised() -> None:
     disk, storage = fresh_storage()
     put(storage, appended(1, 1, 1))
     names_only = power_cut(disk)
@@ -138,7 +138,7 @@ def test_trap_38_names_are_durable_before_anything_is_promised() -> None:
         assert open_storage(power_cut(disk)).recover().batches[-1].last == index
 
 
-def test_trap_39_losing_all_that_was_not_synced_loses_nothing_promised() -> None:
+def test_pitfall_39_losing_all_that_was_not_synced_loses_nothing_promised() -> None:
     disk, storage = fresh_storage()
     for index in range(1, 40):
         put(storage, Persist(index, HardState(index, "a"), batches=[batch(index, index, size=index * 7)]))
@@ -161,7 +161,7 @@ def zero(disk: MemoryDisk, path: str, start: int, end: int) -> None:
             disk.flip(path, offset, byte)
 
 
-def test_trap_40_damage_beyond_what_was_known_durable_is_a_torn_tail() -> None:
+def test_pitfall_40_damage_beyond_what_was_known_durable_is_a_torn_tail() -> None:
     disk, path, offsets = three_records()
     disk.flip(path, offsets[-1] - 1)
     recovered = open_storage(disk, segment_bytes=2000).recover()
@@ -170,7 +170,7 @@ def test_trap_40_damage_beyond_what_was_known_durable_is_a_torn_tail() -> None:
     assert len(recovered.notes) == 1
 
 
-def test_trap_40_damage_at_or_below_it_is_corruption_and_stops_the_member() -> None:
+def test_pitfall_40_damage_at_or_below_it_is_corruption_and_stops_the_member() -> None:
     disk, path, offsets = three_records()
     disk.flip(path, offsets[-2] - 1)
     before = disk.read(path, 0, 2000)
@@ -187,7 +187,7 @@ def test_trap_40_damage_at_or_below_it_is_corruption_and_stops_the_member() -> N
 
 
 @pytest.mark.parametrize("snapshot", [(1, 2), (2, 1), (2, 2)], ids=["older entries follow", "it fits", "another term"])
-def test_trap_40_nobody_is_given_the_entries_of_a_damaged_log(snapshot: tuple[int, int]) -> None:
+def test_pitfall_40_nobody_is_given_the_entries_of_a_damaged_log(snapshot: tuple[int, int]) -> None:
     """The damaged record may have dropped them, so they need not continue the snapshot."""
     disk, storage = fresh_storage(2000)
     put(storage, *(appended(index, index, 1) for index in range(1, 5)))
@@ -200,7 +200,7 @@ def test_trap_40_nobody_is_given_the_entries_of_a_damaged_log(snapshot: tuple[in
     assert (recovered.snapshot, recovered.batches, recovered.commit) == (meta, [], meta.index)
 
 
-def test_trap_40_after_a_clean_stop_the_very_last_record_is_covered_too() -> None:
+def test_pitfall_40_after_a_clean_stop_the_very_last_record_is_covered_too() -> None:
     disk, storage = fresh_storage()
     put(storage, appended(1, 1, 1))
     end = record_offsets(disk, last_segment(disk))[-1]
@@ -209,7 +209,7 @@ def test_trap_40_after_a_clean_stop_the_very_last_record_is_covered_too() -> Non
     assert open_storage(disk).recover().damage
 
 
-def test_trap_40_after_a_start_everything_found_is_covered() -> None:
+def test_pitfall_40_after_a_start_everything_found_is_covered() -> None:
     disk, storage = fresh_storage()
     put(storage, appended(1, 1, 1))
     survivor = power_cut(disk)
@@ -220,7 +220,7 @@ def test_trap_40_after_a_start_everything_found_is_covered() -> None:
     assert open_storage(survivor).recover().damage
 
 
-def test_trap_41_stale_records_never_pass() -> None:
+def test_pitfall_41_stale_records_never_pass() -> None:
     """A record copied from another segment, or from elsewhere in its own, is not taken for the next one."""
     disk, storage = fresh_storage()
     for index in range(1, 8):
@@ -241,7 +241,7 @@ def test_trap_41_stale_records_never_pass() -> None:
         assert "unfinished write" in recovered.notes[0]
 
 
-def test_trap_41_a_record_must_follow_the_very_one_before_it() -> None:
+def test_pitfall_41_a_record_must_follow_the_very_one_before_it() -> None:
     """Right seed, checksum and number, but written after another record: a write that went to the wrong place."""
     disk, path, offsets = three_records()
     data = disk.read(path, 0, 2000)
@@ -259,7 +259,7 @@ def test_trap_41_a_record_must_follow_the_very_one_before_it() -> None:
     assert accepted == ["z", ""]
 
 
-def test_trap_41_what_follows_a_cut_tail_is_written_to_another_file() -> None:
+def test_pitfall_41_what_follows_a_cut_tail_is_written_to_another_file() -> None:
     disk, path, offsets = three_records()
     disk.flip(path, offsets[-1] - 1)
     storage = open_storage(disk, segment_bytes=2000)
@@ -271,7 +271,7 @@ def test_trap_41_what_follows_a_cut_tail_is_written_to_another_file() -> None:
     assert [kept.term for kept in open_storage(power_cut(disk), segment_bytes=2000).recover().batches] == [1, 1, 2]
 
 
-def test_trap_42_zeros_are_the_end_and_a_huge_length_is_not_believed() -> None:
+def test_pitfall_42_zeros_are_the_end_and_a_huge_length_is_not_believed() -> None:
     disk, path, offsets = three_records()
     assert disk.size(path) == 2000
     assert open_storage(power_cut(disk), segment_bytes=2000).recover().notes == []
@@ -283,7 +283,7 @@ def test_trap_42_zeros_are_the_end_and_a_huge_length_is_not_believed() -> None:
     assert len(recovered.batches) == 2
 
 
-def test_trap_42_zeros_in_the_middle_are_corruption() -> None:
+def test_pitfall_42_zeros_in_the_middle_are_corruption() -> None:
     """A record all zero, or its header, with a later one whole: not an end."""
     for length in (4, RECORD_HEADER_BYTES, 150):
         disk, path, offsets = three_records()
@@ -293,7 +293,7 @@ def test_trap_42_zeros_in_the_middle_are_corruption() -> None:
         assert "there is no record at this offset" in recovered.damage
 
 
-def test_trap_43_the_commit_index_is_never_ahead_of_the_log() -> None:
+def test_pitfall_43_the_commit_index_is_never_ahead_of_the_log() -> None:
     disk, storage = fresh_storage()
     put(storage, Persist(1, batches=[batch(1, 1, count=2)], commit=1000))
     recovered = open_storage(power_cut(disk)).recover()
@@ -306,7 +306,7 @@ def test_trap_43_the_commit_index_is_never_ahead_of_the_log() -> None:
     assert recovered.snapshot is not None
 
 
-def test_trap_43_a_commit_index_ahead_of_the_log_commits_nothing_that_comes_after() -> None:
+def test_pitfall_43_a_commit_index_ahead_of_the_log_commits_nothing_that_comes_after() -> None:
     """It was cut to the end of the log, wherever that was by the next start: a minority's entries would be applied."""
     disk, storage = fresh_storage()
     put(storage, Persist(1, batches=[batch(1, 1)], commit=1000), appended(2, 2, 1))
@@ -323,7 +323,7 @@ def test_trap_43_a_commit_index_ahead_of_the_log_commits_nothing_that_comes_afte
     assert open_storage(power_cut(survivor)).recover().commit == 1
 
 
-def test_trap_43_the_commit_index_comes_back_over_rolls_and_restarts() -> None:
+def test_pitfall_43_the_commit_index_comes_back_over_rolls_and_restarts() -> None:
     disk, storage = fresh_storage()
     for index in range(1, 12):
         put(storage, Persist(index, batches=[batch(index, 1, size=100)], commit=index - 1))
@@ -334,7 +334,7 @@ def test_trap_43_the_commit_index_comes_back_over_rolls_and_restarts() -> None:
     assert read_log(disk, PATH).replay.commit == 10
 
 
-def test_trap_44_state_and_the_index_it_is_of_are_one_file() -> None:
+def test_pitfall_44_state_and_the_index_it_is_of_are_one_file() -> None:
     disk, storage = fresh_storage()
     put(storage, *(appended(index, index, 1) for index in range(1, 10)))
     seen = []
@@ -355,7 +355,7 @@ def test_trap_44_state_and_the_index_it_is_of_are_one_file() -> None:
     assert set(seen) == {0, 4, 8}
 
 
-def test_trap_50_a_formatted_directory_is_never_formatted_again() -> None:
+def test_pitfall_50_a_formatted_directory_is_never_formatted_again() -> None:
     disk, storage = fresh_storage()
     put(storage, voted(1, 5, "a"))
     storage.close()

@@ -55,7 +55,7 @@ def test_the_two_newest_are_kept(storage: Either) -> None:
     assert storage.read_snapshot(6, 0, 1000) == content_of(6)
 
 
-def test_trap_37_a_pulled_snapshot_whose_sync_failed_is_begun_anew() -> None:
+def test_pitfall_37_a_pulled_snapshot_whose_sync_failed_is_begun_anew() -> None:
     disk, storage = fresh_storage()
     snapshots = Snapshots("a", Options(), storage, Machine(), Counters(), lambda task: None, lambda meta: None)
     meta = meta_of(7, 1)

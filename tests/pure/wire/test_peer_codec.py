@@ -435,7 +435,7 @@ def test_names(name: str, fits: bool) -> None:
         (B._replace(slot=1), False),
     ],
 )
-def test_trap_48_a_frame_of_another_cluster_is_dropped_before_its_body_is_read(other: Identity, same: bool) -> None:
+def test_pitfall_48_a_frame_of_another_cluster_is_dropped_before_its_body_is_read(other: Identity, same: bool) -> None:
     assert same_cluster(A, other) is same_cluster(other, A) is same
     frame = sent(SAMPLES["heartbeat"], recipient=other)
     if same:
@@ -463,11 +463,11 @@ def test_another_group_may_only_answer_who_spoke_to_it() -> None:
 
 
 def test_a_frame_for_another_member_is_dropped() -> None:
-    """Two members that swapped addresses: a heartbeat vouches for one follower's log (trap 17), and no other's."""
+    """Two members that swapped addresses: a heartbeat vouches for one follower's log (pitfall 17), and no other's."""
     assert refused(sent(SAMPLES["heartbeat"]), B._replace(name="c")) == "recipient"
 
 
-def test_trap_46_a_frame_for_the_former_owner_of_a_name_is_dropped() -> None:
+def test_pitfall_46_a_frame_for_the_former_owner_of_a_name_is_dropped() -> None:
     frame = encode(A, "b", SAMPLES["heartbeat"], recipient_incarnation=B.incarnation)
     assert decode(frame, B).message == SAMPLES["heartbeat"]
     assert refused(frame, B._replace(incarnation=0x3333)) == "recipient"

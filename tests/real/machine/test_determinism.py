@@ -134,7 +134,7 @@ def same(here: dict[str, Any], there: dict[str, Any]) -> None:
 
 @settings.get_profile("slow properties")
 @given(entries=histories(), data=st.data())
-def test_trap_52_any_history_is_the_same_under_another_hash_seed(
+def test_pitfall_52_any_history_is_the_same_under_another_hash_seed(
     other_seed: Elsewhere, entries: Entries, data: st.DataObject
 ) -> None:
     cut_after = data.draw(st.integers(0, len(entries) - 1), label="snapshot after")
@@ -143,7 +143,7 @@ def test_trap_52_any_history_is_the_same_under_another_hash_seed(
 
 @settings.get_profile("slow properties")
 @given(entries=histories(), data=st.data())
-def test_trap_52_any_history_is_the_same_in_another_python(
+def test_pitfall_52_any_history_is_the_same_in_another_python(
     other_python: Elsewhere, entries: Entries, data: st.DataObject
 ) -> None:
     cut_after = data.draw(st.integers(0, len(entries) - 1), label="snapshot after")
@@ -151,7 +151,7 @@ def test_trap_52_any_history_is_the_same_in_another_python(
 
 
 @pytest.mark.parametrize("hash_seed", ["0", "1"])
-def test_trap_52_nothing_depends_on_the_hash_seed(hash_seed: str) -> None:
+def test_pitfall_52_nothing_depends_on_the_hash_seed(hash_seed: str) -> None:
     script = "from machine.test_reference import digest_of_runs as d; print(d())"
     found = subprocess.run(
         [sys.executable, "-c", script],

@@ -67,7 +67,7 @@ def start(program: str, *args: str) -> subprocess.Popen[str]:
     )
 
 
-def test_trap_49_a_second_process_is_refused_and_told_who_has_it(tmp_path: Path) -> None:
+def test_pitfall_49_a_second_process_is_refused_and_told_who_has_it(tmp_path: Path) -> None:
     with start(HOLDER, f"{tmp_path}/m") as holder:
         assert holder.stdout is not None
         assert holder.stdout.readline() == "held\n"
@@ -103,7 +103,7 @@ def test_kill_9_in_the_middle_of_writing_loses_nothing_acknowledged(fsync: str, 
 
 
 @MAY_FORK
-def test_trap_49_a_forked_child_lets_go_and_the_parent_goes_on(tmp_path: Path) -> None:
+def test_pitfall_49_a_forked_child_lets_go_and_the_parent_goes_on(tmp_path: Path) -> None:
     storage = open_storage(OsFiles(), f"{tmp_path}/m")
     storage.recover()
     put(storage, appended(1, 1, 1))
@@ -137,7 +137,7 @@ def test_trap_49_a_forked_child_lets_go_and_the_parent_goes_on(tmp_path: Path) -
 
 
 @MAY_FORK
-def test_trap_49_a_child_that_lives_on_does_not_keep_the_directory(tmp_path: Path) -> None:
+def test_pitfall_49_a_child_that_lives_on_does_not_keep_the_directory(tmp_path: Path) -> None:
     directory = open_data(OsFiles(), f"{tmp_path}/m")
     ready, go_on = os.pipe()
     child = os.fork()

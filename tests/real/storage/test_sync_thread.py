@@ -84,7 +84,7 @@ def open_threaded(files: OsFiles, path: Path, segment_bytes: int = 20_000) -> Di
     return storage
 
 
-def test_trap_45_a_stalled_sync_does_not_hold_the_caller_and_groups_what_waits(
+def test_pitfall_45_a_stalled_sync_does_not_hold_the_caller_and_groups_what_waits(
     files: GatedFiles, tmp_path: Path
 ) -> None:
     storage = open_threaded(files, tmp_path)
@@ -277,7 +277,7 @@ def test_the_idle_thread_marks_the_durable_position(files: GatedFiles, tmp_path:
     storage.close()
 
 
-def test_trap_37_a_failed_sync_in_the_thread_is_terminal(files: GatedFiles, tmp_path: Path) -> None:
+def test_pitfall_37_a_failed_sync_in_the_thread_is_terminal(files: GatedFiles, tmp_path: Path) -> None:
     storage = open_threaded(files, tmp_path)
     progress = Progress(storage)
     put(storage, appended(1, 1, 1))

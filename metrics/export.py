@@ -94,7 +94,9 @@ def expose(
     wanted = collector.Registry() if registry is None else registry
     chosen = collector.GLOBAL if isinstance(wanted, Unset) else wanted
     collector.register(source, chosen)
-    shared = multiprocess.MultiprocessWriter(source, forks.ForkGuard()) if mirror and collector.is_multiprocess() else None
+    shared = None
+    if mirror and collector.is_multiprocess():
+        shared = multiprocess.MultiprocessWriter(source, forks.ForkGuard())
 
     def unexport() -> None:
         collector.unregister(source, chosen)

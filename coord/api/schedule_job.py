@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _log = Log("coord.jobs")
 
-T = TypeVar("T", bound="rules.Stored | None")
+T = TypeVar("T", bound="rules.StoredTimetable | None")
 
 
 class Schedule:

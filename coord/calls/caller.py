@@ -194,7 +194,7 @@ class Caller:
 
     def keep_running(self) -> None:
         """Keep the coordinator running even if it is unreferenced, because its session owns state that must persist."""
-        self.when_started(lambda loop: setattr(loop, "keeps", self))
+        self.when_started(lambda loop: setattr(loop, "keep_alive", self))
 
     def started(self) -> None:
         """Call the functions that were waiting for startup. Called once the loop is running."""

@@ -181,12 +181,12 @@ class EtcdView:
 
     def leader_info(self, name: str) -> LeaderInfo | None:
         with self.reading(None) as deadline:
-            return _sighting(self._lock(name, EXCLUSIVE, deadline))
+            return _leader_info(self._lock(name, EXCLUSIVE, deadline))
 
     def observe(
         self, name: str, on_change: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:
-        return self.engine.follow_lock(name, EXCLUSIVE, lambda state: on_change(_sighting(state)), ended).close
+        return self.engine.follow_lock(name, EXCLUSIVE, lambda state: on_change(_leader_info(state)), ended).close
 
     def is_held(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
         if not is_valid_key_text(hold.name) or hold.cluster != self.engine.identity.cluster_id:
@@ -319,7 +319,7 @@ def _waiting(name: str, found: ClaimKey) -> Waiting:
     return Waiting(name, claim.session, claim.request, claim.owner, claim.shared, claim.priority, *rest)
 
 
-def _sighting(state: LockState) -> LeaderInfo | None:
+def _leader_info(state: LockState) -> LeaderInfo | None:
     for found in state.holders.values():
         since = max(0.0, (time.time_ns() - found.claim.since) / NANOSECONDS)
         return LeaderInfo(shown(found.claim.owner), found.token, _published(found.claim), since)

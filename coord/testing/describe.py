@@ -88,7 +88,7 @@ def describe_log(log: RaftLog) -> str:
 
 def describe_membership(membership: Membership) -> str:
     members = [name + _describe_status(member) for name, member in membership.members.items()]
-    places = [f"the place of {placeholder_name(ghost)}" for ghost in membership.placeholders]
+    places = [f"the place of {placeholder_name(name)}" for name in membership.placeholders]
     text = ", ".join([*members, *places])
     if membership.outgoing:
         text += f"; outgoing voters {', '.join(membership.outgoing)}"

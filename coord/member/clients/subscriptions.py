@@ -318,7 +318,7 @@ class SubscriptionService:
         watch.retry_heartbeats = min(2 * watch.retry_heartbeats, _RETRY_HEARTBEATS_MAX)
 
     def _set_retry(self, watch: _Subscription) -> None:
-        retry_delay = watch.retry_delay * self._replica.options.heartbeat
+        retry_delay = watch.retry_heartbeats * self._replica.options.heartbeat
         watch.retry_at = self._replica.now + retry_delay if watch.in_flight else float("inf")
 
     # ----------------------------------------------------------------------------------------------------------------

@@ -5,9 +5,7 @@ from __future__ import annotations
 import random
 
 from coord.member.seeds import DnsAnswer
-from coord.remote.member_selector import BACKOFF_MAX
-from coord.remote.member_selector import MemberSelector
-from coord.remote.member_selector import STAGGER
+from coord.remote.member_selector import BACKOFF_MAX, STAGGER, MemberSelector
 from support.waiting import MAX_WAIT
 
 

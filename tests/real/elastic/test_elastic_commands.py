@@ -11,10 +11,8 @@ import pytest
 
 import coord
 from cli.harness import run, run_process
-from coord.calls.caller import Caller
-from coord.calls.caller import caller_of
-from coord.cli.remote import InProcessConnection
-from coord.cli.remote import attach
+from coord.calls.caller import Caller, caller_of
+from coord.cli.remote import InProcessConnection, attach
 from coord.machine import commands
 from coord.member import leader_tasks
 from coord.system import logs

@@ -7,11 +7,8 @@ from typing import TYPE_CHECKING
 
 from coord.engine.lock_requests import HELD, LockRequest
 from coord.raft.batch import MEMBERSHIP, Batch
-from coord.raft.membership import Membership
-from coord.raft.membership import placeholder_name
-from coord.raft.membership import read_membership
-from coord.testing.process import SimProcess
-from coord.testing.process import Watcher
+from coord.raft.membership import Membership, placeholder_name, read_membership
+from coord.testing.process import SimProcess, Watcher
 
 if TYPE_CHECKING:
     from elastic.client import Client

@@ -6,8 +6,7 @@ import math
 from collections.abc import Callable, Collection
 
 from coord.member.seeds import DnsAnswer
-from coord.runtime.dns_seeds import IDLE_SECONDS
-from coord.runtime.dns_seeds import URGENT_SECONDS
+from coord.runtime.dns_seeds import IDLE_SECONDS, URGENT_SECONDS
 from coord.testing.timeline import Timeline
 
 _LOOKUP_SECONDS = 0.004

@@ -1,4 +1,4 @@
-"""`python -m benchmarks.side_calls`: a client's get and put as side calls, and through the background thread, in turns.
+"""`python -m benchmarks.inline_calls`: compare a client's inline calls with calls through the background thread.
 
 Linux only. What must not live here: comparisons with other systems (`python -m benchmarks`).
 """
@@ -24,17 +24,17 @@ CALLS, PAUSE_SECONDS = 300, 0.003
 
 
 def _compare(what: str, call: Callable[[], object]) -> None:
-    # No call has time for endless patience, so each goes the general way.
-    took: dict[float, list[float]] = {inline_caller.PATIENCE: [], math.inf: []}
+    # No call's timeout covers an infinite wait, so with that value every call takes the general path.
+    took: dict[float, list[float]] = {inline_caller.MAX_WAIT_SECONDS: [], math.inf: []}
     for _ in range(CALLS):
-        for patience, times in took.items():
-            with mock.patch.object(inline_caller, "PATIENCE", patience):
+        for max_wait, times in took.items():
+            with mock.patch.object(inline_caller, "MAX_WAIT_SECONDS", max_wait):
                 began = time.perf_counter()
                 call()
                 times.append(time.perf_counter() - began)
             time.sleep(PAUSE_SECONDS)
-    side, general = (1000 * statistics.median(times) for times in took.values())
-    print(f"{what}: {side:.2f} ms by the caller, {general:.2f} ms through the background thread", flush=True)
+    inline, general = (1000 * statistics.median(times) for times in took.values())
+    print(f"{what}: {inline:.2f} ms by the caller, {general:.2f} ms through the background thread", flush=True)
 
 
 def _compute(done: threading.Event) -> None:

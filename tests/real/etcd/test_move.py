@@ -154,7 +154,13 @@ def half_a_move(old):
 
 @pytest.mark.parametrize(
     "others",
-    [[cut], [undo, cut], [undo], [move], [undo, move], [undo, half_a_move]],
+    [
+        [cut],
+        *(
+            pytest.param(others, marks=pytest.mark.slow)
+            for others in ([undo, cut], [undo], [move], [undo, move], [undo, half_a_move])
+        ),
+    ],
     ids=lambda others: "-".join(other.__name__ for other in others),
 )
 def test_a_mover_is_stopped_before_each_request(shared_etcd, others):
@@ -175,8 +181,16 @@ def test_a_mover_is_stopped_before_each_request(shared_etcd, others):
     assert when > 12
 
 
-@pytest.mark.parametrize("step", ["raise_epoch", "open"])
-@pytest.mark.parametrize("others", [[cut], [SourceGroup.move], [undo, move]], ids=["cut", "move", "undo-move"])
+@pytest.mark.parametrize("step", [pytest.param("raise_epoch", marks=pytest.mark.slow), "open"])
+@pytest.mark.parametrize(
+    "others",
+    [
+        pytest.param([cut], marks=pytest.mark.slow),
+        [SourceGroup.move],
+        pytest.param([undo, move], marks=pytest.mark.slow),
+    ],
+    ids=["cut", "move", "undo-move"],
+)
 def test_an_undo_is_stopped_before_each_request(shared_etcd, step, others):
     def meanwhile():
         for other in others:

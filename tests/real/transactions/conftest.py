@@ -14,11 +14,19 @@ from transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
 from transactions.standby import Standby
 
 
-@pytest.fixture(scope="module")
-def postgres():
+@pytest.fixture(scope="session")
+def postgres_template():
     if databases.INITDB is None:
         pytest.skip(databases.MISSING)
     with databases.Postgres() as server:
+        server.ask("CHECKPOINT")  # or each copy would replay the creation of the databases
+        server.stop()
+        yield server
+
+
+@pytest.fixture(scope="module")
+def postgres(postgres_template):
+    with databases.Postgres(template=postgres_template) as server:
         yield server
 
 
@@ -31,11 +39,9 @@ def pgbouncer(postgres):
 
 
 @pytest.fixture
-def standby():
+def standby(postgres_template):
     """A synchronous standby. It has its own `primary`, because a failover stops that server."""
-    if databases.INITDB is None:
-        pytest.skip(databases.MISSING)
-    with databases.Postgres() as primary, Standby(primary) as server:
+    with databases.Postgres(template=postgres_template) as primary, Standby(primary) as server:
         yield server
 
 

@@ -71,10 +71,13 @@ def program(name):
 
 
 class Postgres:
-    """A server with the databases "one" and "two", owned by the unprivileged user "app". Each has the table `rows`."""
+    """A server with the databases "one" and "two", owned by the unprivileged user "app". Each has the table `rows`.
 
-    def __init__(self, prepared=20, **settings):
-        self.port, self._process = free_port(), None
+    template: a stopped server to copy, which is much faster than `initdb`. The copy has the same system identifier.
+    """
+
+    def __init__(self, prepared=20, template=None, **settings):
+        self.port, self._process, self._template = free_port(), None, template
         # No test crashes the operating system, so only measurements need fsync.
         self.settings = {"max_prepared_transactions": prepared, "fsync": "off", "wal_keep_size": "64MB", **settings}
 
@@ -92,6 +95,10 @@ class Postgres:
         shutil.rmtree(self._directory)
 
     def _create(self):
+        if self._template is not None:
+            subprocess.run(["cp", "-Rp", self._template._directory / "data", "data"], check=True, **self._as)
+            self.start()
+            return
         arguments = ["-NA", "trust", "-U", "root", "-E", "UTF8", "--locale=C", "--wal-segsize=1", "data"]
         subprocess.run([INITDB, *arguments], check=True, **self._as)
         self.start()

@@ -20,9 +20,11 @@ _STEPS = ("identity", "tpc_begin", "block", "tpc_prepare", "tpc_commit", "tpc_ro
 
 def at_every_step(argument, first, second):
     """Parametrize a test for two values of `argument`. A restart of the server is slow, so only the first value gets a
-    crash, after the decision."""
+    crash, after the decision. By default, the second value runs only the commit step."""
     steps = [*product((None, "marker"), _STEPS), ("marker", "mark")]
-    cases = [(value, mode, step, False) for value in (first, second) for mode, step in steps]
+    cases = [(first, mode, step, False) for mode, step in steps]
+    for mode, step in steps:
+        cases.append(pytest.param(second, mode, step, False, marks=() if step == "tpc_commit" else pytest.mark.slow))
     return pytest.mark.parametrize((argument, "mode", "step", "crash"), [*cases, (first, None, "tpc_commit", True)])
 
 

@@ -93,13 +93,14 @@ def in_event_loop(test):
     return run
 
 
+@pytest.mark.slow
 @modes
 def test_check_participant_passes_with_an_async_psycopg_session(postgres, mode):
     sessions = async_sessionmaker(engine_of("psycopg", postgres.port, poolclass=NullPool))
     check_participant(sessions, write=write, read=read, mode=mode)
 
 
-@modes
+@pytest.mark.parametrize("mode", ["prepare", pytest.param("marker", marks=pytest.mark.slow)])
 def test_check_participant_passes_with_an_asyncpg_session_behind_pgbouncer(pgbouncer, mode):
     sessions = async_sessionmaker(engine_of("asyncpg", pgbouncer.port, poolclass=NullPool, connect_args=POOLED))
     check_participant(sessions, write=write, read=read, mode=mode)

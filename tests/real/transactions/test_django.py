@@ -242,7 +242,9 @@ def test_connections_that_cannot_keep_the_guarantee_are_refused(here, add_alias,
     assert read(one, key)
 
 
-@pytest.mark.parametrize("kind", ["memory", "file", "postgresql"])
+@pytest.mark.parametrize(
+    "kind", [pytest.param("memory", marks=pytest.mark.slow), pytest.param("file", marks=pytest.mark.slow), "postgresql"]
+)
 def test_manage_py_test(request, tmp_path, kind):
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{tmp_path}/real.db"}
     if kind == "file":

@@ -172,7 +172,11 @@ def test_sqlalchemy(here, database, key):
         assert database.has(f"{key}-hook")
 
 
-@pytest.mark.parametrize("database", ["psycopg", "psycopg-marker", "sqlite"], indirect=True)
+@pytest.mark.parametrize(
+    "database",
+    ["psycopg", pytest.param("psycopg-marker", marks=pytest.mark.slow), pytest.param("sqlite", marks=pytest.mark.slow)],
+    indirect=True,
+)
 def test_django(database, key):
     settings = {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{database.place}/one.db"}
     if database.driver != "sqlite":

@@ -36,7 +36,10 @@ SAMPLE = {
 }
 
 
-@pytest.mark.parametrize(("driver", "setup"), SAMPLE)
+@pytest.mark.parametrize(
+    ("driver", "setup"),
+    [case if case == ("psycopg", "direct") else pytest.param(*case, marks=pytest.mark.slow) for case in SAMPLE],
+)
 def test_all_or_nothing(driver, setup, tmp_path):
     if INITDB is None and driver != "sqlite":
         pytest.skip(MISSING)

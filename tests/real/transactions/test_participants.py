@@ -36,6 +36,13 @@ def transact(here, connection, key, *, mode=None, then=lambda: None, alone=False
     return tx
 
 
+@on(
+    "psycopg",
+    "psycopg-marker",
+    "sqlite",
+    pytest.param("psycopg2", marks=pytest.mark.slow),
+    pytest.param("psycopg2-marker", marks=pytest.mark.slow),
+)
 def test_check_participant_passes(database):
     check_participant(database.connect, write=write, read=read, mode=database.mode)
 
@@ -118,8 +125,11 @@ def test_a_commit_in_the_block(here, database, key):
     assert key not in here.config
 
 
-def test_a_server_without_prepared_transactions_needs_marker_mode(here, postgres, key):
-    with Postgres(prepared=0) as server, psycopg.connect(dsn(server.port), row_factory=psycopg.rows.dict_row) as one:
+def test_a_server_without_prepared_transactions_needs_marker_mode(here, postgres_template, key):
+    with (
+        Postgres(prepared=0, template=postgres_template) as server,
+        psycopg.connect(dsn(server.port), row_factory=psycopg.rows.dict_row) as one,
+    ):
         with pytest.raises(coord.ConfigurationError, match=r'"max_prepared_transactions = 100" in postgresql.conf'):
             transact(here, one, key)
         transact(here, one, key, mode="marker")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
+import pytest
 
 from support.waiting import MAX_WAIT, until
 from transactions.databases import dsn, run, write
@@ -16,6 +17,7 @@ def test_pgbouncer_runs_consecutive_transactions_in_different_sessions(pgbouncer
         until(lambda: sessions.update(run(connection, "SELECT pg_backend_pid()")) or len(sessions) == 3, "3 sessions")
 
 
+@pytest.mark.slow
 def test_failover_loses_only_the_commit_whose_wait_was_cancelled(standby):
     with ThreadPoolExecutor() as pool, psycopg.connect(dsn(standby.primary.port), autocommit=True) as connection:
         write(connection, "replicated")

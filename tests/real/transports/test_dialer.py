@@ -136,12 +136,10 @@ def test_a_reply_to_a_closed_connection_fails(ends: tuple[End, End, End]) -> Non
     until(lambda: two.arrived == [(b"server", b"!")], server, two)
 
 
-@pytest.mark.parametrize(
-    "route", [b"", b"nobody", b"\x00", bytes(5), b"\xff" * 255, b"x" * 300, b"\x00\x01\x02\x03\x04"]
-)
-def test_unknown_routes(ends: tuple[End, End, End], route: bytes) -> None:
+def test_unknown_routes(ends: tuple[End, End, End]) -> None:
     server, one, _ = ends
-    assert not server.transport.reply(route, b"?")
+    for route in (b"", b"nobody", b"\x00", bytes(5), b"\xff" * 255, b"x" * 300, b"\x00\x01\x02\x03\x04"):
+        assert not server.transport.reply(route, b"?"), route
     one.transport.send("server", b"x")
     until(lambda: len(server.arrived) == 1, *ends)
     assert server.transport.reply(server.arrived[0][0], b"after all")

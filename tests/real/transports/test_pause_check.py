@@ -213,6 +213,11 @@ def listen_at(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return "tcp://127.0.0.1:0" if request.param == "tcp" else f"ipc://{tmp_path}/other.sock"
 
 
+@pytest.mark.parametrize(
+    "socket_harness",
+    ["tcp direct", *(pytest.param(kind, marks=pytest.mark.slow) for kind in ("tcp", "ipc", "ipc direct"))],
+    indirect=True,
+)
 def test_a_paused_process_is_distinguished_from_a_busy_one(
     socket_harness: TransportHarness, listen_at: str, other_process: Callable[..., OtherProcess]
 ) -> None:

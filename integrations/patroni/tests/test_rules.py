@@ -75,5 +75,5 @@ def test_a_directory_that_cannot_be_moved_aside_is_rejected_with_advice(monkeypa
     monkeypatch.setattr(Settings, "for_member", lambda self: {})
     monkeypatch.setattr(joining, "_look", lambda *_: SimpleNamespace(members=[], cluster_id="id"))
     monkeypatch.setattr(joining.Path, "rename", Mock(side_effect=OSError("Device or resource busy")))
-    with pytest.raises(coord.ConfigurationError, match="resource busy; empty it"):
+    with pytest.raises(coord.ConfigurationError, match=r"resource busy\. Empty it"):
         joining.enter(Settings("a", [], bind="tcp://127.0.0.1:7400", data_dir=str(tmp_path)))

@@ -1,1 +1,1 @@
-"""Patroni without etcd: its store, on a coord group whose members the Patronis run themselves."""
+"""A Patroni DCS that needs no etcd. The Patroni processes run the members of a coord group themselves."""

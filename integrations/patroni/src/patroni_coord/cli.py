@@ -1,4 +1,4 @@
-"""The command `patroni-coord`."""
+"""The `patroni-coord` command."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from patroni_coord.releases import store_class
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command; returns its exit status."""
+    """Run the command, and return its exit status."""
     parser = argparse.ArgumentParser(prog="patroni-coord", description="Patroni without etcd.")
     commands = parser.add_subparsers(dest="command", required=True)
-    validate = commands.add_parser("validate", help="check Patroni's configuration, with its section coord")
-    validate.add_argument("file", nargs="?", default="", help="file or folder; without it, the environment alone")
-    validate.add_argument("--only-coord", action="store_true", help="leave out Patroni's check of the other sections")
-    link = commands.add_parser("link", help="let a Patroni that came from Debian find coord")
-    link.add_argument("--remove", action="store_true", help="take the link away again")
+    validate = commands.add_parser("validate", help="check Patroni's configuration, including the coord section")
+    validate.add_argument("file", nargs="?", default="", help="file or directory (default: only the environment)")
+    validate.add_argument("--only-coord", action="store_true", help="skip Patroni's check of the other sections")
+    link = commands.add_parser("link", help="make coord available to a Patroni that was installed from Debian")
+    link.add_argument("--remove", action="store_true", help="remove the link")
     member = commands.add_parser("member", help="run this machine's member until interrupted, even without Patroni")
     member.add_argument("file", nargs="?", default="", help="Patroni's configuration, as for validate")
     given = parser.parse_args(arguments)
@@ -51,9 +51,9 @@ def _validate(file: str, only_coord: bool) -> str:
     config = _load(file)
     stores = {module.rpartition(".")[2] for module in dcs.dcs_modules()}
     others = sorted(stores.intersection(config) - {"coord"})
-    mistakes = [f"{name} is configured beside coord, and Patroni uses one store: remove it" for name in others]
+    mistakes = [f"{name} is configured beside coord, but Patroni uses only one store. Remove it." for name in others]
     if "coord" not in stores:
-        mistakes.append("Patroni does not find coord: run patroni-coord link")
+        mistakes.append("Patroni cannot find coord. Run patroni-coord link.")
     try:
         chosen = settings.read({**config["coord"], "name": config.get("name", "unnamed")})
         chosen.check()
@@ -93,16 +93,16 @@ def _check_owner(directory: Path) -> None:
 
 
 def _load(file: str) -> dict[str, Any]:
-    """The file and the environment, as Patroni hands them to its own check."""
+    """Return the configuration from the file and the environment, as Patroni passes it to its own validator."""
     if file:
-        os.stat(file)  # Patroni passes over a file that is not there
+        os.stat(file)  # Patroni silently ignores a missing file
     config: dict[str, Any] = {}
     try:
         Config(file, validator=config.update)
     except (AttributeError, TypeError, ValueError) as error:
-        raise coord.ConfigurationError(f"Patroni cannot read this as sections with settings: {error}") from error
+        raise coord.ConfigurationError(f"Patroni cannot parse this configuration: {error}") from error
     if not isinstance(config.get("coord"), dict):
-        raise coord.ConfigurationError("there is no section coord: add it, or set PATRONI_COORD_GROUP=patroni")
+        raise coord.ConfigurationError("The coord section is missing. Add it, or set PATRONI_COORD_GROUP=patroni.")
     return config
 
 
@@ -112,19 +112,19 @@ def _check_place(own: str | None, postgres: object) -> None:
     ours, theirs = Path(own).resolve(), Path(postgres).resolve()
     if ours.is_relative_to(theirs):
         raise coord.ConfigurationError(
-            "coord.data_dir is inside postgresql.data_dir, which Patroni copies and deletes: put it beside that"
+            "coord.data_dir is inside postgresql.data_dir, which Patroni copies and deletes. Move it outside."
         )
     if theirs.is_relative_to(ours):
         raise coord.ConfigurationError(
-            "postgresql.data_dir is inside coord.data_dir, which is moved away after a dismissal: give coord a folder "
-            "of its own"
+            "postgresql.data_dir is inside coord.data_dir, which is moved away after a dismissal. Give coord "
+            "its own directory."
         )
 
 
 def _found_by_patroni(config: dict[str, Any]) -> list[str]:
     if hasattr(validator, "populate_validate_params"):
         validator.populate_validate_params(ignore_listen_port=True)  # so that a running Patroni can be checked
-    # Its check insists on a store that it knows. For this one it dials nobody.
+    # Patroni's validator requires a store that it knows. It makes no connection to check this one.
     return list(validator.schema({**config, "kubernetes": {"labels": {}}}) or ())
 
 
@@ -133,11 +133,11 @@ def _link(remove: bool) -> str:
     place = Path(dcs.__file__).resolve().with_name("coord.py")
     if place == own:
         return (
-            f"the Patroni in {place.parents[1]} needs no link; for the system's Patroni, install patroni-coord in a "
-            "venv made by /usr/bin/python3 -m venv --system-site-packages"
+            f"The Patroni in {place.parents[1]} needs no link. For the system's Patroni, install patroni-coord in a "
+            "venv created with /usr/bin/python3 -m venv --system-site-packages."
         )
     if place.exists() and not place.is_symlink():
-        raise FileExistsError(f"{place} is a file and no link; nothing was changed; uninstall what it belongs to")
+        raise FileExistsError(f"{place} is a file, not a link. Nothing was changed. Uninstall its package.")
     if remove:
         place.unlink(missing_ok=True)
         return f"removed {place}"

@@ -1,4 +1,4 @@
-"""How a Patroni that starts gets into the group: as a member, or as a client."""
+"""Connects a starting Patroni to the group, either as a member or as a client."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from coord.opening import Opened
 from patroni_coord.settings import Settings
 
 _log = logging.getLogger(__name__)
-#: Seconds for a look at the group before the own member starts. When all start together, nobody answers it, so the
-#: first look is short.
+#: Timeouts in seconds for probing the group before this member starts. If all members start together, the first probe
+#: gets no response, so its timeout is short.
 _FIRST_LOOK, _LATER_LOOK = 2.0, 10.0
-#: Seconds of one attempt to get in.
+#: Timeout in seconds for one attempt to join or connect.
 _ATTEMPT = 60.0
-#: A file in the data directory with the id of the group, to tell a dismissal from seeds of another group.
+#: A file in the data directory that holds the group's id. It distinguishes a dismissal from seeds of another group.
 _GROUP_ID = "patroni-group"
 
 
 def connect(settings: Settings, timeout: float) -> coord.Client:
-    """A client without a member. Errors as for `coord.connect`."""
+    """Return a client that runs no member. Raises the same errors as `coord.connect`."""
     own = settings.advertise or settings.bind
     addresses = settings.seeds
     if own and own not in addresses and not settings.uses_dns:
@@ -33,8 +33,10 @@ def connect(settings: Settings, timeout: float) -> coord.Client:
 
 
 def enter(settings: Settings) -> coord.Client:
-    """Get into the group. Blocks until it answers, as Patroni does with every store; raises what waiting cannot
-    mend."""
+    """Join or connect to the group. Blocks until the group responds, as Patroni does with every store.
+
+    Raises the errors that a retry cannot fix.
+    """
     look, refused = _FIRST_LOOK, False
     while True:
         try:
@@ -44,7 +46,7 @@ def enter(settings: Settings) -> coord.Client:
             refused = False
             time.sleep(1)
         except coord.IdentityError:
-            # The group may have come up only after the look, which then missed a dismissal or a duplicate.
+            # The group may have started after the probe, which then missed a dismissal or a duplicate.
             if refused:
                 raise
             refused = True
@@ -99,7 +101,7 @@ def _lists(group: coord.Status, name: str) -> bool:
 def _as_member(settings: Settings, look: float, *, join: bool = False) -> coord.Client | None:
     """Start the member and return its handle. Returns None if a member of this name runs elsewhere.
 
-    With `join`, the member never founds a group.
+    With `join`, the member never bootstraps a group.
     """
     assert settings.data_dir is not None, "bind needs it"
     directory = Path(settings.data_dir).resolve()
@@ -109,8 +111,8 @@ def _as_member(settings: Settings, look: float, *, join: bool = False) -> coord.
         if listed is None and settings.voters is None:
             _set_aside(settings, directory, group.cluster_id)
         elif listed is not None and _runs_elsewhere(settings, listed, look):
-            # As a client Patroni gets to its own check of the name, which ends a duplicate.
-            _log.error("member %r runs at %s already; this Patroni runs no member", listed.name, listed.address)
+            # As a client, Patroni reaches its own check of the name, which stops a duplicate.
+            _log.error("Member %r already runs at %s, so this Patroni runs no member.", listed.name, listed.address)
             return None
     handle = coord.open(**arguments, join=join, process=settings.name, timeout=_ATTEMPT)
     try:
@@ -118,7 +120,7 @@ def _as_member(settings: Settings, look: float, *, join: bool = False) -> coord.
         if settings.voters is not None:
             return handle  # it may be a spare, and coord itself sets the data of a removed member aside
         if not _lists(group, settings.name):
-            raise coord.Unavailable(f"the group answers, but has no member {settings.name!r}")
+            raise coord.Unavailable(f"The group is reachable, but has no member {settings.name!r}")
         if not _belongs_to(directory, group.cluster_id):  # rewriting the file on a full disk would empty it
             (directory / _GROUP_ID).write_text(group.cluster_id)
     except BaseException:
@@ -128,7 +130,7 @@ def _as_member(settings: Settings, look: float, *, join: bool = False) -> coord.
 
 
 def _current(handle: coord.Client, timeout: float) -> coord.Status:
-    """The status, with every change of members that was committed before the call."""
+    """Return the status, including every membership change that was committed before the call."""
     handle.config.get("/", linearizable=True, timeout=timeout)
     return handle.status()
 
@@ -160,26 +162,26 @@ def _belongs_to(directory: Path, group_id: str) -> bool:
 
 
 def _set_aside(settings: Settings, directory: Path, group_id: str) -> None:
-    """Make room for a new member, if `directory` is that of one which this very group has dismissed."""
+    """Move `directory` aside if it belongs to a member that this group has dismissed."""
     if _belongs_to(directory, group_id):
         if settings.seeds == [settings.advertise or settings.bind]:
             raise coord.ConfigurationError(
-                "This member was dismissed, and is its own only seed, so it would found a second group. "
+                "This member was dismissed, and is its own only seed, so it would bootstrap a second group. "
                 "Add other members to coord.seeds, and restart Patroni."
             )
         keys = [Path(file).resolve() for file in (settings.key, settings.allowed) if file]
         for needed in chain(keys, (file.parent for file in directory.rglob("PG_VERSION"))):
             if needed.is_relative_to(directory):
                 raise coord.ConfigurationError(
-                    f"this member was dismissed, and its data_dir {directory} also holds {needed}; nothing was moved; "
-                    "give coord.data_dir an empty folder of its own"
+                    f"This member was dismissed, but its data_dir {directory} also holds {needed}, so nothing was "
+                    "moved. Set coord.data_dir to an empty directory that only coord uses."
                 )
         aside = directory.with_name(f"{directory.name}.dismissed-{secrets.token_hex(4)}")
         try:
             directory.rename(aside)
         except OSError as error:  # as for a mount point
             raise coord.ConfigurationError(
-                f"this member was dismissed, and its data_dir cannot be moved aside: {error}; empty it, or give "
-                "coord.data_dir a folder within one that Patroni may write"
+                f"This member was dismissed, but its data_dir cannot be moved aside: {error}. Empty it, or set "
+                "coord.data_dir to a directory whose parent Patroni can write to."
             ) from error
-        _log.warning("this member was dismissed, and joins anew; its old data is in %s, and may be deleted", aside)
+        _log.warning("This member was dismissed, and is rejoining. Its old data is in %s, and can be deleted.", aside)

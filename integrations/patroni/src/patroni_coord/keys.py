@@ -1,4 +1,4 @@
-"""What the keys of one PostgreSQL cluster mean to Patroni. They have the names and values that they have in etcd."""
+"""Converts the keys of one PostgreSQL cluster to Patroni's objects. Key names and values are the same as in etcd."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Entries = Mapping[str, coord.Entry]
 
 
 def cluster_fields(entries: Entries) -> dict[str, Any]:
-    """The fields that Patroni's `Cluster` has in all releases."""
+    """Return the fields that Patroni's `Cluster` has in all supported releases."""
 
     def parsed(kind: Any, key: str) -> Any:
         return kind.from_node(entries[key].revision, entries[key].value) if key in entries else None
@@ -41,12 +41,12 @@ def cluster_fields(entries: Entries) -> dict[str, Any]:
 
 
 def value_of(entries: Entries, key: str) -> Any:
-    """None if the key is absent."""
+    """Return the value of `key`, or None if the key does not exist."""
     return entries[key].value if key in entries else None
 
 
 def object_in(entries: Entries, key: str) -> dict[str, Any] | None:
-    """None if the key is absent, or has no JSON object."""
+    """Return the JSON object stored in `key`, or None if the key does not exist or holds something else."""
     try:
         found = json.loads(value_of(entries, key))
     except (TypeError, ValueError):

@@ -1,4 +1,4 @@
-"""The releases of Patroni that are served: 4, and 3.0.2, which Debian 12 has."""
+"""The supported Patroni releases: 4, and Debian 12's 3.0.2."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from patroni_coord.store import Store
 
 
 class Store302(Store):
-    """Patroni 3.0.2 says `index` for `version`, and has the status in the `Cluster` itself."""
+    """The store for Patroni 3.0.2, which calls `version` `index`, and keeps the status in `Cluster` itself."""
 
     _cluster_loader = Store._postgresql_cluster_loader
     _citus_cluster_loader = Store._mpp_cluster_loader
@@ -40,9 +40,9 @@ class Store302(Store):
 
 
 def store_class(release: str = __version__) -> type[Store]:
-    """The store for that release of Patroni; ImportError if there is none."""
+    """Return the store class for a Patroni release. Raises ImportError if the release is not supported."""
     if release.startswith("4."):
         return Store
     if release == "3.0.2":
         return Store302
-    raise ImportError(f"patroni-coord works with Patroni 4 and 3.0.2, and this is {release}: install one of those")
+    raise ImportError(f"patroni-coord supports Patroni 4 and 3.0.2, but this is {release}. Install one of them.")

@@ -1,4 +1,4 @@
-"""The section `coord` of Patroni's configuration, and the variables PATRONI_COORD_*."""
+"""The `coord` section of Patroni's configuration, and the PATRONI_COORD_* environment variables."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from coord.system.paths import expand_path
 from coord.system.strings import split_list
 
 _PREFIX = "PATRONI_COORD_"
-#: What Patroni copies into the section of every store.
+#: Settings that Patroni copies into the section of every store.
 _FROM_PATRONI = {"namespace", "name", "scope", "loop_wait", "patronictl", "ttl", "retry_timeout"}
 
 
 @dataclass(frozen=True)
 class Settings:
-    """Checked settings; README.md explains each."""
+    """Validated settings. README.md describes each field."""
 
     name: str
     seeds: list[str]
@@ -48,12 +48,12 @@ class Settings:
         return any(seed.startswith("dns+") for seed in self.seeds)
 
     def for_client(self) -> dict[str, Any]:
-        """Arguments of `coord.connect`, but for the addresses. Reads the key files."""
+        """Return the arguments of `coord.connect`, except for the addresses. Reads the key files."""
         keys = coord.Keys.load(self.key, self.allowed) if self.key else None
         return {"name": self.name, "group": self.group, "options": self.options, "keys": keys}
 
     def for_member(self) -> dict[str, Any]:
-        """Arguments of `coord.open` and `coord.Node`. Reads the key files."""
+        """Return the arguments of `coord.open` and `coord.Node`. Reads the key files."""
         same = ("seeds", "bind", "advertise", "data_dir", "insecure", "mode", "metrics", "voters")
         return {
             **self.for_client(),
@@ -70,8 +70,10 @@ class Settings:
 
 
 def read(section: Mapping[str, Any], environment: Mapping[str, str] = os.environ) -> Settings:
-    """The settings of `section`, which has Patroni's `name` too; the environment wins. Raises ConfigurationError with
-    a line for each mistake."""
+    """Parse `section`, which also contains Patroni's `name`. Environment variables take precedence.
+
+    Raises ConfigurationError, with one line for each problem.
+    """
     given = {str(name): value for name, value in section.items() if name not in _FROM_PATRONI and value is not None}
     # An empty variable counts as not set, as Patroni's own do.
     variables = {name: text for name, text in environment.items() if name.startswith(_PREFIX) and text}
@@ -80,14 +82,14 @@ def read(section: Mapping[str, Any], environment: Mapping[str, str] = os.environ
     for name, value in given.items():
         if name not in _READERS:
             near = difflib.get_close_matches(name, _READERS, 1) or _READERS
-            mistakes.append(f"coord.{name} is no setting; did you mean {', '.join(near)}?")
+            mistakes.append(f"coord.{name} is not a setting. Did you mean {', '.join(near)}?")
             continue
         try:
             values[name] = _READERS[name](value)
         except (TypeError, ValueError, yaml.YAMLError) as error:
             mistakes.append(f"coord.{name}={value!r}: {error}")
     if "seeds" not in given:
-        mistakes.append("coord.seeds is missing: list the addresses of the members, as [10.0.0.1:7400, ...]")
+        mistakes.append("coord.seeds is missing. List the members' addresses, such as [10.0.0.1:7400, ...].")
     mistakes += [f"coord.{a} needs coord.{b}, which is missing" for a, b in _NEEDS if a in given and b not in given]
     if "voters" in given:
         mistakes += [
@@ -102,7 +104,7 @@ def read(section: Mapping[str, Any], environment: Mapping[str, str] = os.environ
 
 def _text(value: object) -> str:
     if not isinstance(value, str) or not value.strip():
-        raise ValueError("expected text")
+        raise ValueError("expected a non-empty string")
     return value.strip()
 
 
@@ -112,7 +114,7 @@ def _path(value: object) -> str:
 
 def _address(value: object) -> str:
     if not isinstance(value, str) or ":" not in value:
-        raise ValueError("expected host and port, as 10.0.0.1:7400")
+        raise ValueError("expected a host and a port, such as 10.0.0.1:7400")
     address = value.strip(" '\"")  # Patroni's own lists in the environment have quotes
     return address if "://" in address else f"tcp://{address}"
 
@@ -120,15 +122,15 @@ def _address(value: object) -> str:
 def _addresses(value: object) -> list[str]:
     listed = split_list(value) if isinstance(value, str) else value
     if not isinstance(listed, list) or not listed:
-        raise ValueError("expected a list of addresses, as [10.0.0.1:7400, 10.0.0.2:7400, 10.0.0.3:7400]")
+        raise ValueError("expected a list of addresses, such as [10.0.0.1:7400, 10.0.0.2:7400, 10.0.0.3:7400]")
     addresses = [_address(each) for each in listed]
     if len(set(addresses)) < len(addresses):
-        raise ValueError("expected each address once")
+        raise ValueError("expected a list without duplicate addresses")
     return addresses
 
 
 def _parsed(value: object) -> object:
-    """The environment has only text; it means what it would mean in the file."""
+    """Parse a string from the environment as YAML, so that it has the same meaning as in the file."""
     return yaml.safe_load(value) if isinstance(value, str) else value
 
 
@@ -141,7 +143,7 @@ def _flag(value: object) -> bool:
 def _count(value: object) -> int:
     count = _parsed(value)
     if type(count) is not int or count < 1:
-        raise ValueError("expected how many members found the group, as 3")
+        raise ValueError("expected the number of initial members, such as 3")
     return count
 
 
@@ -155,7 +157,7 @@ def _voters(value: object) -> int:
 def _seconds(value: object) -> float:
     seconds = math.inf if value == "never" else _parsed(value)
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds >= 1:
-        raise ValueError("expected seconds, at least 1, or never")
+        raise ValueError("expected a number of seconds (at least 1) or 'never'")
     return seconds
 
 
@@ -168,7 +170,7 @@ def _mode(value: object) -> object:
 def _options(value: object) -> coord.Options:
     given = _parsed(value)
     if not isinstance(given, dict):
-        raise ValueError("expected fields of coord.Options, as {election_timeout: [1, 2]}")
+        raise ValueError("expected fields of coord.Options, such as {election_timeout: [1, 2]}")
     fields: dict[str, Any] = {name: tuple(each) if isinstance(each, list) else each for name, each in given.items()}
     return coord.Options(**fields)
 

@@ -13,9 +13,10 @@ import coord
 from patroni_coord.settings import Settings
 
 _log = logging.getLogger(__name__)
-#: With fewer voters no machine may fail.
+#: A group with fewer voters tolerates no failure.
 _FEWEST_VOTERS = 3
-#: Seconds between two bids for the lead, so that a member which cannot keep it does not unsettle the group.
+#: Seconds between two leadership transfers to this member, so that a member that cannot stay leader does not disrupt
+#: the group.
 _BETWEEN_BIDS = 30.0
 #: Key with the names of the members as of the last time that all voters answered. Any other voter is a newcomer.
 #: It is replicated so that a new leader knows the newcomers too. All of Patroni's own keys start with a slash.
@@ -51,7 +52,7 @@ class Steward:
             handle.config.compare_and_set(ESTABLISHED, names, revision=coord.ABSENT)
 
     def _check_members(self, handle: coord.Client, status: coord.Status) -> None:
-        """Remove a lost member, or record the newcomers as established. Only the leader hears from all members."""
+        """Remove a lost member, or record the newcomers as established. Only the leader knows who is reachable."""
         names = {member.name for member in status.members}
         settled = self._all_voters_answered(status)
         stored = handle.config.get(ESTABLISHED)
@@ -104,8 +105,11 @@ class Steward:
         return {member: min(now - self._silent_since[who], member.last_contact) for who, member in silent.items()}
 
     def _should_lead(self, handle: coord.Client, status: coord.Status) -> bool:
-        """A replica leads the group. A witness has no steward; and the group's clock stands still without a leader,
-        so the leader key of a primary that led would outlast its ttl."""
+        """Return whether this member should take over, so that a PostgreSQL replica leads the group.
+
+        A witness does no maintenance. And cluster time stops while the group has no leader, so if a primary led the
+        group and failed, its leader key would outlast its TTL.
+        """
         if status.leader is None or time.monotonic() < self._next_bid:
             return False
         keys = handle.config.items("/")

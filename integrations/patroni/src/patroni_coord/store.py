@@ -25,9 +25,9 @@ from patroni_coord.start_order import StartOrder, postgres_directory
 from patroni_coord.steward import Steward
 
 _log = logging.getLogger(__name__)
-#: Seconds that every call is given.
+#: The shortest timeout of any call, in seconds.
 _SHORTEST = 0.25
-#: Seconds between two looks at the watch and the group.
+#: Seconds between two checks of the watch and the group.
 _LOOK_EVERY = 2.0
 #: Seconds between two attempts to start a missing member.
 _REJOIN_EVERY = 10.0
@@ -39,7 +39,7 @@ class StoreError(DCSError):
 
 @contextmanager
 def _needed(what: str) -> Iterator[None]:
-    """For calls of which Patroni must be able to tell "no" from "no answer"."""
+    """Raise StoreError if the block fails, for calls in which Patroni must distinguish "no" from "no response"."""
     try:
         yield
     except coord.CoordError as error:
@@ -49,14 +49,14 @@ def _needed(what: str) -> Iterator[None]:
 
 @contextmanager
 def _tried(what: str) -> Iterator[None]:
-    """For calls that answer False when they fail; the code after the block does that."""
+    """Suppress errors of the block, for calls that return False on failure. The code after the block returns it."""
     with suppress(StoreError), _needed(what), suppress(coord.Conflict):
         yield
 
 
 @contextmanager
 def _fatal() -> Iterator[None]:
-    """For the steps of the start, whose failure ends Patroni."""
+    """Make errors of the block fatal, for the steps of Patroni's startup."""
     try:
         yield
     except (coord.CoordError, OSError) as error:
@@ -64,16 +64,19 @@ def _fatal() -> Iterator[None]:
 
 
 class Store(dcs.AbstractDCS):
-    """The store of one Patroni or patronictl. A Patroni waits here until the group answers and `StartOrder` lets it
-    continue. Raises PatroniFatalException for wrong settings, and if patronictl gets no answer."""
+    """The store of one Patroni or patronictl process.
+
+    In Patroni, the constructor blocks until the group responds and `StartOrder` lets it continue. It raises
+    PatroniFatalException for invalid settings, and if patronictl gets no response.
+    """
 
     def __init__(self, config: dict[str, Any], *mpp: Any) -> None:
         super().__init__(config, *mpp)
         self._ttl = int(config.get("ttl") or 30)
         self._retry_timeout = float(config.get("retry_timeout") or 10)
-        #: Until then the leader key is this Patroni's for sure, by `time.monotonic`.
+        #: The `time.monotonic` value until which this Patroni certainly holds the leader key.
         self._leads_until = 0.0
-        #: Value and revision of the own member key.
+        #: The value and revision of this Patroni's member key.
         self._touched = ("", 0)
         self._watching, self._closed = threading.Event(), threading.Event()
         with _fatal():
@@ -93,7 +96,7 @@ class Store(dcs.AbstractDCS):
         return self.handle.config
 
     def close(self) -> None:
-        """Stop the member; the keys stay. Patroni has no such call, so the interpreter's exit makes it."""
+        """Stop the member, and leave the keys in place. Patroni has no such call, so this runs at interpreter exit."""
         atexit.unregister(self.close)
         self._closed.set()
         self.handle.stop()
@@ -135,8 +138,11 @@ class Store(dcs.AbstractDCS):
         self._retry_timeout = float(retry_timeout)
 
     def _timeout(self) -> float:
-        """Seconds for the next call. One turn of Patroni's loop makes many; if each waited for `retry_timeout`, a
-        primary that is cut off would learn of it only after its key has expired."""
+        """Return the timeout for the next call, in seconds.
+
+        One iteration of Patroni's loop makes many calls. If each waited for `retry_timeout`, a partitioned primary
+        would notice the partition only after its key had expired.
+        """
         left = self._leads_until - time.monotonic()
         if left <= 0:
             return self._retry_timeout
@@ -179,7 +185,7 @@ class Store(dcs.AbstractDCS):
             return self._lead(revision)
 
     def _lead(self, revision: int | None) -> bool:
-        """Renew the leader key, which had this Patroni's name at `revision`, or make it. False if it is another's."""
+        """Renew the leader key that this Patroni held at `revision`, or create it. Return False if another holds it."""
         began, ttl, key = time.monotonic(), self._ttl, self.leader_path
         deadline = began + self._timeout()
         while (left := deadline - time.monotonic()) > 0:
@@ -197,7 +203,7 @@ class Store(dcs.AbstractDCS):
             else:
                 self._leads_until = began + ttl
                 return True
-        raise coord.Unavailable(f"{key} changed until the time was up; nothing was written")
+        raise coord.Unavailable(f"{key} kept changing until the timeout expired. Nothing was written.")
 
     def take_leader(self) -> bool:
         until = time.monotonic() + self._ttl
@@ -219,7 +225,7 @@ class Store(dcs.AbstractDCS):
     def touch_member(self, data: dict[str, Any]) -> bool:
         key, value = self.member_path, json.dumps(data, separators=(",", ":"))
         before, revision = self._touched
-        # Patroni also calls this while it steps down, and repeats it in each turn: it must not wait for long.
+        # Patroni also calls this while it steps down, and again in each loop iteration, so it must not block for long.
         timeout = min(self._timeout(), self._retry_timeout / 3)
         with _tried(f"write {key}"):
             if value == before:
@@ -278,7 +284,7 @@ class Store(dcs.AbstractDCS):
         return False
 
     def _put(self, key: str, value: str, revision: int | None = None, ttl: float | None = None) -> int | None:
-        """The new revision; None if the key is not at `revision`, or the group did not answer."""
+        """Return the new revision, or None if the key is not at `revision` or the group did not respond."""
         with _tried(f"write {key}"):
             if revision is None:
                 return self._map.put(key, value, ttl=ttl, timeout=self._timeout())
@@ -294,7 +300,7 @@ class Store(dcs.AbstractDCS):
     # -- waking Patroni's loop
 
     def watch(self, leader_version: int | None, timeout: float) -> bool:
-        # A replica waits a little longer, so that the primary's status wakes it and their turns keep in step.
+        # A replica waits a little longer, so that the primary's status wakes it and their loops stay in step.
         woken: bool = self.event.wait(timeout + 0.5 if leader_version else timeout)
         self.event.clear()
         return woken
@@ -305,7 +311,7 @@ class Store(dcs.AbstractDCS):
             self.event.set()
 
     def _look_after(self, steward: Steward | None) -> None:
-        """On a thread of its own, since Patroni's loop has no time to wait for these calls."""
+        """Maintain the watch and the group. This has its own thread, because Patroni's loop cannot wait for it."""
         while not self._closed.is_set():
             try:
                 if not self._watching.is_set():
@@ -313,11 +319,11 @@ class Store(dcs.AbstractDCS):
                 if steward is not None:
                     steward.check(self.handle)
             except coord.CoordError as error:
-                _log.debug("will look at the group again: %s", error)
+                _log.debug("The check of the group failed, and will be retried: %s", error)
             self._closed.wait(_LOOK_EVERY)
 
     def _begin_watch(self) -> None:
-        self._watching.set()  # before the watch, which may end at once
+        self._watching.set()  # before the watch, which may end immediately
         try:
             self._map.watch(
                 self.client_path(""), initial=False, callback=self._changed, on_end=lambda _: self._watching.clear()
@@ -325,4 +331,4 @@ class Store(dcs.AbstractDCS):
         except coord.CoordError:
             self._watching.clear()
             raise
-        self.event.set()  # for what changed while nobody watched
+        self.event.set()  # for changes that happened while there was no watch

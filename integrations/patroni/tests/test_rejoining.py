@@ -56,8 +56,8 @@ def test_a_full_disk_is_retried_while_the_others_are_not_a_majority(group, disks
     _, b, c = group.bootstrap()
     b.close()
     c.close()
-    monkeypatch.setattr(joining, "_FIRST_LOOK", 0.5)
-    monkeypatch.setattr(joining, "_LATER_LOOK", 0.5)
+    monkeypatch.setattr(joining, "_FIRST_PROBE", 0.5)
+    monkeypatch.setattr(joining, "_LATER_PROBE", 0.5)
     disks["c"] = errno.EDQUOT
     with ThreadPoolExecutor() as pool:
         starting = pool.submit(group.member, "c")
@@ -94,7 +94,7 @@ def test_a_dismissed_member_that_is_the_only_seed_keeps_its_data(monkeypatch, gr
     (mark := tmp_path / "a" / "patroni-group").parent.mkdir()
     mark.write_text("id")
     own = {"bind": group.seeds[0], "data_dir": str(mark.parent), "mode": "thread"}
-    monkeypatch.setattr(joining, "_look", lambda *_: SimpleNamespace(members=[], cluster_id="id"))
+    monkeypatch.setattr(joining, "_probe", lambda *_: SimpleNamespace(members=[], cluster_id="id"))
     with pytest.raises(coord.ConfigurationError, match=r"Add other members to coord\.seeds"):
         joining.rejoin(read({"name": "a", "seeds": group.seeds[:1], **own})).stop()
     assert mark.exists()
@@ -102,7 +102,7 @@ def test_a_dismissed_member_that_is_the_only_seed_keeps_its_data(monkeypatch, gr
 
 def test_a_rejoining_member_never_bootstraps_a_group(monkeypatch, group, tmp_path):
     own = {"bind": group.seeds[0], "data_dir": str(tmp_path / "a"), "mode": "thread"}
-    monkeypatch.setattr(joining, "_look", lambda *_: None)
+    monkeypatch.setattr(joining, "_probe", lambda *_: None)
     monkeypatch.setattr(joining, "_ATTEMPT", 6)  # a bootstrap takes 3 s
     with pytest.raises(coord.Unavailable):
         joining.rejoin(read({"name": "a", "seeds": group.seeds[:1], **own})).stop()

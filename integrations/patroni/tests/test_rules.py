@@ -64,7 +64,7 @@ def test_a_dismissal_moves_away_nothing_that_is_still_needed(monkeypatch, tmp_pa
     (directory / "patroni-group").write_text("id")
     files = {"key" if inside == "coord.key" else "allowed": str(directory / inside)} if "/" not in inside else {}
     monkeypatch.setattr(Settings, "for_member", lambda self: {})
-    monkeypatch.setattr(joining, "_look", lambda *_: SimpleNamespace(members=[], cluster_id="id"))
+    monkeypatch.setattr(joining, "_probe", lambda *_: SimpleNamespace(members=[], cluster_id="id"))
     with pytest.raises(coord.ConfigurationError, match="nothing was moved"):
         joining.enter(Settings("a", [], bind="tcp://127.0.0.1:7400", data_dir=str(directory), **files))
     assert list(tmp_path.iterdir()) == [directory] and (directory / inside).exists()
@@ -73,7 +73,7 @@ def test_a_dismissal_moves_away_nothing_that_is_still_needed(monkeypatch, tmp_pa
 def test_a_directory_that_cannot_be_moved_aside_is_rejected_with_advice(monkeypatch, tmp_path):
     (tmp_path / "patroni-group").write_text("id")
     monkeypatch.setattr(Settings, "for_member", lambda self: {})
-    monkeypatch.setattr(joining, "_look", lambda *_: SimpleNamespace(members=[], cluster_id="id"))
+    monkeypatch.setattr(joining, "_probe", lambda *_: SimpleNamespace(members=[], cluster_id="id"))
     monkeypatch.setattr(joining.Path, "rename", Mock(side_effect=OSError("Device or resource busy")))
     with pytest.raises(coord.ConfigurationError, match=r"resource busy\. Empty it"):
         joining.enter(Settings("a", [], bind="tcp://127.0.0.1:7400", data_dir=str(tmp_path)))

@@ -51,19 +51,19 @@ def _validate(file: str, only_coord: bool) -> str:
     config = _load(file)
     stores = {module.rpartition(".")[2] for module in dcs.dcs_modules()}
     others = sorted(stores.intersection(config) - {"coord"})
-    mistakes = [f"{name} is configured beside coord, but Patroni uses only one store. Remove it." for name in others]
+    problems = [f"{name} is configured beside coord, but Patroni uses only one store. Remove it." for name in others]
     if "coord" not in stores:
-        mistakes.append("Patroni cannot find coord. Run patroni-coord link.")
+        problems.append("Patroni cannot find coord. Run patroni-coord link.")
     try:
         chosen = settings.read({**config["coord"], "name": config.get("name", "unnamed")})
         chosen.check()
         _check_place(chosen.data_dir, (config.get("postgresql") or {}).get("data_dir"))
     except coord.ConfigurationError as error:
-        mistakes.append(str(error))
+        problems.append(str(error))
     if not only_coord:
-        mistakes += _found_by_patroni({name: value for name, value in config.items() if name not in {"coord", *stores}})
-    if mistakes:
-        raise coord.ConfigurationError("\n".join(mistakes))
+        problems += _found_by_patroni({name: value for name, value in config.items() if name not in {"coord", *stores}})
+    if problems:
+        raise coord.ConfigurationError("\n".join(problems))
     return f"ok: {chosen.name} is a {'member' if chosen.bind else 'client'} of group {chosen.group}"
 
 

@@ -16,7 +16,7 @@ from patroni_coord.settings import Settings
 _log = logging.getLogger(__name__)
 #: Timeouts in seconds for probing the group before this member starts. If all members start together, the first probe
 #: gets no response, so its timeout is short.
-_FIRST_LOOK, _LATER_LOOK = 2.0, 10.0
+_FIRST_PROBE, _LATER_PROBE = 2.0, 10.0
 #: Timeout in seconds for one attempt to join or connect.
 _ATTEMPT = 60.0
 #: A file in the data directory that holds the group's id. It distinguishes a dismissal from seeds of another group.
@@ -37,10 +37,10 @@ def enter(settings: Settings) -> coord.Client:
 
     Raises the errors that a retry cannot fix.
     """
-    look, refused = _FIRST_LOOK, False
+    probe_timeout, refused = _FIRST_PROBE, False
     while True:
         try:
-            return _as_member_or_client(settings, look) if settings.bind else connect(settings, _ATTEMPT)
+            return _as_member_or_client(settings, probe_timeout) if settings.bind else connect(settings, _ATTEMPT)
         except (coord.Unavailable, coord.OutcomeUnknown) as error:
             _log.warning("waiting on coord: %s", error)
             refused = False
@@ -50,7 +50,7 @@ def enter(settings: Settings) -> coord.Client:
             if refused:
                 raise
             refused = True
-        look = _LATER_LOOK
+        probe_timeout = _LATER_PROBE
 
 
 def runs_member(handle: coord.Client) -> bool:
@@ -65,27 +65,27 @@ def lacks_member(settings: Settings, handle: coord.Client) -> bool:
     if settings.voters is not None:
         return False  # it is a spare, or coord makes it join again
     # The local status needs no request to the leader, but may be stale.
-    return not _lists(handle.status(), settings.name) and not _lists(_current(handle, _LATER_LOOK), settings.name)
+    return not _lists(handle.status(), settings.name) and not _lists(_current(handle, _LATER_PROBE), settings.name)
 
 
 def rejoin(settings: Settings) -> coord.Client:
     """Try once to start the member, and return its handle. Raises CoordError or OSError if it cannot start."""
-    if (handle := _as_member(settings, _LATER_LOOK, join=True)) is None:
+    if (handle := _as_member(settings, _LATER_PROBE, join=True)) is None:
         raise coord.Unavailable(f"Member {settings.name!r} runs on another machine")
     return handle
 
 
-def _as_member_or_client(settings: Settings, look: float) -> coord.Client:
+def _as_member_or_client(settings: Settings, probe_timeout: float) -> coord.Client:
     try:
-        return _as_member(settings, look) or connect(settings, _ATTEMPT)
+        return _as_member(settings, probe_timeout) or connect(settings, _ATTEMPT)
     except (coord.CoordError, OSError) as error:
         if not _is_disk_full(error):
             raise
         _log.error("The member cannot start: %s. Patroni continues as a client until the disk has room.", error)
     # Without a majority of other members, `enter` must try the disk again.
-    if _look(settings, _LATER_LOOK) is None:
+    if _probe(settings, _LATER_PROBE) is None:
         raise coord.Unavailable("The disk is full, and the other members are not a majority. Free some space.")
-    return connect(settings, _LATER_LOOK)
+    return connect(settings, _LATER_PROBE)
 
 
 def _is_disk_full(error: BaseException | None) -> bool:
@@ -98,7 +98,7 @@ def _lists(group: coord.Status, name: str) -> bool:
     return any(member.name == name for member in group.members)
 
 
-def _as_member(settings: Settings, look: float, *, join: bool = False) -> coord.Client | None:
+def _as_member(settings: Settings, probe_timeout: float, *, join: bool = False) -> coord.Client | None:
     """Start the member and return its handle. Returns None if a member of this name runs elsewhere.
 
     With `join`, the member never bootstraps a group.
@@ -106,11 +106,11 @@ def _as_member(settings: Settings, look: float, *, join: bool = False) -> coord.
     assert settings.data_dir is not None, "bind needs it"
     directory = Path(settings.data_dir).resolve()
     arguments = settings.for_member()
-    if (group := _look(settings, look)) is not None:
+    if (group := _probe(settings, probe_timeout)) is not None:
         listed = next((member for member in group.members if member.name == settings.name), None)
         if listed is None and settings.voters is None:
             _set_aside(settings, directory, group.cluster_id)
-        elif listed is not None and _runs_elsewhere(settings, listed, look):
+        elif listed is not None and _runs_elsewhere(settings, listed, probe_timeout):
             # As a client, Patroni reaches its own check of the name, which stops a duplicate.
             _log.error("Member %r already runs at %s, so this Patroni runs no member.", listed.name, listed.address)
             return None
@@ -135,7 +135,7 @@ def _current(handle: coord.Client, timeout: float) -> coord.Status:
     return handle.status()
 
 
-def _look(settings: Settings, timeout: float) -> coord.Status | None:
+def _probe(settings: Settings, timeout: float) -> coord.Status | None:
     try:
         with connect(settings, timeout) as client:
             return _current(client, timeout)

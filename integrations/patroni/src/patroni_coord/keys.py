@@ -22,8 +22,8 @@ def cluster_fields(entries: Entries) -> dict[str, Any]:
 
     members = {}
     for key, entry in entries.items():
-        folder, _, name = key.rpartition("/")
-        if folder == "members":
+        directory, _, name = key.rpartition("/")
+        if directory == "members":
             members[name] = Member.from_node(entry.revision, name, None, entry.value)
     leader = None
     if (held := entries.get("leader")) is not None:

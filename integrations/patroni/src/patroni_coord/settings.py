@@ -78,27 +78,27 @@ def read(section: Mapping[str, Any], environment: Mapping[str, str] = os.environ
     # An empty variable counts as not set, as Patroni's own do.
     variables = {name: text for name, text in environment.items() if name.startswith(_PREFIX) and text}
     given |= {name.removeprefix(_PREFIX).lower(): text for name, text in variables.items()}
-    values, mistakes = {}, []
+    values, problems = {}, []
     for name, value in given.items():
         if name not in _READERS:
             near = difflib.get_close_matches(name, _READERS, 1) or _READERS
-            mistakes.append(f"coord.{name} is not a setting. Did you mean {', '.join(near)}?")
+            problems.append(f"coord.{name} is not a setting. Did you mean {', '.join(near)}?")
             continue
         try:
             values[name] = _READERS[name](value)
         except (TypeError, ValueError, yaml.YAMLError) as error:
-            mistakes.append(f"coord.{name}={value!r}: {error}")
+            problems.append(f"coord.{name}={value!r}: {error}")
     if "seeds" not in given:
-        mistakes.append("coord.seeds is missing. List the members' addresses, such as [10.0.0.1:7400, ...].")
-    mistakes += [f"coord.{a} needs coord.{b}, which is missing" for a, b in _NEEDS if a in given and b not in given]
+        problems.append("coord.seeds is missing. List the members' addresses, such as [10.0.0.1:7400, ...].")
+    problems += [f"coord.{a} needs coord.{b}, which is missing" for a, b in _NEEDS if a in given and b not in given]
     if "voters" in given:
-        mistakes += [
+        problems += [
             f"coord.{name} cannot be combined with coord.voters, with which the group manages its members. Remove it."
             for name in ("leave_on_stop", "dismiss_after")
             if name in given
         ]
-    if mistakes:
-        raise coord.ConfigurationError("\n".join(mistakes))
+    if problems:
+        raise coord.ConfigurationError("\n".join(problems))
     return Settings(name=str(section["name"]), **values)
 
 

@@ -28,7 +28,7 @@ _log = logging.getLogger(__name__)
 #: The shortest timeout of any call, in seconds.
 _SHORTEST = 0.25
 #: Seconds between two checks of the watch and the group.
-_LOOK_EVERY = 2.0
+_CHECK_EVERY = 2.0
 #: Seconds between two attempts to start a missing member.
 _REJOIN_EVERY = 10.0
 
@@ -84,7 +84,7 @@ class Store(dcs.AbstractDCS):
             self.handle = joining.connect(chosen, self._retry_timeout) if self._ctl else joining.enter(chosen)
         atexit.register(self.close)
         steward = Steward(chosen) if chosen.bind and not self._ctl else None
-        threading.Thread(target=self._look_after, args=(steward,), name="patroni-coord", daemon=True).start()
+        threading.Thread(target=self._maintain, args=(steward,), name="patroni-coord", daemon=True).start()
         with _fatal():
             if not self._ctl and (directory := postgres_directory()):
                 StartOrder(self.handle, chosen, self.client_path(""), directory).wait()
@@ -310,7 +310,7 @@ class Store(dcs.AbstractDCS):
         if event.key in (self.leader_path, self.config_path) or (follows and event.key == self.status_path):
             self.event.set()
 
-    def _look_after(self, steward: Steward | None) -> None:
+    def _maintain(self, steward: Steward | None) -> None:
         """Maintain the watch and the group. This has its own thread, because Patroni's loop cannot wait for it."""
         while not self._closed.is_set():
             try:
@@ -320,7 +320,7 @@ class Store(dcs.AbstractDCS):
                     steward.check(self.handle)
             except coord.CoordError as error:
                 _log.debug("The check of the group failed, and will be retried: %s", error)
-            self._closed.wait(_LOOK_EVERY)
+            self._closed.wait(_CHECK_EVERY)
 
     def _begin_watch(self) -> None:
         self._watching.set()  # before the watch, which may end immediately

@@ -15,7 +15,7 @@ _OBJECTS = 50_000
 
 
 @pytest.fixture(autouse=True)
-def garbage_is_looked_for_seldom() -> Iterator[None]:
+def rare_garbage_collection() -> Iterator[None]:
     before = gc.get_threshold()
     gc.set_threshold(_OBJECTS, *before[1:])
     yield

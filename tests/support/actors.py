@@ -16,12 +16,12 @@ from coord.calls.caller import caller_of
 @dataclass(eq=False)
 class Actor:
     node: object
-    life: greenlet
+    greenlet: greenlet
     condition: object = bool
     until: float = 0.0
 
 
-class Stage:
+class Scheduler:
     def __init__(self, group):
         self.group, self.actors = group, []
         #: Nodes whose callers stand still.
@@ -35,11 +35,11 @@ class Stage:
 
     def host(self, node):
         """What `node` would run on threads of its own is run by actors."""
-        stage = self
+        scheduler = self
 
         class Executor:
             def run(self, task):
-                stage.spawn(node, task)
+                scheduler.spawn(node, task)
 
         caller_of(node).loop.executor = lambda name: Executor()
         return node
@@ -72,9 +72,9 @@ class Stage:
         """Unwind all actors, before the garbage collector does at any time."""
         self.group.close()
         for actor in self.actors + self._dead:
-            while actor.life:
+            while actor.greenlet:
                 try:
-                    actor.life.throw()
+                    actor.greenlet.throw()
                 except Exception:
                     continue
 
@@ -87,8 +87,8 @@ class Stage:
             soonest = min([until, *(actor.until for actor in self.actors if actor.node not in self.paused)])
             self._run_until(lambda: self._ready() or condition(), soonest - self.group.now + 1e-9)
             return
-        waits = actor.life.switch()
-        if not actor.life.dead:
+        waits = actor.greenlet.switch()
+        if not actor.greenlet.dead:
             actor.condition, actor.until = waits
         elif actor in self.actors:
             self.actors.remove(actor)

@@ -8,7 +8,7 @@ from coord.api.election import Election
 from coord.api.leadership import Leadership
 
 
-class Diary:
+class HookLog:
     """What the hooks of one candidate were called with."""
 
     def __init__(self, election: Election) -> None:

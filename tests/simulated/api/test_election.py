@@ -22,7 +22,7 @@ def group() -> Iterator[Group]:
         yield made
 
 
-def stand(group: Group, *names: str, **options: Any) -> list[Election]:
+def campaign(group: Group, *names: str, **options: Any) -> list[Election]:
     """A candidate in each of these members, the first of them elected."""
     elections = [group[name].election("job", **options) for name in names]
     for election in elections:
@@ -97,11 +97,11 @@ def test_lead_enters_when_elected_and_resigns_at_the_end(group: Group) -> None:
 
 
 def test_lead_is_over_in_time_and_leaves_nothing_behind(group: Group) -> None:
-    stand(group, "a")
-    began = group.now
+    campaign(group, "a")
+    started_at = group.now
     with pytest.raises(coord.LockTimeout, match="job"), group["b"].election("job").lead(timeout=2):
         pytest.fail("two leaders")
-    assert 2 <= group.now - began < 3
+    assert 2 <= group.now - started_at < 3
     group.run(1.0)
     assert queue_length(group) == 0
 
@@ -124,7 +124,7 @@ def test_lead_raises_if_it_was_lost_unless_something_else_is_on_its_way(group: G
 
 
 def test_two_candidates_of_one_process_exclude_each_other(group: Group) -> None:
-    one, other = stand(group, "a", "a")
+    one, other = campaign(group, "a", "a")
     group.run(2.0)
     assert one.is_leader
     assert not other.is_leader
@@ -208,7 +208,7 @@ def test_run_stands_again_when_the_leadership_is_too_short_for_the_function(grou
 
 
 def test_run_returns_none_when_closed_or_resigned_while_it_waits(group: Group) -> None:
-    stand(group, "a")
+    campaign(group, "a")
     for end in (Election.resign, Election.close):
         election = group["b"].election("job")
         group.after(5.0, end, election)
@@ -218,7 +218,7 @@ def test_run_returns_none_when_closed_or_resigned_while_it_waits(group: Group) -
 
 
 def test_run_raises_why_its_member_has_stopped(group: Group) -> None:
-    stand(group, "a")
+    campaign(group, "a")
     group.after(5.0, group.kill, "b")
     with pytest.raises(coord.ClosedError, match="killed"):
         group["b"].election("job").run(lambda leadership: None)
@@ -228,7 +228,7 @@ def test_run_raises_why_its_member_has_stopped(group: Group) -> None:
 
 
 def test_resign_and_volunteer_again(group: Group) -> None:
-    a, b = stand(group, "a", "b")
+    a, b = campaign(group, "a", "b")
     group.run(1.0)
     assert a.resign()
     assert not a.is_leader
@@ -242,7 +242,7 @@ def test_resign_and_volunteer_again(group: Group) -> None:
 
 
 def test_resign_can_name_a_successor(group: Group) -> None:
-    a, b, c = stand(group, "a", "b", "c")
+    a, b, c = campaign(group, "a", "b", "c")
     group.wait_until(lambda: queue_length(group) == 2)
     assert a.resign(to="c")
     group.wait_until(lambda: c.is_leader)
@@ -254,7 +254,7 @@ def test_resign_can_name_a_successor(group: Group) -> None:
 
 
 def test_a_higher_priority_is_elected_first_and_deposes_nobody(group: Group) -> None:
-    a, b = stand(group, "a", "b")
+    a, b = campaign(group, "a", "b")
     group.wait_until(lambda: queue_length(group) == 1)
     c = group["c"].election("job", priority=5)
     c.volunteer()
@@ -277,7 +277,7 @@ def test_when_a_leader_dies_another_is_elected(
 ) -> None:
     leader = next(name for name in group.names if name != group.leader().name)
     other = next(name for name in group.names if name != leader)
-    dying, heir = stand(group, leader, other, **options)
+    dying, heir = campaign(group, leader, other, **options)
     group.run(1.0)
     died = group.now
     group.kill(leader)
@@ -287,7 +287,7 @@ def test_when_a_leader_dies_another_is_elected(
 
 
 def test_a_leader_cut_off_stops_before_another_begins(group: Group) -> None:
-    a, b = stand(group, "a", "b", lock_delay=0)
+    a, b = campaign(group, "a", "b", lock_delay=0)
     leaderships = []
     a.on_revoked(lambda leadership, reason: leaderships.append(reason))
     group.wait_until(lambda: queue_length(group) == 1)
@@ -309,7 +309,7 @@ def test_a_leader_cut_off_stops_before_another_begins(group: Group) -> None:
 
 
 def test_a_paused_leader_knows_by_the_clock(group: Group) -> None:
-    a, b = stand(group, "a", "b", lock_delay=0)
+    a, b = campaign(group, "a", "b", lock_delay=0)
     group.wait_until(lambda: queue_length(group) == 1)
     group.pause("a")
     group.wait_until(lambda: b.is_leader, timeout=60)
@@ -344,7 +344,7 @@ def test_a_leadership_whose_lease_ran_out_does_not_come_back_with_the_session(gr
 
 
 def test_what_a_leader_publishes_is_seen_by_all(group: Group) -> None:
-    (election,) = stand(group, "a", value={"at": "10.0.0.1"})
+    (election,) = campaign(group, "a", value={"at": "10.0.0.1"})
     for name in group.names:
         leader = group.wait_until(group[name].election("job").leader)
         assert (leader.name, leader.value) == ("a", {"at": "10.0.0.1"})
@@ -368,7 +368,7 @@ def test_what_a_leader_publishes_is_seen_by_all(group: Group) -> None:
 def test_an_observation_tells_of_every_leader_and_of_nobody(group: Group) -> None:
     with group["c"].election("job").observe() as observation:
         assert next(observation) is None
-        a, b = stand(group, "a", "b")
+        a, b = campaign(group, "a", "b")
         found = next(observation)
         assert found is not None
         assert found.name == "a"
@@ -409,16 +409,16 @@ def test_who_observes_slowly_gets_the_newest(group: Group) -> None:
 def test_a_callback_observes_and_may_raise(group: Group) -> None:
     seen: list[Leader | None] = []
 
-    def look(leader: Leader | None) -> None:
+    def poll(leader: Leader | None) -> None:
         seen.append(leader)
         if leader is None:
             raise ValueError("logged")
 
-    observation = group["b"].election("job").observe(look)
+    observation = group["b"].election("job").observe(poll)
     with pytest.raises(TypeError):
         next(observation)
     assert group.wait_until(lambda: seen) == [None]
-    (election,) = stand(group, "a")
+    (election,) = campaign(group, "a")
     group.wait_until(lambda: len(seen) == 2)
     other = group["c"].election("job")
     other.volunteer()
@@ -557,9 +557,9 @@ def test_functions_on_leader_share_a_candidate(group: Group) -> None:
         for what in ("one", "two"):
 
             @group[name].on_leader
-            def note(leadership: Leadership, name: str = name, what: str = what) -> None:
+            def record(leadership: Leadership, name: str = name, what: str = what) -> None:
                 ran.append(name + what)
 
-            assert callable(note)
+            assert callable(record)
     group.run(1.0)
     assert ran in (["aone", "atwo"], ["bone", "btwo"])

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 import coord
-from api.hook_log import Diary
+from api.hook_log import HookLog
 from coord.api.election import Election
 from coord.api.leadership import Leadership
 from coord.testing import Group
@@ -28,23 +28,23 @@ def group() -> Iterator[Group]:
 
 def test_hooks_come_in_order_and_say_why(group: Group) -> None:
     election = group["a"].election("job", lock_delay=0)
-    diary = Diary(election)
-    assert election.on_elected(diary.elected) == diary.elected, "usable as a decorator"
+    hooks = HookLog(election)
+    assert election.on_elected(hooks.elected) == hooks.elected, "usable as a decorator"
     election._candidate.elected_hooks.pop()
     election.volunteer()
-    group.wait_until(lambda: len(diary.lines) == 1)
+    group.wait_until(lambda: len(hooks.lines) == 1)
     election.resign()
     election.volunteer()
-    group.wait_until(lambda: len(diary.lines) == 3)
+    group.wait_until(lambda: len(hooks.lines) == 3)
     group.lose_lock_now("a")
-    group.wait_until(lambda: len(diary.lines) == 5)
+    group.wait_until(lambda: len(hooks.lines) == 5)
     election.close()
-    assert diary.check() == ["resigned", "expired", "closed"]
+    assert hooks.check() == ["resigned", "expired", "closed"]
 
 
 def test_none_is_called_for_who_was_never_elected(group: Group) -> None:
     leading, waiting = group["a"].election("job"), group["b"].election("job")
-    diary = Diary(waiting)
+    hooks = HookLog(waiting)
     leading.volunteer()
     group.wait_until(lambda: leading.is_leader)
     waiting.volunteer()
@@ -53,30 +53,30 @@ def test_none_is_called_for_who_was_never_elected(group: Group) -> None:
     group.run(5.0)
     waiting.close()
     group.run(1.0)
-    assert diary.lines == []
+    assert hooks.lines == []
 
 
 def test_none_is_called_for_a_term_that_is_over_before_its_first_hook(group: Group) -> None:
     election = group["a"].election("job")
-    diary = Diary(election)
+    hooks = HookLog(election)
     for _ in range(5):
         # The leadership is given to this thread first, and the hook's has not begun.
         assert election.run(lambda leadership: leadership.held())
-    assert diary.lines == []
+    assert hooks.lines == []
     assert election.run(lambda leadership: group.run(0.1)) is None
-    assert diary.check() == ["resigned"]
+    assert hooks.check() == ["resigned"]
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_exactly_one_revoked_for_each_elected_whatever_happens(seed: int) -> None:
     """Sessions lost, leaders cut off, paused, killed and restarted, resigning: and never do two of them lead."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     with Group(virtual=True, seed=seed) as group:
-        candidates: list[tuple[Election, Diary]] = []
+        candidates: list[tuple[Election, HookLog]] = []
 
         def join(name: str) -> None:
-            election = group[name].election("job", lock_delay=0, priority=chance.randrange(3))
-            candidates.append((election, Diary(election)))
+            election = group[name].election("job", lock_delay=0, priority=rng.randrange(3))
+            candidates.append((election, HookLog(election)))
             election.volunteer()
 
         def watch(seconds: float) -> None:
@@ -86,18 +86,20 @@ def test_exactly_one_revoked_for_each_elected_whatever_happens(seed: int) -> Non
             join(name)
         for _ in range(40):
             leading = [election for election, _ in candidates if election.is_leader]
-            name = leading[0]._caller.name if leading and chance.random() < 0.7 else chance.choice(group.names)
-            befall(group, chance.choice(["lose", "lose", "cut", "pause", "kill", "resign"]), name, leading, watch, join)
-            watch(chance.uniform(0, 3.0))
+            name = leading[0]._caller.name if leading and rng.random() < 0.7 else rng.choice(group.names)
+            inject_fault(
+                group, rng.choice(["lose", "lose", "cut", "pause", "kill", "resign"]), name, leading, watch, join
+            )
+            watch(rng.uniform(0, 3.0))
         for election, _ in candidates:
             election.close()
         group.run(TTL)
-        terms = [diary.check() for _, diary in candidates]
+        terms = [hooks.check() for _, hooks in candidates]
         assert sum(map(len, terms)) >= 10, terms
-        assert all(len(diary.lines) % 2 == 0 for _, diary in candidates), "a term without an end"
+        assert all(len(hooks.lines) % 2 == 0 for _, hooks in candidates), "a term without an end"
 
 
-def befall(
+def inject_fault(
     group: Group,
     what: str,
     name: str,
@@ -131,7 +133,7 @@ def befall(
 
 def test_a_hook_that_raises_has_resigned_and_stands_again_later(group: Group, caplog: pytest.LogCaptureFixture) -> None:
     election, other = group["a"].election("job"), group["b"].election("job")
-    diary, after = Diary(election), []
+    hooks, after = HookLog(election), []
 
     @election.on_elected
     def fail(leadership: Leadership) -> None:
@@ -141,8 +143,8 @@ def test_a_hook_that_raises_has_resigned_and_stands_again_later(group: Group, ca
 
     election.on_elected(lambda leadership: after.append(-1.0))
     election.volunteer()
-    group.wait_until(lambda: len(diary.lines) == 2)
-    assert diary.check() == ["failed"]
+    group.wait_until(lambda: len(hooks.lines) == 2)
+    assert hooks.check() == ["failed"]
     assert election.failures == 1
     assert len(after) == 1, "the hooks behind it are not called"
     other.volunteer()
@@ -179,7 +181,7 @@ def test_a_revoked_hook_that_raises_keeps_nobody_from_anything(group: Group) -> 
 def test_no_term_begins_before_the_work_of_the_last_has_stopped(group: Group) -> None:
     """In virtual time, a hook that works for the whole term."""
     election = group["a"].election("job", lock_delay=0)
-    diary, stopped = Diary(election), []
+    hooks, stopped = HookLog(election), []
 
     @election.on_elected
     def work(leadership: Leadership) -> None:
@@ -192,11 +194,11 @@ def test_no_term_begins_before_the_work_of_the_last_has_stopped(group: Group) ->
     group.run(3.5)
     # The wait above let all that happen within the hook.
     assert len(stopped) == 1
-    assert diary.lines[:1] == [("elected", stopped[0])]
+    assert hooks.lines[:1] == [("elected", stopped[0])]
     group.after(1.0, election.close)
     group.run(10.0)
-    assert diary.check()[0] == "expired"
-    tokens = [token for what, token in diary.lines if what == "elected"]
+    assert hooks.check()[0] == "expired"
+    tokens = [token for what, token in hooks.lines if what == "elected"]
     assert stopped == tokens
 
 
@@ -215,21 +217,21 @@ def test_the_function_that_run_called_may_resign(group: Group) -> None:
 
 def test_jeopardy_is_told_once_each_time_while_the_work_runs(group: Group) -> None:
     election = group["a"].election("job")
-    told: list[tuple[float, bool]] = []
-    election.on_jeopardy(lambda leadership: told.append((leadership.remaining(), leadership.held())))
-    diary = Diary(election)
+    received: list[tuple[float, bool]] = []
+    election.on_jeopardy(lambda leadership: received.append((leadership.remaining(), leadership.held())))
+    hooks = HookLog(election)
     election.volunteer()
     group.wait_until(lambda: election.is_leader)
     for count in (1, 2):
         group.partition(["a"])
         group.run(0.7 * TTL)
-        assert len(told) == count
+        assert len(received) == count
         assert election.is_leader
         group.heal()
         group.run(2.0)
-    assert len(told) == 2
-    assert all(0 < remaining < TTL / 2 and held for remaining, held in told)
+    assert len(received) == 2
+    assert all(0 < remaining < TTL / 2 and held for remaining, held in received)
     group.partition(["a"])
     group.run(TTL)
-    assert len(told) == 3
-    assert diary.check() == ["suspended"]
+    assert len(received) == 3
+    assert hooks.check() == ["suspended"]

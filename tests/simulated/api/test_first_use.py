@@ -33,10 +33,10 @@ def test_an_election_is_won_without_waiting_or_not_at_all(group: Group) -> None:
     a, b = (node.election("job", value=node.name) for node in followers(group))
     with a.lead(timeout=0) as leadership:
         assert leadership.held()
-        began = group.now
+        started_at = group.now
         with pytest.raises(coord.LockTimeout), b.lead(timeout=0):
             raise AssertionError("two lead")
-        assert group.now < began + 1.0
+        assert group.now < started_at + 1.0
     with b.lead(timeout=0):
         assert b.is_leader
 
@@ -44,10 +44,10 @@ def test_an_election_is_won_without_waiting_or_not_at_all(group: Group) -> None:
 def test_a_with_statement_waits_as_long_as_its_lock_says(group: Group) -> None:
     a, b = followers(group)
     with a.lock("x"):
-        began = group.now
+        started_at = group.now
         with pytest.raises(coord.LockTimeout), b.lock("x", timeout=2.0):
             raise AssertionError("two hold it")
-        assert began + 2.0 <= group.now < began + 3.0
+        assert started_at + 2.0 <= group.now < started_at + 3.0
     with b.lock("x", timeout=2.0) as hold:
         assert hold.held()
 
@@ -57,10 +57,10 @@ def test_without_a_majority_nobody_waits_who_does_not_want_to(group: Group) -> N
     alone = followers(group)[0]
     group.partition([alone])
     group.run(10.0)
-    began = group.now
+    started_at = group.now
     with pytest.raises(coord.Unavailable):
         alone.lock("x").acquire(blocking=False)
-    assert group.now < began + 0.1
+    assert group.now < started_at + 0.1
     group.heal()
     assert alone.wait_ready(30.0)
     assert alone.lock("x").acquire(blocking=False)
@@ -83,10 +83,10 @@ def test_without_a_majority_the_first_read_says_what_was_known(group: Group) -> 
     group.run(1.0)
     for node in list(group.running):
         group.kill(node)
-    node, began = group.restart(back.name), group.now
+    node, started_at = group.restart(back.name), group.now
     assert node.config["flag"] == "old"
-    assert began + 1.0 <= group.now < began + 1.5
-    assert node.config["flag"] == "old" and group.now < began + 1.5, "only the first one waits"
+    assert started_at + 1.0 <= group.now < started_at + 1.5
+    assert node.config["flag"] == "old" and group.now < started_at + 1.5, "only the first one waits"
     assert not node.wait_ready(1.0)
 
 

@@ -17,9 +17,9 @@ def test_the_leader_reads_without_asking_anybody() -> None:
     with Group(members=3, options=LEASES, virtual=True) as group:
         leader = group.leader()
         leader.config["a"] = 1
-        began, turns = group.now, leader._caller.running_loop().engine.counters.iterations
+        started_at, iterations = group.now, leader._caller.running_loop().engine.counters.iterations
         assert leader.config.get("a", linearizable=True) == 1
-        assert (group.now, leader._caller.running_loop().engine.counters.iterations) == (began, turns)
+        assert (group.now, leader._caller.running_loop().engine.counters.iterations) == (started_at, iterations)
 
 
 def test_a_leader_that_was_replaced_does_not_take_the_old_for_the_new() -> None:

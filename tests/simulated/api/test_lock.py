@@ -32,9 +32,9 @@ def test_the_deadline_is_one_and_absolute(group: Group) -> None:
     """However often what it waits for seems near (kazoo's `acquire(timeout=1)` once took 3.4 s)."""
     take(group["a"])
     for _ in range(3):
-        began = group.now
+        started_at = group.now
         assert group["b"].lock("lock").acquire(timeout=1.5) is None
-        assert group.now - began == pytest.approx(1.5)
+        assert group.now - started_at == pytest.approx(1.5)
     queue = group["b"].lock("lock")
     group.wait_until(lambda: not queue.describe().waiting, what="an empty queue")
     assert len(group["b"]._caller.running_loop().engine.requests) == 0
@@ -43,18 +43,18 @@ def test_the_deadline_is_one_and_absolute(group: Group) -> None:
 def test_the_deadline_holds_without_a_quorum_and_for_the_paused(group: Group) -> None:
     node = group.followers()[0]
     group.partition(*group.names)
-    began = group.now
+    started_at = group.now
     assert node.lock("lock").acquire(timeout=2.0) is None
-    assert group.now - began == pytest.approx(2.0)
+    assert group.now - started_at == pytest.approx(2.0)
     with pytest.raises(coord.Unavailable, match="within 10 s"):
         node.lock("lock").acquire(blocking=False)
-    assert group.now - began == pytest.approx(12.0)
+    assert group.now - started_at == pytest.approx(12.0)
     group.heal()
     group.leader()
     group.pause(node)
-    began = group.now
+    started_at = group.now
     assert node.lock("lock").acquire(timeout=2.0) is None
-    assert group.now - began == pytest.approx(2.0)
+    assert group.now - started_at == pytest.approx(2.0)
     group.resume(node)
     group.wait_until(lambda: idle(node), what="nothing left of what timed out")
 
@@ -72,9 +72,9 @@ def test_what_timed_out_on_its_way_is_not_granted_later(group: Group) -> None:
 def test_the_wait_ends_when_another_member_releases(group: Group) -> None:
     hold = take(group["a"])
     group.after(3.0, hold.release)
-    began = group.now
+    started_at = group.now
     other = take(group["b"])
-    assert group.now - began == pytest.approx(3.0, abs=0.2)
+    assert group.now - started_at == pytest.approx(3.0, abs=0.2)
     assert other.token > hold._request.token
 
 
@@ -84,9 +84,9 @@ def test_it_goes_on_through_a_change_of_leader(group: Group) -> None:
     group.after(0.5, group.kill, leader)
     group.after(6.0, hold.release)
     token = hold.token
-    began = group.now
+    started_at = group.now
     other = take(b, timeout=30.0)
-    assert group.now - began == pytest.approx(6.0, abs=1.0)
+    assert group.now - started_at == pytest.approx(6.0, abs=1.0)
     assert not hold.lost.is_set()
     assert other.token > token
 
@@ -97,9 +97,9 @@ def test_a_holder_that_dies_is_waited_out(group: Group) -> None:
     group.kill("a")
     assert not hold.held()
     assert hold.lost.is_set()
-    began = group.now
+    started_at = group.now
     other = take(group["b"], timeout=60.0)
-    waited = group.now - began
+    waited = group.now - started_at
     assert DEFAULTS.session_ttl * 2 - 1.5 < waited < DEFAULTS.session_ttl * 2 + 5, "the ttl, and the lock-delay"
     assert other.token > token
 
@@ -107,9 +107,9 @@ def test_a_holder_that_dies_is_waited_out(group: Group) -> None:
 def test_with_fencing_there_is_no_delay(group: Group) -> None:
     take(group["a"], fenced=True)
     group.kill("a")
-    began = group.now
+    started_at = group.now
     take(group["b"], timeout=60.0)
-    assert group.now - began < DEFAULTS.session_ttl + 4
+    assert group.now - started_at < DEFAULTS.session_ttl + 4
 
 
 @pytest.mark.parametrize("reclaim", [False, True])
@@ -122,10 +122,10 @@ def test_a_lost_lock_is_kept_back_but_for_who_reclaims_it(group: Group, reclaim:
     assert 15.0 < info.delay <= 20.0
     assert "a holder was lost" in info.why
     assert group["b"].lock("lock", reclaim=True).acquire(timeout=1.0) is None, "it is another's"
-    began = group.now
+    started_at = group.now
     again = take(group["a"], reclaim=reclaim)
     assert again.token > token
-    assert (group.now - began < 2.0) is reclaim
+    assert (group.now - started_at < 2.0) is reclaim
 
 
 def test_a_holder_cut_off_knows_before_anybody_else_can_hold(group: Group) -> None:
@@ -133,18 +133,18 @@ def test_a_holder_cut_off_knows_before_anybody_else_can_hold(group: Group) -> No
     hold = take(cut, fenced=True)
     changes: list[tuple[float, bool]] = []
 
-    def look() -> None:
+    def poll() -> None:
         held, others = hold.held(), bool(leader.lock("lock", fenced=True).describe().holders[0].owner != cut.name)
         assert not (held and others), "two hold it"
         changes.append((group.now, held))
-        group.after(0.05, look)
+        group.after(0.05, poll)
 
     group.partition([cut.name])
-    began = group.now
-    look()
+    started_at = group.now
+    poll()
     granted = take(other, timeout=60.0, fenced=True)
     ended = min(at for at, held in changes if not held)
-    assert ended - began == pytest.approx(DEFAULTS.lease, abs=1.1)
+    assert ended - started_at == pytest.approx(DEFAULTS.lease, abs=1.1)
     assert ended < group.now
     with pytest.raises(coord.LockLost, match="did not acknowledge a renewal"):
         hold.token  # noqa: B018
@@ -243,35 +243,35 @@ def test_a_block_that_cannot_prove_it_says_so_too(group: Group) -> None:
 
 
 def test_callbacks_for_the_loss(group: Group) -> None:
-    hold, told = take(group["b"]), []
+    hold, received = take(group["b"]), []
 
     def broken(reason: str) -> None:
-        told.append(f"broken: {reason}")
+        received.append(f"broken: {reason}")
         raise ValueError("made up")
 
     assert hold.on_lost(broken) is broken
-    hold.on_lost(told.append)
+    hold.on_lost(received.append)
     group.lose_lock_now("b")
-    group.wait_until(lambda: len(told) == 2, what="both callbacks")
-    assert told == ["broken: expired", "expired"]
-    hold.on_lost(told.append)
-    group.wait_until(lambda: len(told) == 3, what="one that comes late")
+    group.wait_until(lambda: len(received) == 2, what="both callbacks")
+    assert received == ["broken: expired", "expired"]
+    hold.on_lost(received.append)
+    group.wait_until(lambda: len(received) == 3, what="one that comes late")
     released = take(group["b"], "other")
-    released.on_lost(told.append)
+    released.on_lost(received.append)
     released.release()
-    released.on_lost(told.append)
+    released.on_lost(received.append)
     group.lose_lock_now("b")
     group.run(1.0)
-    assert len(told) == 3
+    assert len(received) == 3
 
 
 def test_who_waits_in_a_lost_session_is_asked_again(group: Group) -> None:
     hold = take(group["a"])
     group.after(1.0, group.lose_lock_now, "b")
     group.after(5.0, hold.release)
-    began = group.now
+    started_at = group.now
     other = take(group["b"])
-    assert group.now - began == pytest.approx(5.0, abs=0.2)
+    assert group.now - started_at == pytest.approx(5.0, abs=0.2)
     assert other.held()
 
 
@@ -300,10 +300,10 @@ def test_a_release_that_nobody_answers_goes_on(group: Group) -> None:
     node = group.followers()[0]
     hold = take(node)
     group.partition(*group.names)
-    began = group.now
+    started_at = group.now
     with pytest.raises(coord.OutcomeUnknown, match="continues in the background"):
         hold.release()
-    assert group.now - began == pytest.approx(DEFAULTS.default_timeout)
+    assert group.now - started_at == pytest.approx(DEFAULTS.default_timeout)
     assert not hold.held()
     with pytest.raises(coord.NotHeld, match="already released"):
         hold.release()
@@ -348,9 +348,9 @@ def test_a_release_that_the_end_of_the_session_overtakes(late: bool) -> None:
 def test_a_clean_stop_lets_the_next_in_at_once(group: Group) -> None:
     take(group["b"])
     group["b"].stop()
-    began = group.now
+    started_at = group.now
     take(group["a"])
-    assert group.now - began < 1.0
+    assert group.now - started_at < 1.0
 
 
 def test_a_sequencer_is_checked_anywhere(group: Group) -> None:
@@ -389,12 +389,12 @@ def pause_after_next_answer(
     """Right after this member's next caller was answered its clock jumps beyond its lease: a pause nobody noticed."""
     wait = VirtualWaiter.wait
 
-    def pause(waiter: VirtualWaiter, patience: float) -> bool:
-        answered = wait(waiter, patience)
+    def pause(waiter: VirtualWaiter, timeout: float) -> bool:
+        answered = wait(waiter, timeout)
         if waiter._loop.name == name:
             monkeypatch.setattr(VirtualWaiter, "wait", wait)
-            world: Any = group._runtime
-            world.simulation.jump(name, DEFAULTS.lease + 1)
+            sim: Any = group._runtime
+            sim.simulation.jump(name, DEFAULTS.lease + 1)
             also()
         return answered
 
@@ -407,10 +407,10 @@ def test_a_pause_right_after_the_grant_is_noticed(group: Group, monkeypatch: pyt
     take(node).release()
     granted: list[int] = []
     pause_after_next_answer(monkeypatch, group, node.name, lambda: granted.append(token_of(node)))
-    began = group.now
+    started_at = group.now
     hold = take(node, timeout=100.0)
     assert hold.held()
-    assert group.now > began, "it has asked the group"
+    assert group.now > started_at, "it has asked the group"
     assert [hold.token] == granted, "it did not queue again"
     hold.release()
     assert idle(node)

@@ -34,19 +34,19 @@ def test_an_open_that_found_no_room_is_tried_again(group: Group) -> None:
     replica = replica_of(group.followers()[0])
     tried: list[float] = []
     replica.restart_outbox = lambda: tried.append(group.now)
-    began = group.now
+    started_at = group.now
     replica.own.opened((replies.QUOTA, "sessions", 1))
     group.run(5.0)
     assert len(tried) == 1
-    assert 0.9 <= tried[0] - began <= 1.5
+    assert 0.9 <= tried[0] - started_at <= 1.5
 
 
 def test_only_what_was_asked_of_the_leader_moves_cluster_time(group: Group) -> None:
     """A time from nowhere would be stamped into entries by the next leader, and all others refuse those."""
-    leader, lone = group.leader(), group.followers()[0]
-    other = next(node for node in group.running if node not in (leader, lone))
-    replica = replica_of(lone)
-    term, session, far = replica.core.term, lone.session.id, (1 << 63) - 1
+    leader, victim = group.leader(), group.followers()[0]
+    other = next(node for node in group.running if node not in (leader, victim))
+    replica = replica_of(victim)
+    term, session, far = replica.core.term, victim.session.id, (1 << 63) - 1
     before = replica.core.clock_base
     for sender, message in (
         (other, KeepaliveResponse(term, session, replica.own._number, far, True)),
@@ -83,12 +83,12 @@ def test_cluster_time_never_runs_ahead_of_time(seed: int) -> None:
         group.wait_until(lambda: core.clock_base > before, 60, "a keepalive of c")
         group.kill("a")
         group.wait_until(lambda: replica_of(group["b"]).core.is_established_leader, 60, "b to lead")
-        began = group.now
+        started_at = group.now
         group["b"].config.put("k", 1, ttl=10.0)
         group.wait_until(lambda: "k" in group["c"].config, 60)
         group["b"].cluster.transfer_leadership("c")
         group.wait_until(lambda: "k" not in group["c"].config, 60)
-        assert group.now - began >= 10.0
+        assert group.now - started_at >= 10.0
 
 
 def test_a_directory_from_another_machine_proves_nothing(tmp_path: Path) -> None:
@@ -107,20 +107,20 @@ def test_a_leadership_that_was_over_for_a_moment_is_over(group: Group) -> None:
     """An acknowledgement that had waited through a pause brought the lease back before anybody saw that it had ended:
     the work had stopped, and nobody was told."""
     group.delay = 0.05
-    lone = group.followers()[0]
-    election = lone.election("e")
+    victim = group.followers()[0]
+    election = victim.election("e")
     revoked: list[str] = []
     election.on_revoked(lambda leadership, reason: revoked.append(reason))
     election.volunteer()
     group.wait_until(lambda: election.is_leader, 20)
     group.run(2.0)
-    own = replica_of(lone).own
+    own = replica_of(victim).own
     number = own._number
     group.wait_until(lambda: own._number > number, what="a renewal that is on its way")
-    group.pause(lone)
+    group.pause(victim)
     group.wait_until(lambda: not election.is_leader, 60)
     group.run(0.2)
-    group.resume(lone)
+    group.resume(victim)
     group.wait_until(lambda: revoked, 10, "word that the term is over")
     assert revoked == ["suspended"]
     group.wait_until(lambda: election.is_leader, 60, "the next term")
@@ -132,15 +132,15 @@ def test_stop_uses_its_time_to_end_the_session(members: int, seed: int) -> None:
     with Group(members=members, virtual=True, seed=seed) as group:
         settle(group)
         leader = group.leader()
-        lone, other = group.followers()[:2]
-        assert lone.lock("x").acquire(timeout=5) is not None
+        victim, other = group.followers()[:2]
+        assert victim.lock("x").acquire(timeout=5) is not None
         group.run(1.0)
         group.partition([leader])
         group.run(0.3)
         if members == 3:
             group.after(4.0, group.heal)
-        lone.stop(timeout=10)
+        victim.stop(timeout=10)
         group.heal()
-        began = group.now
+        started_at = group.now
         assert other.lock("x").acquire(timeout=60) is not None
-        assert group.now - began < 5.0
+        assert group.now - started_at < 5.0

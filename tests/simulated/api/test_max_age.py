@@ -31,10 +31,10 @@ def test_frames_that_waited_during_a_pause_do_not_make_the_copy_fresh(seed):
         group.run(0.2)
         assert follower.config["mode"] == "old"
         assert follower.config.age() >= group.now - written
-        began = group.now
+        started_at = group.now
         with pytest.raises(TooStale):
             follower.config.get("mode", max_age=1)
-        assert group.now - began <= 1.001
+        assert group.now - started_at <= 1.001
         group.heal()
         group.wait_until(lambda: follower.config.age() < 1)
         assert follower.config.get("mode", max_age=1) == "new"

@@ -26,7 +26,7 @@ def group() -> Iterator[Group]:
         yield group
 
 
-class Diary:
+class Journal:
     """What ran, and where."""
 
     def __init__(self) -> None:
@@ -48,26 +48,26 @@ def state(node: coord.Node, key: str = "monday") -> dict[str, Any]:
 
 
 def test_of_all_that_call_it_one_runs(group: Group) -> None:
-    diary = Diary()
-    jobs = [diary.job(node) for node in group.running for _ in range(5)]
+    journal = Journal()
+    jobs = [journal.job(node) for node in group.running for _ in range(5)]
     assert [job() for job in jobs] == [f"monday by {group.running[0].name}", *[None] * 14]
     assert [job.run().outcome for job in jobs] == ["done"] * 15
-    assert len(diary.runs) == 1
+    assert len(journal.runs) == 1
     (record,) = records(group.running[0].config)
     assert (record.name, record.key, record.state, record.tries) == ("report", "monday", "done", 1)
     assert record.ended is not None and record.ended >= record.began
 
 
 def test_each_period_has_its_run_and_an_old_one_can_be_made_up(group: Group) -> None:
-    diary, today = Diary(), ["monday"]
-    job = diary.job(group["a"], key=lambda: today[0])
+    journal, today = Journal(), ["monday"]
+    job = journal.job(group["a"], key=lambda: today[0])
     assert job() and not job()
     today[0] = "tuesday"
     assert job() == "tuesday by a"
     assert job(key="sunday") == "sunday by a" and job(key="sunday") is None
     today[0] = None
     assert job.run() == coord.JobRun("not_now", None)
-    assert [key for _, key in diary.runs] == ["monday", "tuesday", "sunday"]
+    assert [key for _, key in journal.runs] == ["monday", "tuesday", "sunday"]
 
 
 def test_while_it_runs_others_skip_it_or_wait(group: Group) -> None:
@@ -119,7 +119,7 @@ def test_it_is_given_up_after_so_many_attempts(group: Group) -> None:
 
 
 def test_the_next_call_takes_over_from_a_worker_that_died(group: Group) -> None:
-    diary = Diary()
+    journal = Journal()
     followers = [node for node in group.running if node is not group.leader()]
     dies, other = followers
 
@@ -129,7 +129,7 @@ def test_the_next_call_takes_over_from_a_worker_that_died(group: Group) -> None:
 
     with pytest.raises(coord.CoordError):
         report()
-    job = diary.job(other)
+    job = journal.job(other)
     assert job.run().outcome == "busy"
     group.run(LOST)
     assert job() == f"monday by {other.name}"
@@ -137,10 +137,10 @@ def test_the_next_call_takes_over_from_a_worker_that_died(group: Group) -> None:
 
 
 def test_who_is_cut_off_beyond_its_lease_can_note_nothing(group: Group) -> None:
-    diary = Diary()
+    journal = Journal()
     followers = [node for node in group.running if node is not group.leader()]
     cut, other = followers
-    job = diary.job(other)
+    job = journal.job(other)
 
     @cut.once("report", key="monday")
     def report() -> None:
@@ -152,7 +152,7 @@ def test_who_is_cut_off_beyond_its_lease_can_note_nothing(group: Group) -> None:
     with pytest.raises(coord.LockLost):
         report()
     assert state(other) == state(cut) and state(cut)["by"] == other.name
-    assert len(diary.runs) == 1
+    assert len(journal.runs) == 1
 
 
 def test_two_runs_in_one_process_have_their_own_state(group: Group) -> None:
@@ -189,8 +189,8 @@ def test_an_outage_at_the_end_is_waited_out(group: Group) -> None:
 
 
 def test_older_periods_are_forgotten_and_the_newest_is_not(group: Group) -> None:
-    diary, today = Diary(), ["1"]
-    job = diary.job(group["a"], key=lambda: today[0], keep=100.0, retry=0.0)
+    journal, today = Journal(), ["1"]
+    job = journal.job(group["a"], key=lambda: today[0], keep=100.0, retry=0.0)
     for day in "123":
         today[0] = day
         job()
@@ -202,14 +202,14 @@ def test_older_periods_are_forgotten_and_the_newest_is_not(group: Group) -> None
 
 
 def test_hosts_a_day_apart_do_not_make_each_other_forget(group: Group) -> None:
-    diary = Diary()
-    early = diary.job(group["a"], key="tuesday", keep=100.0, retry=0.0)
-    late = diary.job(group["b"], key="monday", keep=100.0, retry=0.0)
+    journal = Journal()
+    early = journal.job(group["a"], key="tuesday", keep=100.0, retry=0.0)
+    late = journal.job(group["b"], key="monday", keep=100.0, retry=0.0)
     for _ in range(20):
         early()
         late()
         group.run(30.0)
-    assert sorted(key for _, key in diary.runs) == ["monday", "tuesday"]
+    assert sorted(key for _, key in journal.runs) == ["monday", "tuesday"]
 
 
 def test_a_start_is_retried_after_a_concurrent_write(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -222,7 +222,7 @@ def test_a_start_is_retried_after_a_concurrent_write(group: Group, monkeypatch: 
         return start
 
     monkeypatch.setattr(job_rules, "begin", overtaken)
-    assert Diary().job(group["a"])() == "monday by a"
+    assert Journal().job(group["a"])() == "monday by a"
 
 
 def test_a_record_that_another_session_owns_is_an_error(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -230,7 +230,7 @@ def test_a_record_that_another_session_owns_is_an_error(group: Group, monkeypatc
     monkeypatch.setattr(job_rules, "begin", lambda *arguments: next(begins)(*arguments))
     group["b"].config.put(f"{RECORDS}report/monday", 1, ephemeral=True)
     with pytest.raises(coord.Conflict, match="ephemeral"):
-        Diary().job(group["a"])()
+        Journal().job(group["a"])()
 
 
 def test_a_job_that_is_called_by_a_scheduler_needs_no_arguments(group: Group) -> None:

@@ -128,13 +128,13 @@ def test_members_come_and_go(group: Group) -> None:
 
 
 def test_a_member_that_stops_is_gone_at_once_and_one_that_dies_with_its_session(group: Group) -> None:
-    lone, other = followers(group)
+    victim, other = followers(group)
     watcher = Party(group.leader(), "p")
-    Party(lone, "p").join()
+    Party(victim, "p").join()
     Party(other, "p").join()
-    lone.stop()
+    victim.stop()
     group.wait_until(lambda: other.name in watcher and len(watcher) == 1, 2, "the end of the one that stopped")
-    group.restart(lone)
+    group.restart(victim)
     group.kill(other)
     group.run(TTL / 2)
     assert list(watcher) == [other.name], "for all one knows, it may be back"
@@ -317,10 +317,10 @@ def test_what_could_not_join_in_time_is_withdrawn(group: Group) -> None:
     node, other = followers(group)
     party, view = Party(node, "p"), Party(other, "p")
     group.partition([node])
-    began = group.now
+    started_at = group.now
     with pytest.raises(coord.OutcomeUnknown, match="withdrawn"):
         party.join(timeout=1.5)
-    assert group.now - began == pytest.approx(1.5, abs=0.01)
+    assert group.now - started_at == pytest.approx(1.5, abs=0.01)
     assert not party.joined
     seen: list[Any] = []
     view.watch(seen.append)
@@ -353,9 +353,9 @@ def test_to_join_again_while_leaving_is_to_have_joined(group: Group) -> None:
     with pytest.raises(coord.OutcomeUnknown):
         party.leave(timeout=0.5)
     group.after(3.0, group.heal)
-    began = group.now
+    started_at = group.now
     party.join(timeout=60)
-    assert group.now - began > 3.0, "it cannot have known that it is in"
+    assert group.now - started_at > 3.0, "it cannot have known that it is in"
     assert list(Party(other, "p").members(linearizable=True)) == [node.name]
 
 
@@ -427,11 +427,11 @@ def test_a_callback_that_raises_is_called_again(group: Group, caplog: pytest.Log
     node = group.leader()
     seen: list[Any] = []
 
-    def note(members: dict[str, Any]) -> None:
+    def record(members: dict[str, Any]) -> None:
         seen.append(members)
         raise RuntimeError("not today")
 
-    Party(node, "p").watch(note)
+    Party(node, "p").watch(record)
     Party(node, "p").join()
     group.run(0.1)
     assert seen == [{}, {node.name: None}]
@@ -480,13 +480,13 @@ def test_a_barrier_holds_all_until_it_is_removed(group: Group) -> None:
     assert barrier.wait(timeout=5), "there is none"
     assert barrier.create()
     assert not barrier.create(), "it was up already"
-    began = group.now
+    started_at = group.now
     assert not Barrier(other, "go").wait(timeout=2)
-    assert group.now - began == pytest.approx(2, abs=0.01)
+    assert group.now - started_at == pytest.approx(2, abs=0.01)
     group.after(3, lambda: barrier.remove())
-    began = group.now
+    started_at = group.now
     assert Barrier(other, "go").wait(timeout=60)
-    assert group.now - began == pytest.approx(3.1, abs=0.11), "told, not asked for again and again"
+    assert group.now - started_at == pytest.approx(3.1, abs=0.11), "told, not asked for again and again"
     assert not barrier.remove()
 
 
@@ -505,28 +505,28 @@ def test_a_barrier_outlives_its_maker_and_a_change_of_leader(group: Group) -> No
     Barrier(leader, "go").create()
     one, two = followers(group)
     group.after(0.5, group.kill, leader)
-    began, remove = group.now, Barrier(two, "go").remove
+    started_at, remove = group.now, Barrier(two, "go").remove
     group.after(3 * TTL, lambda: remove(timeout=20))
     assert Barrier(one, "go").wait(timeout=100)
-    assert group.now - began > 3 * TTL - 0.001
+    assert group.now - started_at > 3 * TTL - 0.001
 
 
 def test_a_barrier_that_cannot_be_asked_for_lets_nobody_through(group: Group) -> None:
     node, other = followers(group)
     group.partition([node])
-    began = group.now
+    started_at = group.now
     assert not Barrier(node, "go").wait(timeout=3), "without a quorum nobody can know"
-    assert group.now - began == pytest.approx(3, abs=0.01)
+    assert group.now - started_at == pytest.approx(3, abs=0.01)
     # Cut off while it waits: told once it is connected again.
     Barrier(other, "go").create(timeout=20)
     group.heal()
     group.wait_converged()
-    began = group.now
+    started_at = group.now
     group.after(1.0, group.partition, [node])
     group.after(2.0, lambda: Barrier(other, "go").remove(timeout=20))
     group.after(8.0, group.heal)
     assert Barrier(node, "go").wait(timeout=100)
-    assert group.now - began > 7.999, "it cannot have known"
+    assert group.now - started_at > 7.999, "it cannot have known"
 
 
 def test_who_waits_at_a_barrier_when_stopped_is_told(group: Group) -> None:
@@ -600,10 +600,10 @@ def test_all_begin_together_and_end_together_again_and_again(group: Group) -> No
 
 def test_enter_and_leave_wait(group: Group) -> None:
     a, b = (Participant(group[name], count=2) for name in "ab")
-    began = group.now
+    started_at = group.now
     group.after(4.0, b.comes)
     assert a.barrier.enter(timeout=-1)
-    assert group.now - began == pytest.approx(4.1, abs=0.11), "told, not asked for again and again"
+    assert group.now - started_at == pytest.approx(4.1, abs=0.11), "told, not asked for again and again"
     group.wait_until(lambda: b.inside, 1)
     assert not a.barrier.leave(timeout=1.0), "the other one is inside"
     group.run(1.0)
@@ -616,9 +616,9 @@ def test_enter_and_leave_wait(group: Group) -> None:
 
 def test_who_waits_in_vain_was_never_there(group: Group) -> None:
     a, b, c = (Participant(group[name]) for name in group.names)
-    began = group.now
+    started_at = group.now
     assert not a.barrier.enter(timeout=2)
-    assert group.now - began == pytest.approx(2, abs=0.1), "nothing but one more answer after the timeout"
+    assert group.now - started_at == pytest.approx(2, abs=0.1), "nothing but one more answer after the timeout"
     assert keys(group["a"]) == []
     b.comes()
     assert not c.barrier.enter(timeout=4), "two of three are there"
@@ -678,9 +678,9 @@ def test_who_dies_inside_has_left(group: Group) -> None:
     one, two = (one for one in all_three if one.node is not dead)
     group.kill(dead)
     one.goes()
-    began = group.now
+    started_at = group.now
     assert two.barrier.leave(timeout=100), "nobody is waited for who is dead"
-    assert TTL / 2 < group.now - began < 2 * TTL, "but for that long it might have been alive"
+    assert TTL / 2 < group.now - started_at < 2 * TTL, "but for that long it might have been alive"
     group.wait_until(lambda: one.ended, 1)
     # The next round, with another in its place.
     three = Participant(group.restart(dead))
@@ -759,30 +759,30 @@ def test_a_change_of_leader_while_they_come(group: Group) -> None:
 
 def test_who_is_cut_off_may_have_been_let_through_and_is_told_that_nobody_knows(group: Group) -> None:
     node, other = followers(group)
-    lone, well = Participant(node, count=2), Participant(other, count=2)
+    victim, well = Participant(node, count=2), Participant(other, count=2)
     group.after(1.0, group.partition, [node])
     group.after(1.5, well.comes)
-    began = group.now
+    started_at = group.now
     with pytest.raises(coord.OutcomeUnknown, match="did not confirm whether this handle entered"):
-        lone.barrier.enter(timeout=3)
+        victim.barrier.enter(timeout=3)
     limit = 3 + node.default_timeout
-    assert group.now - began == pytest.approx(limit, abs=0.1)
+    assert group.now - started_at == pytest.approx(limit, abs=0.1)
     assert well.inside, "the session of the one that was cut off stood"
-    assert not lone.inside
+    assert not victim.inside
     assert well.barrier.leave(timeout=60), "to others it has left, at the latest with its session"
     group.heal()
-    group.wait_until(lambda: lone.ended, 30, "its seat to be given up")
+    group.wait_until(lambda: victim.ended, 30, "its seat to be given up")
     group.wait_until(
         lambda: not any(other.config.entry(key).session for key in keys(other)), 30, "the others to see that"
     )
     assert not well.barrier.enter(timeout=5), "nobody else is there"
-    all_come(group, lone, well)
+    all_come(group, victim, well)
 
 
 def test_the_deadline_and_the_last_one_to_come_meet(group: Group) -> None:
     """Either both are let through or neither: never does one begin who counts on somebody that has given up."""
     node, other = followers(group)
-    ways = set()
+    outcomes = set()
     for number in range(80):
         one, two = (Participant(member, f"d{number}", 2) for member in (node, other))
         group.after(0.04 + 0.0002 * number, two.comes)
@@ -792,41 +792,41 @@ def test_the_deadline_and_the_last_one_to_come_meet(group: Group) -> None:
         assert two.inside or two.waits
         seats = [key for key in keys(other, f"coord/double-barrier/d{number}/") if not key.endswith("/gate")]
         assert len(seats) == (2 if result else 1), f"who is inside has a seat, and nobody else: {seats}"
-        ways.add(result)
-    assert ways == {True, False}, "the moments tried were not the interesting ones"
+        outcomes.add(result)
+    assert outcomes == {True, False}, "the moments tried were not the interesting ones"
 
 
 @pytest.mark.parametrize("fault", ["partition", "kill", "lose"])
 def test_whoever_ends_at_any_moment_the_others_agree(group: Group, fault: str) -> None:
     """Whoever lives is let through with all that live of a round, or with none."""
-    ways = set()
+    outcomes = set()
     for number in range(12):
-        leader, (lone, other) = group.leader(), followers(group)
-        one, two, third = (Participant(node, f"d{number}", 3) for node in (leader, other, lone))
+        leader, (victim, other) = group.leader(), followers(group)
+        one, two, third = (Participant(node, f"d{number}", 3) for node in (leader, other, victim))
         one.comes()
         two.comes()
         group.run(0.5)
         third.comes()
         group.run(0.0008 * number)
         if fault == "partition":
-            group.partition([lone])
+            group.partition([victim])
         elif fault == "kill":
-            group.kill(lone)
+            group.kill(victim)
         else:
-            group.lose_lock_now(lone)
-            third.barrier._set_mode(lone._caller.running_loop(), "leaving", unless=("inside", "out"))
+            group.lose_lock_now(victim)
+            third.barrier._set_mode(victim._caller.running_loop(), "leaving", unless=("inside", "out"))
         # A session that is not ended by the test has to run out.
         group.run(2.0 if fault == "lose" else 2 * TTL)
         assert (one.inside, one.waits) == (two.inside, two.waits), f"only one was let through, in try {number}"
         assert one.inside or one.waits
-        ways.add(one.inside)
+        outcomes.add(one.inside)
         group.heal()
         if fault == "kill":
-            group.restart(lone)
+            group.restart(victim)
         group.wait_converged()
         group.run(5.0)
-    assert True in ways
-    assert fault == "lose" or False in ways, "the moments tried were not the interesting ones"
+    assert True in outcomes
+    assert fault == "lose" or False in outcomes, "the moments tried were not the interesting ones"
 
 
 def test_who_is_stopped_while_waiting_is_told(group: Group) -> None:

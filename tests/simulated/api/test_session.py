@@ -56,19 +56,19 @@ def test_a_session_that_is_renewed_stays_valid_and_writes_nothing_to_the_log(gro
 def test_cut_off_it_goes_through_all_states_and_comes_back_anew(group: Group) -> None:
     """ZooKeeper's clients learn that they have expired only once they are connected again."""
     settled(group)
-    lone = followers(group)[0]
-    seen, began, id = states_of(lone), group.now, lone.session.id
-    group.partition([lone])
-    group.wait_until(lambda: lone.session.state == JEOPARDY, 20)
-    assert 4.9 <= group.now - began <= 6.1, "jeopardy comes 0.6 ttl after the last renewal was sent"
-    assert lone.session.remaining() == pytest.approx(OPTIONS.lease - OPTIONS.jeopardy, abs=0.1)
-    group.wait_until(lambda: lone.session.state == SUSPENDED, 20)
-    assert 8.4 <= group.now - began <= OPTIONS.lease + 0.1
-    assert lone.session.remaining() == 0.0
+    victim = followers(group)[0]
+    seen, started_at, id = states_of(victim), group.now, victim.session.id
+    group.partition([victim])
+    group.wait_until(lambda: victim.session.state == JEOPARDY, 20)
+    assert 4.9 <= group.now - started_at <= 6.1, "jeopardy comes 0.6 ttl after the last renewal was sent"
+    assert victim.session.remaining() == pytest.approx(OPTIONS.lease - OPTIONS.jeopardy, abs=0.1)
+    group.wait_until(lambda: victim.session.state == SUSPENDED, 20)
+    assert 8.4 <= group.now - started_at <= OPTIONS.lease + 0.1
+    assert victim.session.remaining() == 0.0
     group.run(10.0)
-    assert lone.session.state == SUSPENDED, "nobody can say yet that it is over"
+    assert victim.session.state == SUSPENDED, "nobody can say yet that it is over"
     group.heal()
-    group.wait_until(lambda: lone.session.id != id and lone.session.state == VALID, 30)
+    group.wait_until(lambda: victim.session.id != id and victim.session.state == VALID, 30)
     group.run(0.1)
     assert seen == [JEOPARDY, SUSPENDED, EXPIRED, SUSPENDED, VALID]
 
@@ -134,12 +134,12 @@ def test_a_member_that_stood_still_is_in_jeopardy_until_it_is_answered(
     group: Group, caplog: pytest.LogCaptureFixture
 ) -> None:
     settled(group)
-    lone = followers(group)[0]
-    seen = states_of(lone)
-    group.pause(lone)
+    victim = followers(group)[0]
+    seen = states_of(victim)
+    group.pause(victim)
     group.run(4.0)
-    group.resume(lone)
-    group.wait_until(lambda: lone.session.state == VALID and len(seen) >= 2, 20)
+    group.resume(victim)
+    group.wait_until(lambda: victim.session.state == VALID and len(seen) >= 2, 20)
     assert seen == [JEOPARDY, VALID]
     logs.flush(5.0)
     assert "JEOPARDY: this process was paused" in caplog.text, "the group is not to blame"
@@ -148,15 +148,15 @@ def test_a_member_that_stood_still_is_in_jeopardy_until_it_is_answered(
 def test_after_a_pause_of_the_process_it_is_over_at_once(group: Group) -> None:
     """SIGSTOP: what was believed before is judged by the clock, before anything else has run."""
     settled(group)
-    lone = followers(group)[0]
-    hold = lone.lock("x").acquire()
+    victim = followers(group)[0]
+    hold = victim.lock("x").acquire()
     assert hold is not None
     assert hold.held()
-    group.pause(lone)
+    group.pause(victim)
     group.run(30.0)
     assert not hold.held()
-    assert lone.session.state == SUSPENDED
-    group.resume(lone)
+    assert victim.session.state == SUSPENDED
+    group.resume(victim)
     group.wait_until(hold.lost.is_set, 20, "word of the loss")
 
 
@@ -181,33 +181,33 @@ def test_the_leaders_own_session_follows_the_same_rule(group: Group) -> None:
 
 def test_closing_ends_it_at_once(group: Group) -> None:
     settled(group)
-    lone, other = followers(group)
-    hold = lone.lock("x").acquire()
-    lone.config.put("here", 1, ephemeral=True)
+    victim, other = followers(group)
+    hold = victim.lock("x").acquire()
+    victim.config.put("here", 1, ephemeral=True)
     assert hold is not None
-    began = group.now
-    lone.stop()
+    started_at = group.now
+    victim.stop()
     assert (hold.held(), hold.lost.is_set()) == (False, True)
     assert other.lock("x").acquire(timeout=5) is not None
     assert "here" not in other.config
-    assert group.now - began < 2.0, "a clean end needs no delay"
+    assert group.now - started_at < 2.0, "a clean end needs no delay"
 
 
 def test_a_restarted_process_takes_over_at_once(group: Group) -> None:
     """Its data directory is locked, so its predecessor is certainly dead: no ttl, and no delay, is waited for."""
     settled(group)
-    lone, other = followers(group)
-    hold = lone.lock("x").acquire()
-    lone.config.put("here", 1, ephemeral=True)
+    victim, other = followers(group)
+    hold = victim.lock("x").acquire()
+    victim.config.put("here", 1, ephemeral=True)
     assert hold is not None
     token = hold.token
-    group.kill(lone)
-    began = group.now
-    again = group.restart(lone.name)
+    group.kill(victim)
+    started_at = group.now
+    again = group.restart(victim.name)
     next_hold = other.lock("x").acquire(timeout=8)
     assert next_hold is not None
     assert next_hold.token > token
-    assert group.now - began < 8.0
+    assert group.now - started_at < 8.0
     assert "here" not in again.config or again.config.get("here", linearizable=True) is None, "deleted, never adopted"
 
 
@@ -225,32 +225,32 @@ def test_every_member_has_one_session_however_many_ask_first(group: Group) -> No
 def test_a_host_that_has_begun_to_beat_must_go_on(group: Group) -> None:
     """etcd's lease is kept alive by a background thread long after the code that needed it hangs (etcd #17470)."""
     settled(group)
-    lone, other = followers(group)
-    hold = lone.lock("x").acquire()
+    victim, other = followers(group)
+    hold = victim.lock("x").acquire()
     assert hold is not None
-    lone.session.beat(5.0)
+    victim.session.beat(5.0)
     for _ in range(10):
         group.run(4.0)
-        lone.session.beat()
+        victim.session.beat()
     assert hold.held()
-    began = group.now
+    started_at = group.now
     next_hold = other.lock("x").acquire(timeout=60)
     assert next_hold is not None
     assert not hold.held()
     # It was renewed for 5 s more, expired a ttl later, and then there was the lock-delay of a ttl.
-    assert 24.0 <= group.now - began <= 28.0
+    assert 24.0 <= group.now - started_at <= 28.0
 
 
 def test_a_beat_in_time_saves_it_and_infinity_ends_the_duty(group: Group) -> None:
     settled(group)
-    lone = followers(group)[0]
-    lone.session.beat(1.0)
-    group.wait_until(lambda: lone.session.state == JEOPARDY, 20)
-    lone.session.beat()
-    group.wait_until(lambda: lone.session.state == VALID, 5)
-    lone.session.beat(float("inf"))
+    victim = followers(group)[0]
+    victim.session.beat(1.0)
+    group.wait_until(lambda: victim.session.state == JEOPARDY, 20)
+    victim.session.beat()
+    group.wait_until(lambda: victim.session.state == VALID, 5)
+    victim.session.beat(float("inf"))
     group.run(100.0)
-    assert lone.session.state == VALID
+    assert victim.session.state == VALID
 
 
 @pytest.mark.parametrize("within", [0, -1.0, "1", True and "yes", float("nan")])
@@ -265,15 +265,15 @@ def test_a_beat_that_makes_no_sense_is_refused(group: Group, within: Any) -> Non
 
 def test_a_callback_that_raises_is_called_again(group: Group, caplog: pytest.LogCaptureFixture) -> None:
     settled(group)
-    lone = followers(group)[0]
+    victim = followers(group)[0]
     seen: list[str] = []
 
-    @lone.session.on_change
-    def note(state: str) -> None:
+    @victim.session.on_change
+    def record(state: str) -> None:
         seen.append(state)
         raise RuntimeError("not today")
 
-    group.partition([lone])
+    group.partition([victim])
     group.run(20.0)
     assert seen[:2] == [JEOPARDY, SUSPENDED]
     logs.flush(5.0)
@@ -291,7 +291,7 @@ def test_a_session_that_is_ended_from_outside_runs_out_first(group: Group, lock_
     hung, heir = followers(group)
     held = hung.lock("l", lock_delay=lock_delay).acquire()
     assert held is not None
-    id, token, began = hung.session.id, held.token, group.now
+    id, token, started_at = hung.session.id, held.token, group.now
     moments: dict[str, float] = {}
     hung.session.on_change(lambda state: moments.setdefault(state, group.now))
     (holder,) = group.wait_until(lambda: heir.lock("l").describe().holders)
@@ -300,8 +300,8 @@ def test_a_session_that_is_ended_from_outside_runs_out_first(group: Group, lock_
     next_one = heir.lock("l").acquire()
     assert next_one is not None and next_one.token > token and not held.held()
     ttl = OPTIONS.session_ttl
-    assert began + 0.8 * ttl < moments[SUSPENDED] < group.now
-    assert group.now - began > (2 if lock_delay is None else 1) * ttl - 1.0
+    assert started_at + 0.8 * ttl < moments[SUSPENDED] < group.now
+    assert group.now - started_at > (2 if lock_delay is None else 1) * ttl - 1.0
     group.wait_until(lambda: hung.session.state == VALID, 30)
     group.run(2 * ttl)
     assert hung.session.id != id and hung.session.state == VALID, "only that one was to end"

@@ -15,18 +15,18 @@ from coord.testing import Group
 
 def commits(seed):
     """Returns what the callers were told."""
-    rng, told = random.Random(seed), {}
+    rng, reported = random.Random(seed), {}
     databases = {name: Database("db", name, False) for name in "abc"}
 
     def offer(node):
         node.transactions.register("db", connect=databases[node.name].connect, work=lambda at, row: at.rows.add(row))
 
-    def mend():
+    def heal():
         group.heal()
         for name in sorted(databases.keys() - {node.name for node in group.running}):
             offer(group.restart(name))
 
-    def strike(kind, name, other):
+    def inject(kind, name, other):
         with suppress(RuntimeError, ValueError):  # it is dead already
             (lambda: group.kill(name), lambda: group.partition([name]), lambda: group.cut(name, other))[kind]()
 
@@ -41,26 +41,26 @@ def commits(seed):
             for name in others:
                 tx.call(name, "db", row)
             for _ in range(rng.randrange(3)):
-                group.after(rng.uniform(0, 0.015), strike, rng.randrange(3), *rng.sample("abc", 2))
+                group.after(rng.uniform(0, 0.015), inject, rng.randrange(3), *rng.sample("abc", 2))
             try:
                 tx.commit()
-                told[row] = "committed"
+                reported[row] = "committed"
             except coord.TransactionAborted:
-                told[row] = "aborted"
+                reported[row] = "aborted"
             except coord.TransactionInDoubt:
-                told[row] = "in doubt"
+                reported[row] = "in doubt"
             group.run(rng.choice((0.02, 3)))
-            mend()
+            heal()
         commits = [node._caller.loop.engine.registers.paxos.commits for node in group.running]
         group.wait_until(
             lambda: not any([*(one.prepared for one in databases.values()), *(one.records for one in commits)]), 200
         )
     rows = databases["a"].rows
     assert [one.rows for one in databases.values()] == [rows] * 3, seed
-    assert all(outcome in ("in doubt", "committed" if row in rows else "aborted") for row, outcome in told.items()), (
-        seed
-    )
-    return Counter(told.values())
+    assert all(
+        outcome in ("in doubt", "committed" if row in rows else "aborted") for row, outcome in reported.items()
+    ), seed
+    return Counter(reported.values())
 
 
 def test_all_databases_end_alike_and_nothing_stays_locked():

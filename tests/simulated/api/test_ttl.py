@@ -65,7 +65,7 @@ def overlaps(seed):
     """For each grant, when the first member applies it: whether an earlier holder still counts on the lock."""
     rng, holds, found, grant = random.Random(seed), [], {}, LockTable.grant
 
-    def judged(*arguments):
+    def checked(*arguments):
         hold = grant(*arguments)
         found.setdefault(hold.token, any(earlier.held() for earlier in holds))
         return hold
@@ -74,16 +74,16 @@ def overlaps(seed):
         holds.append(leadership)
         found[max(found)] |= leadership.held() and leadership.token < max(found)
 
-    def stand(node):
+    def campaign(node):
         node.default_timeout = rng.choice((0.01, 2.0))  # the first lets renewals pile up
         election = node.election("e", ttl=rng.choice(TTLS), lock_delay=0)
         election.on_elected(elected)
         election.volunteer()
 
-    with patch.object(LockTable, "grant", judged), drifting(seed) as group:
+    with patch.object(LockTable, "grant", checked), drifting(seed) as group:
         for node in group.running:
-            stand(node)
-        for _ in faults(group, rng, stand):
+            campaign(node)
+        for _ in faults(group, rng, campaign):
             for hold in holds[-1:]:
                 with suppress(coord.LeadershipLost, coord.OutcomeUnknown):
                     hold.renew(rng.choice((None, *TTLS)))
@@ -96,13 +96,13 @@ def early_ends(seed):
     """For each key that expires: whether that was before its time."""
     rng, ends, found, take_due = random.Random(seed), {}, {}, ConfigStore.take_due
 
-    def judged(*arguments):
+    def checked(*arguments):
         keys = take_due(*arguments)
         for key in keys:
             found.setdefault(key, group.now < ends[key])
         return keys
 
-    with patch.object(ConfigStore, "take_due", judged), drifting(seed, coord.Options()) as group:
+    with patch.object(ConfigStore, "take_due", checked), drifting(seed, coord.Options()) as group:
         for number, _ in enumerate(faults(group, rng)):
             config, key, (first, second) = rng.choice(group.running).config, str(number), rng.sample(TTLS, 2)
             with suppress(coord.Unavailable, coord.OutcomeUnknown, coord.Conflict):
@@ -120,11 +120,11 @@ def early_ends(seed):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("judge", [overlaps, early_ends])
-def test_nothing_ends_in_the_group_while_its_owner_counts_on_it(judge, seed):
-    assert set(judge(seed)) == {False}
+def test_nothing_ends_in_the_group_while_its_owner_counts_on_it(checker, seed):
+    assert set(checker(seed)) == {False}
 
 
-MISTAKES = {
+MUTANTS = {
     "a shorter ttl counts when acknowledged": (
         overlaps,
         HoldLease,
@@ -161,12 +161,12 @@ MISTAKES = {
 }
 
 
-@pytest.mark.parametrize("name", MISTAKES)
+@pytest.mark.parametrize("name", MUTANTS)
 def test_a_planted_mistake_is_noticed(name):
-    judge, *edit = MISTAKES[name]
+    checker, *edit = MUTANTS[name]
     with rewritten([Edit(*edit)]):
         # Which seeds show a mistake changes with the timing of any message, so search until one does.
-        assert any(any(judge(seed)) for seed in range(100))
+        assert any(any(checker(seed)) for seed in range(100))
 
 
 @pytest.mark.parametrize("outage", ["all down", "all apart"])

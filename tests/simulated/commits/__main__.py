@@ -6,9 +6,9 @@ import argparse
 import logging
 from collections import Counter
 
-from commits.failover import FailoverWorld
-from commits.mutants import MISTAKES, hunt
-from commits.simulation import World
+from commits.failover import FailoverSimulation
+from commits.mutants import MUTANTS, first_catch
+from commits.simulation import CommitSimulation
 
 parser = argparse.ArgumentParser(prog="python tests commits", description=__doc__)
 parser.add_argument("--first", type=int, default=0)
@@ -18,13 +18,13 @@ options = parser.parse_args()
 seeds = range(options.first, options.first + options.seeds)
 logging.disable()
 if options.mutants:
-    for name in MISTAKES:
-        print(f"{name}: {hunt(name, seeds)}"[:200], flush=True)
+    for name in MUTANTS:
+        print(f"{name}: {first_catch(name, seeds)}"[:200], flush=True)
 else:
     seen = Counter()
     for seed in seeds:
         try:
-            seen += World(seed).run() + FailoverWorld(seed).run()
+            seen += CommitSimulation(seed).run() + FailoverSimulation(seed).run()
         except Exception as error:
             raise RuntimeError(f"seed {seed}") from error
     print(f"{len(seeds)} seeds, no violation: {dict(seen)}")

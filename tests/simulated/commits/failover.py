@@ -9,14 +9,14 @@ from contextlib import nullcontext
 from functools import partial
 from unittest.mock import patch
 
-from commits.simulation import SECONDS, World, demand
+from commits.simulation import SECONDS, CommitSimulation, require
 from coord.machine import outcomes
 from coord.machine.cluster_clock import NANOSECONDS
 
 SECOND_NAME = "post"
 
 
-class FailoverWorld(World):
+class FailoverSimulation(CommitSimulation):
     def __init__(self, seed):
         super().__init__(seed)
         self.evicts = seed % 2
@@ -24,7 +24,7 @@ class FailoverWorld(World):
         self.stock.clock = lambda: self.group.now  # `bills` has no prepared_ages()
 
     def run(self):
-        self.stage.spawn(None, self.fail_over)
+        self.scheduler.spawn(None, self.fail_over)
         small = patch.multiple(outcomes, RETENTION=NANOSECONDS, BLOCK_NUMBERS=2, ENDED_MAX=2)
         with small if self.evicts else nullcontext():
             return super().run()
@@ -44,7 +44,7 @@ class FailoverWorld(World):
 
     def fail_over(self):
         while self.group.now < SECONDS:
-            self.stage.sleep(self.rng.uniform(1, 4))
+            self.scheduler.sleep(self.rng.uniform(1, 4))
             database = self.rng.choice((self.stock, self.bills))
             for _, connection in self.connections:
                 if connection.database is database:
@@ -53,16 +53,16 @@ class FailoverWorld(World):
             self.seen["reappeared"] += len(lost)
             self.reappeared |= {(database, key) for key in lost}
 
-    def judge(self):
+    def check_final_state(self):
         """First finish the reported branches by hand, as an operator who compares the data would."""
         node = self.group.leader()
         written = dict(node.config.items("row/", linearizable=True))
         reported = {status.id for status in node.transactions.in_doubt() if status.state == "in doubt"}
-        demand(self.evicts or not reported, f"reported although no commit was evicted: {reported}")
+        require(self.evicts or not reported, f"reported although no commit was evicted: {reported}")
         for database in self.databases:
             for xid in [xid for xid in database.prepared if xid.gtrid in reported]:
                 database.rows |= database.prepared.pop(xid) & written.keys()
                 self.seen["reported"] += 1
         if reported:
             self.group.run(3.0)
-        super().judge()
+        super().check_final_state()

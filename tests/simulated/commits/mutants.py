@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 
-from commits.failover import FailoverWorld
-from commits.simulation import Violation, World, protocol_2
+from commits.failover import FailoverSimulation
+from commits.simulation import CommitSimulation, Violation, protocol_2
 from coord.machine import state_snapshot
 from coord.machine import transaction_commands as rules
 from coord.machine.outcomes import CommitHistory
@@ -78,7 +78,9 @@ _OF_PROTOCOL_2 = {
     "a commit that fails is acknowledged": Edit(Commit, "_finish", "return done", "return True"),
     "no answer of the group counts as an abort": Edit(Commit, "_propose", "not isinstance(error, OutcomeUnknown)", "1"),
     "no answer of the database counts as an abort": Edit(Commit, "_commit_locally", "= _UNKNOWN", "= ABORTED"),
-    "a transaction in doubt is closed": Edit(TransactionLedger, "doubt", "self.doubts[id] = None", "self.close(id)"),
+    "a transaction in doubt is closed": Edit(
+        TransactionLedger, "mark_in_doubt", "self.in_doubt[id] = None", "self.close(id)"
+    ),
 }
 _OF_FAILOVER = {
     "a commit is not remembered": Edit(rules, "_forget", "state.protocol >= _OUTCOMES_SINCE", "False"),
@@ -93,13 +95,13 @@ _OF_FAILOVER = {
         "(id not in unfinished or unfinished[id].marker != branch.key)",
     ),
 }
-MISTAKES = _OF_PROTOCOL_2 | _OF_FAILOVER
+MUTANTS = _OF_PROTOCOL_2 | _OF_FAILOVER
 
 
-def hunt(name, seeds):
+def first_catch(name, seeds):
     """The first of these seeds in which an oracle sees the mistake, and what it says; None if there is none."""
-    world, protocol = (FailoverWorld, nullcontext) if name in _OF_FAILOVER else (World, protocol_2)
-    with protocol(), rewritten([MISTAKES[name]]):
+    world, protocol = (FailoverSimulation, nullcontext) if name in _OF_FAILOVER else (CommitSimulation, protocol_2)
+    with protocol(), rewritten([MUTANTS[name]]):
         for seed in seeds:
             try:
                 world(seed).run()

@@ -20,7 +20,7 @@ from coord.machine import transaction_commands
 from coord.machine.state_snapshot import read_state
 from coord.testing import Group
 from coord.wire import version
-from support.actors import Stage
+from support.actors import Scheduler
 
 GRACE, SECONDS = 1.0, 15.0
 FAULTS = ["paused", *["killed", "slow"] * 3, *["deaf", "disconnected"] * 2]
@@ -33,7 +33,7 @@ class Violation(AssertionError):
     pass
 
 
-def demand(condition, otherwise):
+def require(condition, otherwise):
     if not condition:
         raise Violation(otherwise)
 
@@ -58,19 +58,19 @@ class Attempt:
     counts: bool = False
     token: int = 0
     saw: dict = field(default_factory=dict)
-    told: set = field(default_factory=set)
+    reported: set = field(default_factory=set)
 
 
-class World:
+class CommitSimulation:
     def __init__(self, seed):
         self.rng = rng = random.Random(seed)
         self.group = Group(virtual=True, seed=seed, options=OPTIONS).start()
-        self.stage = Stage(self.group)
+        self.scheduler = Scheduler(self.group)
         self.shared = [Database("stock", "s", False), Database("bills", "b", False), Database("mail", "m", True)]
         markable = rng.random() < 0.7
         self.own = {name: Database("orders", name, markable) for name in self.group.names}
         self.databases = [*self.shared, *self.own.values()]
-        self.danger = rng.choice((0.01, 0.03, 0.08))
+        self.fault_rate = rng.choice((0.01, 0.03, 0.08))
         mixed = (self.transact, self.transact, self.locked, self.count, self.ask)
         self.jobs = (self.locked,) if seed % 4 == 3 else mixed
         self.attempts, self.connections, self.seen = [], [], Counter()
@@ -80,7 +80,7 @@ class World:
         self.reappeared = set()
 
     def run(self):
-        with closing(self.stage):
+        with closing(self.scheduler):
             self.group.leader()
             self.group.run(0.5)
             for node in self.group.running:
@@ -90,17 +90,17 @@ class World:
                 self.group.run(0.5)
                 self.check_snapshots()
                 self.check_branches()
-            self.danger = self.group.loss = 0
+            self.fault_rate = self.group.loss = 0
             self.group.run(15.0)
-            self.judge()
+            self.check_final_state()
         return self.seen
 
     def begin(self, node):
-        self.stage.host(node)
+        self.scheduler.host(node)
         for database in (*self.shared, self.own[node.name]):
             node.transactions.register(database.name, connect=partial(self.connect, node, database, 0.1))
         for _ in range(2):
-            self.stage.spawn(node, partial(self.work, node))
+            self.scheduler.spawn(node, partial(self.work, node))
 
     def connect(self, node, database, share=1.0):
         connection = database.connect(partial(self.step, node, share))
@@ -113,55 +113,55 @@ class World:
     # -- faults
 
     def step(self, node, share, connection):
-        if self.rng.random() < self.danger * share:
+        if self.rng.random() < self.fault_rate * share:
             fault, seconds = self.rng.choice(FAULTS), self.rng.uniform(0.2, 4.5)
             self.seen[fault] += 1
             if fault == "disconnected":
                 connection.close()
             elif fault == "slow":
-                self.stage.sleep(seconds)
+                self.scheduler.sleep(seconds)
             else:
                 victim = node if self.rng.random() < 0.8 else self.rng.choice(self.group.running)
-                self.stage.spawn(None, partial(self.strike, fault, victim, seconds))
-        self.stage.sleep(self.rng.uniform(0, 0.002))
+                self.scheduler.spawn(None, partial(self.inject, fault, victim, seconds))
+        self.scheduler.sleep(self.rng.uniform(0, 0.002))
 
-    def strike(self, fault, node, seconds):
-        group, stage = self.group, self.stage
-        stage.sleep(self.rng.choice((0, self.rng.uniform(0, 0.008))))
-        if node not in group.running or node in stage.paused:
+    def inject(self, fault, node, seconds):
+        group, scheduler = self.group, self.scheduler
+        scheduler.sleep(self.rng.choice((0, self.rng.uniform(0, 0.008))))
+        if node not in group.running or node in scheduler.paused:
             return
         if fault == "killed":
-            stage.kill(node)
+            scheduler.kill(node)
             for owner, connection in self.connections:
                 if owner is node:
                     connection.close()
-            stage.sleep(seconds / 2)
+            scheduler.sleep(seconds / 2)
             self.begin(group.restart(node.name))
         elif fault == "paused":
             group.pause(node)
-            stage.paused.add(node)
-            stage.sleep(seconds)
-            stage.paused.remove(node)
+            scheduler.paused.add(node)
+            scheduler.sleep(seconds)
+            scheduler.paused.remove(node)
             group.resume(node)
         else:
             for other in group.names:
                 if other != node.name:
                     group.cut(other, node)
-            stage.sleep(seconds)
+            scheduler.sleep(seconds)
             group.heal()
 
     # -- work
 
     def work(self, node):
         while self.group.now < SECONDS:
-            self.stage.sleep(self.rng.uniform(0, 0.4))
+            self.scheduler.sleep(self.rng.uniform(0, 0.4))
             with suppress(coord.Unavailable, coord.OutcomeUnknown, coord.LockLost, coord.Conflict, ConnectionError):
                 self.rng.choice(self.jobs)(node)
 
     def locked(self, node):
         if hold := node.lock("job", fenced=True).acquire(timeout=1.0):
             if len(self.jobs) == 1:  # another thread releases it meanwhile
-                self.stage.spawn(node, lambda: (self.stage.sleep(self.rng.uniform(0, 0.05)), give_up(hold)))
+                self.scheduler.spawn(node, lambda: (self.scheduler.sleep(self.rng.uniform(0, 0.05)), give_up(hold)))
             try:
                 self.transact(node, hold)
             finally:
@@ -182,20 +182,23 @@ class World:
                     connection.rows.add(attempt.key)
                     connection.refuses = rng.random() < 0.03
                 tx.put(attempt.key, self.add_one(node, tx) if attempt.counts else 0)
-            told = "committed"
+            reported = "committed"
         except coord.TransactionAborted:
-            told = "aborted"
+            reported = "aborted"
         except coord.HeuristicMixed as error:
             raise Violation(str(error)) from error
         except coord.TransactionInDoubt as error:
             self.seen["in doubt"] += 1
-            self.stage.sleep(rng.uniform(0, 3))
-            told = node.transactions.resolve(error.id).state
+            self.scheduler.sleep(rng.uniform(0, 3))
+            reported = node.transactions.resolve(error.id).state
             machine = caller_of(node).loop.engine.machine
-            lives = machine.session_opened_at(int(error.id.split("-")[1]))
-            demand(told != "no longer known" or not lives or attempt.told, f"{error.id} was forgotten unheard")
-        attempt.told.add(told)
-        self.seen[told] += 1
+            session_is_open = machine.session_opened_at(int(error.id.split("-")[1]))
+            require(
+                reported != "no longer known" or not session_is_open or attempt.reported,
+                f"{error.id} was forgotten unheard",
+            )
+        attempt.reported.add(reported)
+        self.seen[reported] += 1
 
     def add_one(self, node, tx):
         entry = node.config.entry("counter")
@@ -214,7 +217,7 @@ class World:
     def ask(self, node):
         if known := [attempt for attempt in self.attempts if attempt.tx.id]:
             attempt = self.rng.choice(known[-8:])
-            attempt.told.add(
+            attempt.reported.add(
                 self.rng.choice((node.transactions.status, node.transactions.resolve))(attempt.tx.id).state
             )
 
@@ -224,37 +227,44 @@ class World:
         for node in self.group.running[:1]:
             machine = caller_of(node).loop.engine.machine
             state = read_state(machine.capture().chunks())
-            demand(state.transactions.records == machine.transactions.records, "a snapshot has other records")
-            demand(state.locks.pins("job") == machine.locks.pins("job"), "a snapshot has other pins")
+            require(state.transactions.records == machine.transactions.records, "a snapshot has other records")
+            require(state.locks.pins("job") == machine.locks.pins("job"), "a snapshot has other pins")
 
     def check_branches(self):
-        """Stop at a violation that cannot heal, instead of running until `judge`."""
+        """Stop at a violation that cannot heal, instead of running until `check_final_state`."""
         for attempt in self.attempts:
             key = attempt.key
             if any(key in one.rows for one in attempt.databases):
                 whole = all(key in one.rows or {key} in one.prepared.values() for one in attempt.databases)
-                demand(whole, f"{attempt.tx.id} is half done")
-                demand("aborted" not in attempt.told, f"{attempt.tx.id}: told {attempt.told}")
+                require(whole, f"{attempt.tx.id} is half done")
+                require("aborted" not in attempt.reported, f"{attempt.tx.id}: told {attempt.reported}")
 
-    def judge(self):
+    def check_final_state(self):
         self.group.wait_converged()
         node = self.group.leader()
         written = dict(node.config.items("row/", linearizable=True))
         left = caller_of(node).loop.engine.machine.transactions.records
-        doubts = {id for each in self.group.running for one in caller_of(each).ledgers.values() for id in one.doubts}
-        demand(not node.transactions.in_doubt() and left.keys() <= doubts, f"records are left: {left}")
+        in_doubt = {
+            id for each in self.group.running for one in caller_of(each).ledgers.values() for id in one.in_doubt
+        }
+        require(not node.transactions.in_doubt() and left.keys() <= in_doubt, f"records are left: {left}")
         for database in self.databases:
-            demand(not database.prepared, f"left prepared: {database.prepared}")
-            demand("commit" not in database.decisions.values(), f"rows are left: {database.decisions}")
+            require(not database.prepared, f"left prepared: {database.prepared}")
+            require("commit" not in database.decisions.values(), f"rows are left: {database.decisions}")
         for attempt in self.attempts:
             done = attempt.key in written
-            demand(all((attempt.key in one.rows) == done for one in attempt.databases), f"{attempt.tx.id} is half done")
-            demand(("aborted" if done else "committed") not in attempt.told, f"{attempt.tx.id}: told {attempt.told}")
+            require(
+                all((attempt.key in one.rows) == done for one in attempt.databases), f"{attempt.tx.id} is half done"
+            )
+            require(
+                ("aborted" if done else "committed") not in attempt.reported,
+                f"{attempt.tx.id}: told {attempt.reported}",
+            )
         numbers = [*filter(None, written.values()), *self.counted]
-        demand(len(set(numbers)) == len(numbers), f"an update of the counter was lost: {sorted(numbers)}")
+        require(len(set(numbers)) == len(numbers), f"an update of the counter was lost: {sorted(numbers)}")
         holders = [attempt for attempt in self.attempts if attempt.token]
         for later in holders:
             for earlier in (one for one in holders if one.token < later.token and one.key in written):
                 kept = [one for one in earlier.databases if (one, earlier.key) not in self.reappeared]
                 fresh = all(earlier.key in later.saw[one] for one in kept)
-                demand(fresh, f"a holder of the lock did not see the rows of {earlier.tx.id}")
+                require(fresh, f"a holder of the lock did not see the rows of {earlier.tx.id}")

@@ -92,10 +92,10 @@ def test_an_intent_holds_what_it_writes_and_compares(group):
     with pytest.raises(coord.TransactionInDoubt):
         tx.commit()
     for key in ("written", "read", "empty/one"):
-        began = group.now
+        started_at = group.now
         with pytest.raises(coord.Unavailable, match=tx.id):
             config.put(key, 2, timeout=1)
-        assert group.now - began == pytest.approx(1, abs=0.01)
+        assert group.now - started_at == pytest.approx(1, abs=0.01)
         assert isinstance(config.delete_async(key).exception(), coord.Unavailable)
     with pytest.raises(coord.Unavailable), config.transaction(timeout=1) as other:
         other.require_empty("writ")

@@ -6,9 +6,9 @@ from collections import Counter
 
 import pytest
 
-from commits.failover import FailoverWorld
-from commits.mutants import MISTAKES, hunt
-from commits.simulation import FAULTS, World, protocol_2
+from commits.failover import FailoverSimulation
+from commits.mutants import MUTANTS, first_catch
+from commits.simulation import FAULTS, CommitSimulation, protocol_2
 
 #: Where the hunt begins: `python tests commits --mutants` tells.
 FIRST = {
@@ -31,24 +31,24 @@ FIRST = {
 
 
 def test_seeds():
-    seen = sum((World(seed).run() for seed in range(10)), Counter())
+    seen = sum((CommitSimulation(seed).run() for seed in range(10)), Counter())
     assert seen.keys() >= {*FAULTS, "committed", "aborted", "in doubt"}
 
 
 def test_seeds_under_protocol_2():
     with protocol_2():
-        assert all(World(seed).run()["committed"] for seed in (10, 11))
+        assert all(CommitSimulation(seed).run()["committed"] for seed in (10, 11))
 
 
 def test_seeds_with_failovers():
-    seen = sum((FailoverWorld(seed).run() for seed in range(2)), Counter())
+    seen = sum((FailoverSimulation(seed).run() for seed in range(2)), Counter())
     assert seen["reappeared"] > seen["reported"] > 0
 
 
 def test_a_seed_repeats():
-    assert World(1).run() == World(1).run()
+    assert CommitSimulation(1).run() == CommitSimulation(1).run()
 
 
-@pytest.mark.parametrize("name", MISTAKES)
+@pytest.mark.parametrize("name", MUTANTS)
 def test_a_mistake_is_caught(name):
-    assert hunt(name, range(FIRST.get(name, 0), 150))
+    assert first_catch(name, range(FIRST.get(name, 0), 150))

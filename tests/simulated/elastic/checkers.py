@@ -12,7 +12,7 @@ from coord.testing.process import SimProcess, Watcher
 
 if TYPE_CHECKING:
     from elastic.client import Client
-    from elastic.simulation import World
+    from elastic.simulation import ElasticSimulation
 
 #: A group admits this many members more than it has voters.
 LEARNERS = 4
@@ -43,8 +43,8 @@ class Group:
 class Checkers(Watcher):
     """Raises `Violation` from the event that breaks a property."""
 
-    def __init__(self, world: World) -> None:
-        self._world = world
+    def __init__(self, sim: ElasticSimulation) -> None:
+        self._sim = sim
         #: By cluster id, oldest first.
         self.groups: dict[str, Group] = {}
         self._numbers = {0}
@@ -59,7 +59,7 @@ class Checkers(Watcher):
 
     def require(self, condition: object, message: str) -> None:
         if not condition:
-            raise Violation(f"{message}\n{self._world.describe()}")
+            raise Violation(f"{message}\n{self._sim.describe()}")
 
     def group_of(self, process: SimProcess) -> Group | None:
         return self.groups.get(process.replica.identity.cluster_id)
@@ -69,7 +69,7 @@ class Checkers(Watcher):
     def applied(self, process: SimProcess, batch: Batch) -> None:
         if not process.replica.identity.group_number:
             return
-        group = self.groups.setdefault(process.replica.identity.cluster_id, Group(self._world.now))
+        group = self.groups.setdefault(process.replica.identity.cluster_id, Group(self._sim.now))
         term = group.terms.get(batch.last)
         if term is None:
             group.terms[batch.last] = batch.term
@@ -84,28 +84,28 @@ class Checkers(Watcher):
         if number in self._numbers:
             return
         self._numbers.add(number)
-        others = [one.name for one in self._world.alive() if one.replica.identity.group_number not in (0, number)]
+        others = [one.name for one in self._sim.alive() if one.replica.identity.group_number not in (0, number)]
         self.require(
             self.allow_second_group or not others,
             f"two groups: {process.name} is in a new group while {', '.join(others)} of an earlier one still run",
         )
 
     def _check_membership(self, group: Group, membership: Membership) -> None:
-        world, group.membership = self._world, membership
-        world.trace_event("group", f"voters {list(membership.voters)} of {list(membership.members)}")
-        self.require(len(membership.members) <= world.voters + LEARNERS, f"too many members: {len(membership.members)}")
+        sim, group.membership = self._sim, membership
+        sim.trace_event("group", f"voters {list(membership.voters)} of {list(membership.members)}")
+        self.require(len(membership.members) <= sim.voters + LEARNERS, f"too many members: {len(membership.members)}")
         if membership.outgoing:
             return
         before, group.voters = group.voters, frozenset(membership.voters)
         for name in group.voters - before:
             # The last voter accepts any successor before it stops.
-            listed = world.zone.ever_listed(membership.members[placeholder_name(name)].address)
-            self.require(listed or before & world.left_cleanly, f"unlisted voter: {name}")
+            listed = sim.zone.ever_listed(membership.members[placeholder_name(name)].address)
+            self.require(listed or before & sim.left_cleanly, f"unlisted voter: {name}")
         dropped = sorted(before - group.voters)
         group.successors += (len(group.voters - before) if before else 0) - len(dropped)
         # A voter that stops cleanly may take a silent one with it, if the rest would otherwise have no majority.
         self.require(
-            not dropped or group.successors >= 0 or len(group.voters) >= world.voters or before & world.left_cleanly,
+            not dropped or group.successors >= 0 or len(group.voters) >= sim.voters or before & sim.left_cleanly,
             f"shrinking quorum: {dropped} lost the vote without a successor or a clean stop",
         )
         group.successors = max(0, group.successors)
@@ -141,11 +141,11 @@ class Checkers(Watcher):
         difference = process.disk.compare(process.storage.recovered)
         self.require(not difference or process.replica.machine.locks.gate.recoveries, f"damaged log: {difference}")
         # The workers of a restarted container are dead, and the new member ends their sessions early.
-        if not self._world.pods[process.name].rejoining:
+        if not self._sim.pods[process.name].rejoining:
             self._holds = {holder: hold for holder, hold in self._holds.items() if holder.name != process.name}
 
     def granted(self, process: SimProcess | Client, request: LockRequest) -> None:
-        self._world.trace_event(process.name, f"is granted the lock with token {request.token}")
+        self._sim.trace_event(process.name, f"is granted the lock with token {request.token}")
         self._holds[process] = request
         self._check_holders()
         if self.tokens:

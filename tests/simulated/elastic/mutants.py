@@ -35,7 +35,7 @@ MUTANTS = {
         "partitioned", _TWO_GROUPS, Edit(DnsBootstrap, "_obstacle", " or self._not_empty()", "")
     ),
     "a bootstrap does not wait for a stable answer": Mutant(
-        "brief_omission", _TWO_GROUPS, Edit(DnsBootstrap, "_obstacle", "listing.unchanged_for() < settle", "False")
+        "brief_omission", _TWO_GROUPS, Edit(DnsBootstrap, "_obstacle", "seed_list.unchanged_for() < settle", "False")
     ),
     "a failed lookup does not prevent a bootstrap": Mutant(
         "brief_omission", _TWO_GROUPS, Edit(DnsSeedList, "problem", "if answer.error:", "if False:")
@@ -49,12 +49,12 @@ MUTANTS = {
     "a spare helps to bootstrap": Mutant(
         "stranded_spares",
         _TWO_GROUPS,
-        Edit(ElasticDiscovery, "_heard_of_group", "self._bootstrap.group_exists = True", "pass"),
+        Edit(ElasticDiscovery, "_on_group_found", "self._bootstrap.group_exists = True", "pass"),
     ),
     "a spare forgets the group when its member moves": Mutant(
         "stranded_spares",
         _TWO_GROUPS,
-        Edit(ElasticDiscovery, "_heard_of_group", "self._seeds.record_seen_group()", "pass"),
+        Edit(ElasticDiscovery, "_on_group_found", "self._seeds.record_seen_group()", "pass"),
     ),
     "a majority of the answer is a quorum": Mutant(
         "one_shared_address",
@@ -62,13 +62,15 @@ MUTANTS = {
         Edit(DnsBootstrap, "_quorum", "return len(seeds)", "return majority(len(seeds))"),
     ),
     "a proposer ignores an accepted membership": Mutant(
-        "one_shared_address", _TWO_GROUPS, Edit(bootstrap, "propose", "newest.founders or founders", "founders")
+        "one_shared_address",
+        _TWO_GROUPS,
+        Edit(bootstrap, "propose", "newest.initial_members or initial_members", "initial_members"),
     ),
     "an accepted membership is abandoned without a wait": Mutant(
         "interrupted_bootstrap", _TWO_GROUPS, Edit(DnsBootstrap, "_propose", "since + _ABANDON", "since + 0")
     ),
     "the bootstrap record is not durable": Mutant(
-        "interrupted_bootstrap", _TWO_GROUPS, Edit(Bootstrap, "_keep", "self._seeds.keep(pledge)", "pass")
+        "interrupted_bootstrap", _TWO_GROUPS, Edit(Bootstrap, "_save", "self._seeds.keep_record(record)", "pass")
     ),
     "a silent voter is removed without a successor": Mutant(
         "no_successor",

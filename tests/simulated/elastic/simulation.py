@@ -1,15 +1,15 @@
 """Pods that run real `Replica`s of an elastic group in virtual time.
 
-A pod has one address, one clock, one resolver and one disposable disk. `World` also plays the part of the host process:
+A pod has one address, one clock, one resolver and one disposable disk. The simulation also acts as the host process:
 it runs the leave protocol at a clean stop, and gives a removed member an empty disk.
 
-    world = World(seed)
-    pods = world.deploy(3)
-    world.wait_until_settled()
-    world.kill_pod(pods[0])
-    world.add_pod()
-    world.wait_until_settled()
-    world.finish()
+    sim = ElasticSimulation(seed)
+    pods = sim.deploy(3)
+    sim.wait_until_settled()
+    sim.kill_pod(pods[0])
+    sim.add_pod()
+    sim.wait_until_settled()
+    sim.finish()
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Stuck(AssertionError):
 class Pod:
     """One host. `name` is its place in the simulation; its member's name has a random prefix."""
 
-    world: World
+    sim: ElasticSimulation
     name: str
     address: str
     resolver: Resolver
@@ -75,16 +75,16 @@ class Pod:
 
     @property
     def process(self) -> SimProcess | None:
-        return self.world.live_process(self.name)
+        return self.sim.live_process(self.name)
 
     @property
     def replica(self) -> Replica:
         """The newest replica, even if its process has ended."""
-        return self.world.processes[self.name].replica
+        return self.sim.processes[self.name].replica
 
     @property
     def member(self) -> str:
-        return self.world.members[self.name]
+        return self.sim.members[self.name]
 
     @property
     def ready(self) -> bool:
@@ -94,7 +94,7 @@ class Pod:
         return self.replica.status.quorum_ok() and not self.replica.elastic.why()
 
 
-class World(Simulation):
+class ElasticSimulation(Simulation):
     """A Deployment behind a headless Service. Nothing runs before `add_pod` or `deploy`."""
 
     def __init__(

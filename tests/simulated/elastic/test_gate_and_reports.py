@@ -11,75 +11,75 @@ from coord.machine.lock_table import EPOCH_SHIFT
 from coord.member.metric_values import metric_values_of
 from coord.member.report import report_of
 from coord.system import logs
-from elastic.simulation import Pod, World
+from elastic.simulation import ElasticSimulation, Pod
 
 #: The start of epoch 1,000,000 as Unix time.
 MINUTE = 1_735_689_600 + 60 * 1_000_000
 
 
-def figures(pod: Pod) -> dict[str, float]:
+def metrics(pod: Pod) -> dict[str, float]:
     return metric_values_of(SimpleNamespace(engine=pod.replica, clock=pod.process.local))
 
 
 @pytest.mark.parametrize("leaders_killed", [0, 2])
 def test_the_epoch_is_that_of_the_first_leader_and_its_minute_ends_before_a_grant(leaders_killed, caplog):
-    world = World(1)
-    world.wall_start = MINUTE - 100
-    world.deploy(2)
-    world.run(100)  # these two processes started in an earlier minute
-    world.deploy(3)
-    world.wait_until_settled()
-    assert world.now < 120
+    sim = ElasticSimulation(1)
+    sim.wall_start = MINUTE - 100
+    sim.deploy(2)
+    sim.run(100)  # these two processes started in an earlier minute
+    sim.deploy(3)
+    sim.wait_until_settled()
+    assert sim.now < 120
     for _ in range(leaders_killed):
-        world.kill_pod(world.leader())
-        world.wait_until_settled()
-    leader = world.leader()
-    assert figures(leader)["gate_seconds"] == pytest.approx(170 - world.now, abs=1 + 4 * leaders_killed)
-    request = world.workload.acquire(leader.process)
-    world.wait_for_grant()
-    assert 169.5 < world.now < 171 + 4 * leaders_killed
+        sim.kill_pod(sim.leader())
+        sim.wait_until_settled()
+    leader = sim.leader()
+    assert metrics(leader)["gate_seconds"] == pytest.approx(170 - sim.now, abs=1 + 4 * leaders_killed)
+    request = sim.workload.acquire(leader.process)
+    sim.wait_for_grant()
+    assert 169.5 < sim.now < 171 + 4 * leaders_killed
     assert request.token >> EPOCH_SHIFT == 1_000_000
-    assert figures(leader)["gate_seconds"] == 0
+    assert metrics(leader)["gate_seconds"] == 0
     logs.flush(60)
     assert [record.levelname for record in caplog.records if "started empty" in record.getMessage()] == ["WARNING"]
 
 
 def test_members_and_spares_report_their_roles():
-    world = World(2)
-    world.deploy(3)
-    world.wait_until_settled()
-    started_by = world.wall_start + world.now
-    world.deploy(6)
-    world.wait_until_settled()
-    world.run(5)
-    leader, spares = world.leader(), [pod for pod in world.running() if not pod.ready]
+    sim = ElasticSimulation(2)
+    sim.deploy(3)
+    sim.wait_until_settled()
+    started_by = sim.wall_start + sim.now
+    sim.deploy(6)
+    sim.wait_until_settled()
+    sim.run(5)
+    leader, spares = sim.leader(), [pod for pod in sim.running() if not pod.ready]
     expected = {"voters": 3, "voters_wanted": 3, "learners": 4, "spares": 2, "spare": 0, "recoveries": 0}
-    assert expected.items() <= figures(leader).items()
-    assert [figures(pod)["spare"] for pod in spares] == [1, 1]
+    assert expected.items() <= metrics(leader).items()
+    assert [metrics(pod)["spare"] for pod in spares] == [1, 1]
     assert report_of(leader.replica)["elastic"]["spares"] == sorted(pod.member for pod in spares)
     assert report_of(spares[0].replica)["elastic"]["waiting_for"]
-    learner = next(pod for pod in world.running() if pod.ready and pod not in world.voter_pods())
-    assert "spares" not in figures(learner) and report_of(learner.replica)["elastic"]["spares"] is None
-    assert world.wall_start <= figures(learner)["started_empty"] <= started_by, "it joined after the start"
+    learner = next(pod for pod in sim.running() if pod.ready and pod not in sim.voter_pods())
+    assert "spares" not in metrics(learner) and report_of(learner.replica)["elastic"]["spares"] is None
+    assert sim.wall_start <= metrics(learner)["started_empty"] <= started_by, "it joined after the start"
     assert learner.replica.machine.locks.gate.ttl_max == 10 * NANOSECONDS
 
 
 def test_a_recovery_is_counted_and_delays_grants(caplog):
-    world = World(3, recover=True)
-    survivor, *others = world.deploy(3)
-    world.wait_until_settled()
-    world.workload.acquire(survivor.process)
-    world.wait_for_grant()
-    before, lost_at = figures(survivor), world.wall_start + world.now
+    sim = ElasticSimulation(3, recover=True)
+    survivor, *others = sim.deploy(3)
+    sim.wait_until_settled()
+    sim.workload.acquire(survivor.process)
+    sim.wait_for_grant()
+    before, lost_at = metrics(survivor), sim.wall_start + sim.now
     logs.flush(60)
     caplog.clear()
     for pod in others:
-        world.kill_pod(pod)
-    world.wait_for(lambda: world.leader() and figures(survivor)["recoveries"], "the recovery")
-    after = figures(survivor)
+        sim.kill_pod(pod)
+    sim.wait_for(lambda: sim.leader() and metrics(survivor)["recoveries"], "the recovery")
+    after = metrics(survivor)
     assert (after["recoveries"], after["started_empty"]) == (1, before["started_empty"])
     assert after["recovered"] > lost_at and 9 < after["gate_seconds"] <= 70
-    world.workload.acquire(survivor.process)
-    assert world.wait_for_grant() == pytest.approx(after["gate_seconds"], abs=1)
+    sim.workload.acquire(survivor.process)
+    assert sim.wait_for_grant() == pytest.approx(after["gate_seconds"], abs=1)
     logs.flush(60)
     assert "started empty" not in caplog.text

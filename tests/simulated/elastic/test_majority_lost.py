@@ -17,37 +17,37 @@ from coord.raft.batch import encode_entry
 from coord.raft.core import Core
 from coord.storage.promise import PROMISE, load_promise
 from coord.testing.disk import DATA
-from elastic.simulation import Pod, World
+from elastic.simulation import ElasticSimulation, Pod
 from simulation.rewrite import Edit, rewritten
 
 #: Long enough for a recovery to happen, if anything allows it.
 LONG = 80.0
 
 
-def serving(replicas: int = 3, *, seed: int = 1, voters: int = 3, recover: bool = True) -> World:
-    world = World(seed, voters=voters, recover=recover)
-    world.checkers.allow_second_group = True
-    world.deploy(replicas)
-    world.wait_until_settled()
-    world.workload.start()
-    world.wait_for_grant()
-    world.run(3)
-    return world
+def serving(replicas: int = 3, *, seed: int = 1, voters: int = 3, recover: bool = True) -> ElasticSimulation:
+    sim = ElasticSimulation(seed, voters=voters, recover=recover)
+    sim.checkers.allow_second_group = True
+    sim.deploy(replicas)
+    sim.wait_until_settled()
+    sim.workload.start()
+    sim.wait_for_grant()
+    sim.run(3)
+    return sim
 
 
-def lose_majority(world: World, *, unlisted_after: float = 0.0) -> list[Pod]:
+def lose_majority(sim: ElasticSimulation, *, unlisted_after: float = 0.0) -> list[Pod]:
     """Kill the smallest majority of the voters, and return the survivors."""
-    for pod in world.rng.sample(world.voter_pods(), world.voters // 2 + 1):
-        world.kill_pod(pod, unlisted_after=unlisted_after)
-    return world.running()
+    for pod in sim.rng.sample(sim.voter_pods(), sim.voters // 2 + 1):
+        sim.kill_pod(pod, unlisted_after=unlisted_after)
+    return sim.running()
 
 
 def keys(pod: Pod) -> set[str]:
     return {key for key in (f"key/{number}" for number in range(1000)) if pod.replica.machine.store.row(key)}
 
 
-def promised(world: World) -> list[Pod]:
-    return [pod for pod in world.running() if pod.replica.core.withdrawn]
+def promised(sim: ElasticSimulation) -> list[Pod]:
+    return [pod for pod in sim.running() if pod.replica.core.withdrawn]
 
 
 def newest_first(pods: list[Pod]) -> list[Pod]:
@@ -58,232 +58,232 @@ def newest_first(pods: list[Pod]) -> list[Pod]:
     return sorted(pods, key=rank, reverse=True)
 
 
-def assert_waits(world: World, pod: Pod, reason: str) -> None:
-    world.run(LONG)
-    assert len(world.checkers.groups) == 1
-    assert not promised(world)
+def assert_waits(sim: ElasticSimulation, pod: Pod, reason: str) -> None:
+    sim.run(LONG)
+    assert len(sim.checkers.groups) == 1
+    assert not promised(sim)
     assert reason in pod.replica.elastic.why()
 
 
-def assert_recovers(world: World, kept: set[str]) -> None:
-    world.wait_for(lambda: len(world.checkers.groups) > 1, "a recovery", 300)
-    world.wait_until_settled(300)
-    world.wait_for_grant()
-    world.finish()
-    assert len(world.checkers.groups) == 2
-    assert kept and kept <= keys(world.leader())
+def assert_recovers(sim: ElasticSimulation, kept: set[str]) -> None:
+    sim.wait_for(lambda: len(sim.checkers.groups) > 1, "a recovery", 300)
+    sim.wait_until_settled(300)
+    sim.wait_for_grant()
+    sim.finish()
+    assert len(sim.checkers.groups) == 2
+    assert kept and kept <= keys(sim.leader())
 
 
 @pytest.mark.parametrize("seed", [0, 2, 4])
 def test_the_last_of_three_grants_within_150_seconds_and_keeps_its_writes(seed, caplog):
-    world = serving(seed=seed)
-    world.run(10 * seed)  # the wait for the first grant depends on the time within the minute
-    (survivor,) = lose_majority(world, unlisted_after=5.0 * seed)
-    lost_at, kept = world.now, keys(survivor)
-    world.deploy(seed % 3)
-    assert world.wait_for(lambda: len(world.checkers.groups) > 1, "a recovery") >= 59
+    sim = serving(seed=seed)
+    sim.run(10 * seed)  # the wait for the first grant depends on the time within the minute
+    (survivor,) = lose_majority(sim, unlisted_after=5.0 * seed)
+    lost_at, kept = sim.now, keys(survivor)
+    sim.deploy(seed % 3)
+    assert sim.wait_for(lambda: len(sim.checkers.groups) > 1, "a recovery") >= 59
     assert not survivor.replica.machine.locks.granting
-    assert world.wait_for_grant() >= world.pod_options.session_ttl
-    assert world.now - lost_at <= 150
-    assert_recovers(world, kept)
-    assert all(pod.replica.machine.locks.gate.recoveries == 1 for pod in world.running())
+    assert sim.wait_for_grant() >= sim.pod_options.session_ttl
+    assert sim.now - lost_at <= 150
+    assert_recovers(sim, kept)
+    assert all(pod.replica.machine.locks.gate.recoveries == 1 for pod in sim.running())
     assert any(one.levelno == logging.ERROR and "recovered group" in one.getMessage() for one in caplog.records)
 
 
 def test_by_default_the_survivor_serves_nothing():
-    world = serving(recover=False)
-    (survivor,) = lose_majority(world)
-    world.deploy(2)
-    world.run(1)
-    before = len(world.workload.acknowledged), len(world.checkers.tokens)
-    world.workload.write(survivor.process)
-    world.workload.acquire(survivor.process)
-    world.run(300)
-    assert (len(world.workload.acknowledged), len(world.checkers.tokens)) == before
-    assert world.leader() is None and not promised(world)
+    sim = serving(recover=False)
+    (survivor,) = lose_majority(sim)
+    sim.deploy(2)
+    sim.run(1)
+    before = len(sim.workload.acknowledged), len(sim.checkers.tokens)
+    sim.workload.write(survivor.process)
+    sim.workload.acquire(survivor.process)
+    sim.run(300)
+    assert (len(sim.workload.acknowledged), len(sim.checkers.tokens)) == before
+    assert sim.leader() is None and not promised(sim)
 
 
 def test_the_newest_log_wins_even_on_a_learner_and_the_others_rejoin():
-    world = serving(5)
-    voters = world.voter_pods()
-    lagging = next(pod for pod in voters if pod is not world.leader())
-    newest, *learners = [pod for pod in world.running() if pod not in voters]
-    world.partition([lagging, *learners])
-    world.workload.write(newest.process)
-    world.run(2)
+    sim = serving(5)
+    voters = sim.voter_pods()
+    lagging = next(pod for pod in voters if pod is not sim.leader())
+    newest, *learners = [pod for pod in sim.running() if pod not in voters]
+    sim.partition([lagging, *learners])
+    sim.workload.write(newest.process)
+    sim.run(2)
     for pod in voters:
         if pod is not lagging:
-            world.kill_pod(pod)
-    world.heal()
+            sim.kill_pod(pod)
+    sim.heal()
     kept = keys(newest)
     assert keys(lagging) < kept
-    assert_recovers(world, kept)
-    assert [pod for pod in world.running() if not pod.rejoining] == [newest]
+    assert_recovers(sim, kept)
+    assert [pod for pod in sim.running() if not pod.rejoining] == [newest]
 
 
 def test_a_second_loss_is_recovered_too():
-    world = serving()
+    sim = serving()
     for count in (1, 2):
-        lose_majority(world)
-        world.deploy(2)
-        world.wait_for(lambda count=count: len(world.checkers.groups) > count, "a recovery")
-        world.wait_until_settled()
-        world.wait_for_grant()
-    assert world.leader().replica.machine.locks.gate.recoveries == 2
+        lose_majority(sim)
+        sim.deploy(2)
+        sim.wait_for(lambda count=count: len(sim.checkers.groups) > count, "a recovery")
+        sim.wait_until_settled()
+        sim.wait_for_grant()
+    assert sim.leader().replica.machine.locks.gate.recoveries == 2
 
 
 def test_no_recovery_while_dns_lists_a_missing_voter():
-    world = serving()
-    pods = world.running()
-    (survivor,) = lose_majority(world, unlisted_after=LONG + 1)
-    assert_waits(world, survivor, f"no response from {min(pod.address for pod in pods if pod is not survivor)}")
-    assert_recovers(world, keys(survivor))
+    sim = serving()
+    pods = sim.running()
+    (survivor,) = lose_majority(sim, unlisted_after=LONG + 1)
+    assert_waits(sim, survivor, f"no response from {min(pod.address for pod in pods if pod is not survivor)}")
+    assert_recovers(sim, keys(survivor))
 
 
 def test_no_recovery_while_dns_fails():
-    world = serving()
-    (survivor,) = lose_majority(world)
-    world.run(50)
-    world.zone.error = "SERVFAIL"
-    assert_waits(world, survivor, "SERVFAIL")
-    world.zone.error = ""
-    assert_recovers(world, keys(survivor))
+    sim = serving()
+    (survivor,) = lose_majority(sim)
+    sim.run(50)
+    sim.zone.error = "SERVFAIL"
+    assert_waits(sim, survivor, "SERVFAIL")
+    sim.zone.error = ""
+    assert_recovers(sim, keys(survivor))
 
 
 def test_no_recovery_by_a_survivor_that_dns_omits():
-    world = serving()
-    (survivor,) = lose_majority(world)
-    world.add_pod()
-    world.zone.remove(survivor.address)
-    assert_waits(world, survivor, "DNS does not list this member")
+    sim = serving()
+    (survivor,) = lose_majority(sim)
+    sim.add_pod()
+    sim.zone.remove(survivor.address)
+    assert_waits(sim, survivor, "DNS does not list this member")
 
 
 def test_no_recovery_if_a_survivor_has_not_opted_in():
-    world = serving()
-    cautious = world.add_pod(recover=False)
-    world.wait_until_settled()
-    survivor = next(pod for pod in lose_majority(world) if pod is not cautious)
-    assert_waits(world, survivor, "was not started with on_majority_lost='recover'")
+    sim = serving()
+    cautious = sim.add_pod(recover=False)
+    sim.wait_until_settled()
+    survivor = next(pod for pod in lose_majority(sim) if pod is not cautious)
+    assert_waits(sim, survivor, "was not started with on_majority_lost='recover'")
 
 
 def test_a_partitioned_member_ignores_partial_dns_answers_for_a_while():
-    world = serving()
-    alone = world.running()[0]
-    world.partition([alone])
+    sim = serving()
+    alone = sim.running()[0]
+    sim.partition([alone])
     for _ in range(4):
         alone.resolver.visible = [alone.address]
-        world.run(25)
+        sim.run(25)
         alone.resolver.visible = None
-        world.run(3)
-    assert len(world.checkers.groups) == 1 and not promised(world)
+        sim.run(3)
+    assert len(sim.checkers.groups) == 1 and not promised(sim)
 
 
 def test_partial_answers_after_failed_lookups_are_not_trusted_immediately():
-    world = serving()
-    alone = world.running()[0]
-    world.partition([alone])
-    world.zone.error = "SERVFAIL"
-    world.run(70)
-    world.zone.error, alone.resolver.visible = "", [alone.address]
-    world.run(20)
+    sim = serving()
+    alone = sim.running()[0]
+    sim.partition([alone])
+    sim.zone.error = "SERVFAIL"
+    sim.run(70)
+    sim.zone.error, alone.resolver.visible = "", [alone.address]
+    sim.run(20)
     alone.resolver.visible = None
-    assert_waits(world, alone, "no response from")
+    assert_waits(sim, alone, "no response from")
 
 
 def test_a_reachable_member_with_a_leader_prevents_recovery_even_if_dns_omits_it():
-    world = serving()
-    leader = world.leader()
-    alone = next(pod for pod in world.running() if pod is not leader)
+    sim = serving()
+    leader = sim.leader()
+    alone = next(pod for pod in sim.running() if pod is not leader)
     alone.resolver.visible = [alone.address]
-    world.partition([alone], [leader])
-    assert_waits(world, alone, "has a leader")
+    sim.partition([alone], [leader])
+    assert_waits(sim, alone, "has a leader")
 
 
 def test_no_recovery_while_a_majority_runs(monkeypatch):
-    world = serving()
+    sim = serving()
     monkeypatch.setattr("coord.raft.election.may_campaign", lambda core: False)  # as with stalled disks
-    world.kill_pod(world.leader())
-    world.run(1)
-    assert_waits(world, newest_first(world.running())[0], "a majority of the voters is running")
+    sim.kill_pod(sim.leader())
+    sim.run(1)
+    assert_waits(sim, newest_first(sim.running())[0], "a majority of the voters is running")
 
 
 def test_a_promise_survives_a_restart_and_keeps_the_old_group_from_electing_a_leader():
-    world = serving(5, voters=5)
-    *absent, first, second = world.running()
+    sim = serving(5, voters=5)
+    *absent, first, second = sim.running()
     for pod in absent:
-        world.kill(pod.name)
-        world.zone.remove(pod.address)
-    world.run(1)
+        sim.kill(pod.name)
+        sim.zone.remove(pod.address)
+    sim.run(1)
     candidate, other = newest_first([first, second])
     other.resolver.visible = []  # its lookups fail, so it promises nothing
-    world.wait_for(lambda: promised(world), "a promise")
-    world.partition([other])
-    world.restart(candidate, after=0.1)
-    world.run(1)
+    sim.wait_for(lambda: promised(sim), "a promise")
+    sim.partition([other])
+    sim.restart(candidate, after=0.1)
+    sim.run(1)
     # Together with the candidate, these two would be a majority.
     for pod in absent[:2]:
-        world.zone.add(pod.address)
-        world.start_pod(pod)
-    world.run(30)
-    assert promised(world) == [candidate] and world.leader() is None
+        sim.zone.add(pod.address)
+        sim.start_pod(pod)
+    sim.run(30)
+    assert promised(sim) == [candidate] and sim.leader() is None
     # With the fourth, a majority has promised nothing. The old group continues, and the candidate rejoins.
     other.resolver.visible = None
-    world.heal()
-    world.wait_for(lambda: candidate.rejoining and candidate.ready, "the candidate to rejoin")
-    world.finish()
-    assert len(world.checkers.groups) == 1
+    sim.heal()
+    sim.wait_for(lambda: candidate.rejoining and candidate.ready, "the candidate to rejoin")
+    sim.finish()
+    assert len(sim.checkers.groups) == 1
 
 
 def test_the_next_survivor_takes_over_from_a_candidate_that_dies():
-    world = serving(5)
-    lose_majority(world)
-    world.wait_for(lambda: len(promised(world)) > 1, "a promise to the candidate")
-    candidate, successor, _ = newest_first(world.running())
-    world.kill_pod(candidate)
-    assert_recovers(world, keys(successor))
+    sim = serving(5)
+    lose_majority(sim)
+    sim.wait_for(lambda: len(promised(sim)) > 1, "a promise to the candidate")
+    candidate, successor, _ = newest_first(sim.running())
+    sim.kill_pod(candidate)
+    assert_recovers(sim, keys(successor))
     assert not successor.rejoining
 
 
 def test_two_candidates_with_different_dns_answers_cannot_both_get_a_shared_survivor():
-    world = serving(5)
-    lose_majority(world)
-    world.run(1)
-    best, second, shared = newest_first(world.running())
-    world.partition([best])
+    sim = serving(5)
+    lose_majority(sim)
+    sim.run(1)
+    best, second, shared = newest_first(sim.running())
+    sim.partition([best])
     second.resolver.visible = shared.resolver.visible = [second.address, shared.address]
     best.resolver.visible = [best.address, shared.address]
-    world.wait_for(lambda: second in promised(world), "a candidate")
+    sim.wait_for(lambda: second in promised(sim), "a candidate")
     # Its lookups fail from now on, so it could decide at any later time.
     second.resolver.visible = []
     second.resolver.reset()
-    world.wait_for(lambda: shared in promised(world), "a promise")
-    world.heal()
-    world.partition([best], [second])
+    sim.wait_for(lambda: shared in promised(sim), "a promise")
+    sim.heal()
+    sim.partition([best], [second])
     shared.resolver.visible = None
-    world.run(LONG)
-    assert len(world.checkers.groups) == 1
+    sim.run(LONG)
+    assert len(sim.checkers.groups) == 1
     assert "to agree to the recovery" in best.replica.elastic.why()
     # Once the candidates meet, the one with the older log yields.
     second.resolver.visible = best.resolver.visible = None
-    world.heal()
-    assert_recovers(world, keys(best))
+    sim.heal()
+    assert_recovers(sim, keys(best))
     assert not best.rejoining
 
 
 @pytest.mark.parametrize("replacements", [0, 2])
 def test_a_voter_that_returns_after_the_recovery_joins_the_new_group(replacements):
-    world = serving()
-    late, dead, survivor = world.running()
-    world.kill(late.name)
-    world.zone.remove(late.address)
-    world.kill_pod(dead)
+    sim = serving()
+    late, dead, survivor = sim.running()
+    sim.kill(late.name)
+    sim.zone.remove(late.address)
+    sim.kill_pod(dead)
     kept = keys(survivor)
-    world.deploy(replacements)
-    world.wait_for(lambda: len(world.checkers.groups) > 1, "a recovery")
-    world.wait_until_settled()
-    world.zone.add(late.address)
-    world.start_pod(late)
-    assert_recovers(world, kept)
+    sim.deploy(replacements)
+    sim.wait_for(lambda: len(sim.checkers.groups) > 1, "a recovery")
+    sim.wait_until_settled()
+    sim.zone.add(late.address)
+    sim.start_pod(late)
+    assert_recovers(sim, kept)
     assert late.rejoining
 
 
@@ -302,78 +302,78 @@ def leave_a_branch_prepared(leader: Pod) -> None:
     ("action", "reason"), [(use_registers, "uses registers"), (leave_a_branch_prepared, "unfinished database")]
 )
 def test_no_recovery_with_registers_or_unfinished_transactions(action, reason, committed):
-    world = serving()
-    survivor = world.leader()
-    world.workload.stop()
+    sim = serving()
+    survivor = sim.leader()
+    sim.workload.stop()
     if not committed:
-        world.partition([survivor])
-    world.call(survivor.process, lambda: action(survivor))
-    world.run(1)
+        sim.partition([survivor])
+    sim.call(survivor.process, lambda: action(survivor))
+    sim.run(1)
     assert (survivor.replica.core.commit == survivor.replica.core.log.last_index) == committed
-    for pod in world.running():
+    for pod in sim.running():
         if pod is not survivor:
-            world.kill_pod(pod)
-    assert_waits(world, survivor, reason)
+            sim.kill_pod(pod)
+    assert_waits(sim, survivor, reason)
 
 
-def decided_survivor() -> tuple[World, Pod]:
+def decided_survivor() -> tuple[ElasticSimulation, Pod]:
     """Return a survivor that has recorded its decision, and has not restarted."""
-    world = serving()
-    (survivor,) = lose_majority(world)
-    world.start_pod = lambda pod: None
-    world.wait_for(lambda: survivor.process is None, "the decision")
-    world.run(2)
-    del world.start_pod
-    return world, survivor
+    sim = serving()
+    (survivor,) = lose_majority(sim)
+    sim.start_pod = lambda pod: None
+    sim.wait_for(lambda: survivor.process is None, "the decision")
+    sim.run(2)
+    del sim.start_pod
+    return sim, survivor
 
 
 def test_crashes_at_every_step_of_the_rewrite_lose_nothing():
-    world, survivor = decided_survivor()
+    sim, survivor = decided_survivor()
     kept, crash_countdown = keys(survivor), 0
     while survivor.process is None:
-        assert world.start(survivor.name, crash_countdown=crash_countdown) is None
+        assert sim.start(survivor.name, crash_countdown=crash_countdown) is None
         crash_countdown += 1
     assert crash_countdown > 5
     survivor.process.crash_countdown = -1
-    assert_recovers(world, kept)
+    assert_recovers(sim, kept)
 
 
 def test_a_damaged_promise_keeps_the_member_from_starting():
-    world, survivor = decided_survivor()
-    disk, identity = world.disks[survivor.name], survivor.replica.identity
+    sim, survivor = decided_survivor()
+    disk, identity = sim.disks[survivor.name], survivor.replica.identity
     assert load_promise(disk, DATA, identity).decided
     assert not load_promise(disk, DATA, identity._replace(incarnation=1)).serial
     data = disk.read(f"{DATA}/{PROMISE}", 0, 100)
     disk.unlink(f"{DATA}/{PROMISE}")
     disk.write(disk.create(f"{DATA}/{PROMISE}", 0), 0, [data[:-1] + b"\0"])
-    assert "may have promised to leave its group" in str(world.start(survivor.name))
+    assert "may have promised to leave its group" in str(sim.start(survivor.name))
 
 
 @pytest.mark.parametrize("seed", [2, 4])
 def test_faults_during_a_recovery_leave_one_group(seed):
     rng = random.Random(seed)
-    world = serving(rng.randint(5, 8), seed=seed, voters=rng.choice([3, 5]))
-    survivors = lose_majority(world, unlisted_after=rng.uniform(0, 20))
+    sim = serving(rng.randint(5, 8), seed=seed, voters=rng.choice([3, 5]))
+    survivors = lose_majority(sim, unlisted_after=rng.uniform(0, 20))
     kept = set().union(*map(keys, survivors))
-    world.deploy(rng.randint(0, 2))
-    world.run(58)
+    sim.deploy(rng.randint(0, 2))
+    sim.run(58)
     for _ in range(12):
-        world.run(rng.uniform(0, 2))
-        if not (pods := world.running()):
+        sim.run(rng.uniform(0, 2))
+        if not (pods := sim.running()):
             continue
         pod, fault = rng.choice(pods), rng.random()
         if fault < 0.2:
-            world.partition([pod], rng.sample(pods, rng.randint(1, len(pods))))
+            sim.partition([pod], rng.sample(pods, rng.randint(1, len(pods))))
         elif fault < 0.6:
-            world.heal()
+            sim.heal()
         elif fault < 0.7:
-            world.restart(pod, rng.uniform(0, 3))
+            sim.restart(pod, rng.uniform(0, 3))
         elif fault < 0.85:
-            world.pause(pod.name, rng.uniform(0, 10))
+            sim.pause(pod.name, rng.uniform(0, 10))
         else:
             pod.resolver.lag = rng.uniform(0, 10)
-    world.heal()
-    assert_recovers(world, kept)
+    sim.heal()
+    assert_recovers(sim, kept)
 
 
 MUTANTS = {

@@ -12,7 +12,7 @@ from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
 
 if TYPE_CHECKING:
-    from elastic.simulation import World
+    from elastic.simulation import ElasticSimulation
 
 LOCK = "lock"
 _VALUE = encode_value(1)
@@ -22,8 +22,8 @@ _CONTENDERS = 2
 class Workload:
     """Uses random ready pods, about once per `interval` seconds."""
 
-    def __init__(self, world: World, interval: float = 0.5) -> None:
-        self._world, self._rng = world, stream(world.seed, "workload")
+    def __init__(self, sim: ElasticSimulation, interval: float = 0.5) -> None:
+        self._sim, self._rng = sim, stream(sim.seed, "workload")
         self.interval = interval
         #: The probability that a holder releases the lock in one step.
         self.release_chance = 0.3
@@ -48,7 +48,7 @@ class Workload:
         """Start a write on `process`, and return its key."""
         self._writes += 1
         key = f"key/{self._writes}"
-        process.propose(commands.put, (key, _VALUE), partial(self._written, process, key, self._world.now))
+        process.propose(commands.put, (key, _VALUE), partial(self._written, process, key, self._sim.now))
         return key
 
     def acquire(self, process: SimProcess) -> LockRequest:
@@ -56,14 +56,14 @@ class Workload:
         request = self._requests[process] = LockRequest(
             LOCK, notify=partial(self._notified, process), lost=partial(self._lost, process)
         )
-        self._world.call(process, partial(process.replica.requests.acquire, request))
+        self._sim.call(process, partial(process.replica.requests.acquire, request))
         return request
 
     def _step(self) -> None:
         if not self._running:
             return
-        world, rng = self._world, self._rng
-        world.timeline.after(self.interval * rng.uniform(0.5, 1.5), self._step)
+        sim, rng = self._sim, self._rng
+        sim.timeline.after(self.interval * rng.uniform(0.5, 1.5), self._step)
         self._requests = {
             process: request
             for process, request in self._requests.items()
@@ -71,22 +71,22 @@ class Workload:
         }
         for process, request in self._requests.items():
             if request.state == HELD and request.notified and rng.random() < self.release_chance:
-                world.call(process, partial(process.replica.requests.release, request, lambda reply: None))
-        if ready := [pod.process for pod in world.running() if pod.ready]:
+                sim.call(process, partial(process.replica.requests.release, request, lambda reply: None))
+        if ready := [pod.process for pod in sim.running() if pod.ready]:
             self.write(process := rng.choice(ready))
             if len(self._requests) < _CONTENDERS and process not in self._requests:
                 self.acquire(process)
 
     def _written(self, process: SimProcess, key: str, started_at: float, reply: Any) -> None:
         if isinstance(reply, tuple) and reply[0] == replies.OK:
-            self._world.checkers.acknowledged(process, key)
-            self.acknowledged.append(self._world.now)
-            self.longest_write = max(self.longest_write, self._world.now - started_at)
+            self._sim.checkers.acknowledged(process, key)
+            self.acknowledged.append(self._sim.now)
+            self.longest_write = max(self.longest_write, self._sim.now - started_at)
 
     def _notified(self, process: SimProcess, request: LockRequest) -> None:
         if request.outcome == GRANTED:
-            self._world.checkers.granted(process, request)
+            self._sim.checkers.granted(process, request)
 
     def _lost(self, process: SimProcess, request: LockRequest, reason: str) -> None:
-        if not self._world.pods[process.name].terminating:
+        if not self._sim.pods[process.name].terminating:
             self.lost_holds.append(f"{process.name}: {reason}")

@@ -22,7 +22,7 @@ def test_an_idle_member_wakes_for_little_but_heartbeats(seed):
         before = [engine(node).counters.iterations for node in nodes]
         group.run(100 * HEARTBEAT)
         leader, *followers = (
-            engine(node).counters.iterations - turns for node, turns in zip(nodes, before, strict=True)
+            engine(node).counters.iterations - iterations for node, iterations in zip(nodes, before, strict=True)
         )
         # A leader sends each heartbeat and hears two answers; each sixth brings a renewal of every session.
         assert leader <= 350
@@ -36,10 +36,10 @@ def test_a_read_is_answered_with_the_first_quorum(seed):
         leader = group.leader()
         group.run(2)
         group.partition(group.followers()[:1])
-        began = group.now
+        started_at = group.now
         for _ in range(10):
             leader.config.get("k", linearizable=True)
-        assert group.now - began < HEARTBEAT
+        assert group.now - started_at < HEARTBEAT
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -49,10 +49,10 @@ def test_a_waiter_elsewhere_does_not_wait_for_the_next_append(seed):
         hold, core = leader.lock("x").acquire(), engine(leader).core
         notices = core.leading.notices
         notices._pause = 100.0
-        told = []
-        group.after(1.0, lambda: (hold.release(), told.append(notices.awaited[follower.name] - core.commit)))
+        received = []
+        group.after(1.0, lambda: (hold.release(), received.append(notices.awaited[follower.name] - core.commit)))
         assert follower.lock("x").acquire(timeout=5)
-        assert told == [0]
+        assert received == [0]
 
 
 @pytest.mark.parametrize("seed", SEEDS)

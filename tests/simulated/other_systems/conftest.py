@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from coord.testing import Group
-from other_systems.harness import Bench, settle
+from other_systems.harness import MachineHarness, settle
 
 
 @pytest.fixture
@@ -18,9 +18,9 @@ def group() -> Iterator[Group]:
 
 
 @pytest.fixture
-def bench() -> Bench:
+def harness() -> MachineHarness:
     """Two members, a and b, with sessions 1 and 2."""
-    bench = Bench()
-    bench.open(1, "a")
-    bench.open(2, "b")
-    return bench
+    harness = MachineHarness()
+    harness.open(1, "a")
+    harness.open(2, "b")
+    return harness

@@ -13,7 +13,7 @@ SECOND = 1_000_000_000
 TTL = coord.Options().session_ttl
 
 
-class Bench:
+class MachineHarness:
     """One machine, and a clock that the test moves: what every member of a group would do."""
 
     def __init__(self) -> None:

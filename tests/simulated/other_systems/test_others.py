@@ -9,7 +9,7 @@ import pytest
 import coord
 from coord.machine import commands, replies
 from coord.testing import Group
-from other_systems.harness import SECOND, TTL, Bench, followers, must, settle
+from other_systems.harness import SECOND, TTL, MachineHarness, followers, must, settle
 
 # ---------------------------------------------------------------------------------------------------------------------
 # Consul.
@@ -19,19 +19,19 @@ from other_systems.harness import SECOND, TTL, Bench, followers, must, settle
 def test_the_holder_does_not_notice_for_minutes(issue: int) -> None:
     with Group(virtual=True, seed=issue) as group:
         settle(group)
-        lone = followers(group)[0]
-        hold = must(lone.lock("x").acquire())
-        began = group.now
-        group.partition([lone])
+        victim = followers(group)[0]
+        hold = must(victim.lock("x").acquire())
+        started_at = group.now
+        group.partition([victim])
         group.wait_until(lambda: not hold.held(), 60)
-        assert group.now - began <= TTL
+        assert group.now - started_at <= TTL
 
 
 def test_4902_the_handle_says_it_holds_after_the_loss(group: Group) -> None:
-    lone = followers(group)[0]
-    lock = lone.lock("x", fenced=True)
+    victim = followers(group)[0]
+    lock = victim.lock("x", fenced=True)
     must(lock.acquire())
-    group.lose_lock_now(lone)
+    group.lose_lock_now(victim)
     group.run(0.1)
     with pytest.raises(coord.NotHeld):
         lock.release()
@@ -43,11 +43,11 @@ def test_an_election_ends_all_sessions(issue: int) -> None:
     """The first renewal that failed was taken for the end."""
     with Group(virtual=True, seed=issue) as group:
         settle(group)
-        lone = followers(group)[0]
-        hold = must(lone.lock("x").acquire())
+        victim = followers(group)[0]
+        hold = must(victim.lock("x").acquire())
         for _ in range(3):
             leader = group.leader()
-            if leader is lone:
+            if leader is victim:
                 leader.cluster.transfer_leadership()
             else:
                 group.kill(leader)
@@ -58,41 +58,41 @@ def test_an_election_ends_all_sessions(issue: int) -> None:
 
 
 def test_4508_a_crash_costs_twice_the_ttl_and_the_delay_and_a_retry(group: Group) -> None:
-    lone, other = followers(group)
-    must(lone.lock("x", lock_delay=5.0).acquire())
-    began = group.now
-    group.kill(lone)
+    victim, other = followers(group)
+    must(victim.lock("x", lock_delay=5.0).acquire())
+    started_at = group.now
+    group.kill(victim)
     must(other.lock("x").acquire(timeout=120))
-    assert group.now - began <= TTL + 5.0 + 2.0
+    assert group.now - started_at <= TTL + 5.0 + 2.0
 
 
-def test_a_clean_end_of_a_session_is_followed_by_the_delay(bench: Bench) -> None:
-    bench.acquire(1, delay=60 * SECOND)
-    waiting = bench.acquire(2)
-    bench.apply(commands.close_session(1, bench.next(1), 0))
-    assert bench.token(2, waiting) > 0
+def test_a_clean_end_of_a_session_is_followed_by_the_delay(harness: MachineHarness) -> None:
+    harness.acquire(1, delay=60 * SECOND)
+    waiting = harness.acquire(2)
+    harness.apply(commands.close_session(1, harness.next(1), 0))
+    assert harness.token(2, waiting) > 0
 
 
-def test_430_the_old_holder_is_locked_out_too(bench: Bench) -> None:
+def test_430_the_old_holder_is_locked_out_too(harness: MachineHarness) -> None:
     """It may ask to reclaim what it lost; with another token, so that what it did before is told apart."""
-    first = bench.acquire(1, delay=60 * SECOND)
-    token = bench.token(1, first)
-    waiting = bench.acquire(2)
-    bench.open(3, "a")
-    reclaimed = bench.acquire(3, reclaim=True)
-    assert bench.token(3, reclaimed) > token
-    assert bench.token(2, waiting) == 0
+    first = harness.acquire(1, delay=60 * SECOND)
+    token = harness.token(1, first)
+    waiting = harness.acquire(2)
+    harness.open(3, "a")
+    reclaimed = harness.acquire(3, reclaim=True)
+    assert harness.token(3, reclaimed) > token
+    assert harness.token(2, waiting) == 0
 
 
 def test_the_delay_is_forgotten_by_the_next_leader(group: Group) -> None:
-    lone, other = followers(group)
-    must(lone.lock("x", lock_delay=30.0).acquire())
-    group.kill(lone)
+    victim, other = followers(group)
+    must(victim.lock("x", lock_delay=30.0).acquire())
+    group.kill(victim)
     group.wait_until(lambda: group.leader().lock("x").describe().delay > 0, 60, "the delay")
-    began = group.now
+    started_at = group.now
     group.leader().cluster.transfer_leadership(other.name)
     must(other.lock("x").acquire(timeout=120))
-    assert 28.0 <= group.now - began <= 34.0
+    assert 28.0 <= group.now - started_at <= 34.0
 
 
 def test_a_watch_goes_back(group: Group) -> None:
@@ -106,31 +106,31 @@ def test_a_watch_goes_back(group: Group) -> None:
 
 
 def test_23731_nobody_is_told_that_it_leads_no_more(group: Group) -> None:
-    lone = followers(group)[0]
-    election = lone.election("e")
-    told: list[str] = []
-    election.on_elected(lambda leadership: told.append("elected"))
-    election.on_revoked(lambda leadership, reason: told.append(f"revoked: {reason}"))
+    victim = followers(group)[0]
+    election = victim.election("e")
+    received: list[str] = []
+    election.on_elected(lambda leadership: received.append("elected"))
+    election.on_revoked(lambda leadership, reason: received.append(f"revoked: {reason}"))
     election.volunteer()
-    group.wait_until(lambda: told, 10)
-    group.partition([lone])
+    group.wait_until(lambda: received, 10)
+    group.partition([victim])
     group.run(TTL)
-    assert len(told) == 2, told
-    assert told[0] == "elected"
-    assert told[1].startswith("revoked")
+    assert len(received) == 2, received
+    assert received[0] == "elected"
+    assert received[1].startswith("revoked")
 
 
 def test_on_stopped_leading_is_called_though_it_never_led(group: Group) -> None:
-    lone, other = followers(group)
-    first, second = other.election("e"), lone.election("e")
+    victim, other = followers(group)
+    first, second = other.election("e"), victim.election("e")
     first.volunteer()
     group.wait_until(lambda: first.is_leader, 10)
-    told: list[str] = []
-    second.on_revoked(lambda leadership, reason: told.append(reason))
+    received: list[str] = []
+    second.on_revoked(lambda leadership, reason: received.append(reason))
     second.volunteer()
     group.run(1.0)
     second.close()
-    assert told == []
+    assert received == []
 
 
 @pytest.mark.parametrize("issue", [44887, 125761])
@@ -150,19 +150,19 @@ def test_wall_clocks_that_jump_make_two_leaders(issue: int, monkeypatch: pytest.
 
 def test_65090_a_request_hangs_without_a_timeout(group: Group) -> None:
     """Its leader takes it and never answers."""
-    leader, lone = group.leader(), followers(group)[0]
-    group.cut(leader, lone)
-    began = group.now
-    assert lone.lock("x").acquire(timeout=1) is None
-    assert group.now - began <= 1.1
+    leader, victim = group.leader(), followers(group)[0]
+    group.cut(leader, victim)
+    started_at = group.now
+    assert victim.lock("x").acquire(timeout=1) is None
+    assert group.now - started_at <= 1.1
 
 
 @pytest.mark.parametrize("issue", [728, 139991])
 def test_release_on_cancel_frees_the_lease_while_the_work_runs(issue: int) -> None:
     with Group(virtual=True, seed=issue) as group:
         settle(group)
-        lone, other = followers(group)
-        election, successor = lone.election("e"), other.election("e")
+        victim, other = followers(group)
+        election, successor = victim.election("e"), other.election("e")
         order: list[str] = []
         election.on_elected(lambda leadership: order.append("elected"))
 
@@ -183,25 +183,25 @@ def test_release_on_cancel_frees_the_lease_while_the_work_runs(issue: int) -> No
 
 
 def test_is_leader_ignores_time(group: Group) -> None:
-    lone = followers(group)[0]
-    election = lone.election("e")
+    victim = followers(group)[0]
+    election = victim.election("e")
     election.volunteer()
     group.wait_until(lambda: election.is_leader, 10)
-    group.pause(lone)
+    group.pause(victim)
     group.run(TTL)
     assert not election.is_leader, "nothing has run in it since, but the clock has"
 
 
 def test_fresh_candidates_wait_for_a_whole_lease(group: Group) -> None:
-    lone, other = followers(group)
-    first, second = lone.election("e"), other.election("e")
+    victim, other = followers(group)
+    first, second = victim.election("e"), other.election("e")
     first.volunteer()
     group.wait_until(lambda: first.is_leader, 10)
-    began = group.now
+    started_at = group.now
     first.resign()
     second.volunteer()
     group.wait_until(lambda: second.is_leader, 10)
-    assert group.now - began < 1.0
+    assert group.now - started_at < 1.0
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -209,34 +209,34 @@ def test_fresh_candidates_wait_for_a_whole_lease(group: Group) -> None:
 
 
 def test_jepsen_3_8_3_both_sides_of_a_partition_grant_the_lock(group: Group) -> None:
-    lone, other = followers(group)
-    group.partition([lone])
-    assert lone.lock("x").acquire(timeout=5) is None
+    victim, other = followers(group)
+    group.partition([victim])
+    assert victim.lock("x").acquire(timeout=5) is None
     must(other.lock("x").acquire(timeout=5))
 
 
 def test_pr_17697_a_request_that_raises_leaves_something_behind(group: Group) -> None:
-    lone = followers(group)[0]
+    victim = followers(group)[0]
     must(group.leader().lock("x", permits=3).acquire())
-    before = len(lone._caller.running_loop().engine.requests)
+    before = len(victim._caller.running_loop().engine.requests)
     with pytest.raises(coord.ConfigurationError, match=r"permits=2.*permits=3"):
-        lone.lock("x", permits=2).acquire()
-    assert len(lone._caller.running_loop().engine.requests) == before == 0
-    assert len(lone.lock("x", permits=3).describe().waiting) == 0
+        victim.lock("x", permits=2).acquire()
+    assert len(victim._caller.running_loop().engine.requests) == before == 0
+    assert len(victim.lock("x", permits=3).describe().waiting) == 0
 
 
 def test_a_members_fast_clock_frees_everybodys_locks() -> None:
     """PySyncObj puts the caller's wall clock into its commands. Here no member's clock is in anything."""
-    bench = Bench()
-    bench.open(1, "a")
-    bench.open(2, "b")
-    held = bench.acquire(1, delay=10 * SECOND)
-    token = bench.token(1, held)
-    waiting = bench.acquire(2)
+    harness = MachineHarness()
+    harness.open(1, "a")
+    harness.open(2, "b")
+    held = harness.acquire(1, delay=10 * SECOND)
+    token = harness.token(1, held)
+    waiting = harness.acquire(2)
     # A leader with a clock far ahead: time alone ends no hold.
-    bench.time = 10**6 * SECOND
-    bench.apply(commands.tick())
-    assert (bench.token(1, held), bench.token(2, waiting)) == (token, 0)
+    harness.time = 10**6 * SECOND
+    harness.apply(commands.tick())
+    assert (harness.token(1, held), harness.token(2, waiting)) == (token, 0)
 
 
 def test_108_two_hold_a_lock_while_the_group_starts() -> None:
@@ -248,26 +248,26 @@ def test_108_two_hold_a_lock_while_the_group_starts() -> None:
 
 def test_is_acquired_reads_an_old_replica(group: Group) -> None:
     """What a holder believes is not read from a copy, but counted from what a quorum has confirmed."""
-    lone, other = followers(group)
-    hold = must(lone.lock("x", fenced=True).acquire())
-    group.partition([lone])
+    victim, other = followers(group)
+    hold = must(victim.lock("x", fenced=True).acquire())
+    group.partition([victim])
     must(other.lock("x", fenced=True).acquire(timeout=60))
-    copy = lone._caller.running_loop().engine.machine.locks
+    copy = victim._caller.running_loop().engine.machine.locks
     assert copy.hold(hold._request.session, hold._request.id) is not None, "its copy still says so"
     assert not hold.held()
 
 
 def test_hazelcast_a_crash_holds_locks_for_five_minutes(group: Group) -> None:
-    lone, other = followers(group)
-    must(lone.lock("x", fenced=True).acquire())
-    began = group.now
-    group.kill(lone)
+    victim, other = followers(group)
+    must(victim.lock("x", fenced=True).acquire())
+    started_at = group.now
+    group.kill(victim)
     must(other.lock("x").acquire(timeout=60))
-    assert group.now - began <= TTL + 2.0
+    assert group.now - started_at <= TTL + 2.0
 
 
-def test_a_request_that_is_not_answered_is_repeated_and_done_twice(bench: Bench) -> None:
-    request = bench.acquire(1)
-    token = bench.token(1, request)
-    assert bench.release(1, request, token)[0] == replies.OK
-    assert bench.release(1, request, token) == (replies.NOT_HELD,)
+def test_a_request_that_is_not_answered_is_repeated_and_done_twice(harness: MachineHarness) -> None:
+    request = harness.acquire(1)
+    token = harness.token(1, request)
+    assert harness.release(1, request, token)[0] == replies.OK
+    assert harness.release(1, request, token) == (replies.NOT_HELD,)

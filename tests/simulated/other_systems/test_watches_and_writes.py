@@ -33,12 +33,12 @@ def test_18089_and_19179_a_delete_at_the_revision_of_a_compaction_is_lost() -> N
 def test_pr_15274_and_15515_a_watch_repeats_itself_or_goes_back_across_a_snapshot() -> None:
     options = coord.Options(snapshot_entries=20)
     with Group(virtual=True, seed=15515, options=options) as group:
-        leader, lone = group.leader(), followers(group)[0]
+        leader, victim = group.leader(), followers(group)[0]
         seen: list[tuple[str, int]] = []
-        watch = lone.config.watch("k", callback=lambda event: seen.append((event.key, event.revision)))
+        watch = victim.config.watch("k", callback=lambda event: seen.append((event.key, event.revision)))
         leader.config["k0"] = 0
         group.wait_until(lambda: seen, 10)
-        group.partition([lone])
+        group.partition([victim])
         leader = group.leader()
         for number in range(200):
             leader.config[f"k{number % 5}"] = number
@@ -46,11 +46,11 @@ def test_pr_15274_and_15515_a_watch_repeats_itself_or_goes_back_across_a_snapsho
         group.wait_converged(60)
         group.run(0.1)
         watch.close()
-        assert lone._caller.running_loop().engine.counters.snapshots_installed, "it was not taken past anything"
+        assert victim._caller.running_loop().engine.counters.snapshots_installed, "it was not taken past anything"
         for key in {key for key, _ in seen}:
             revisions = [revision for name, revision in seen if name == key]
             assert revisions == sorted(set(revisions)), f"{key} went back, or came twice: {revisions}"
-        newest = {key: entry.revision for key in lone.config if (entry := lone.config.entry(key)) is not None}
+        newest = {key: entry.revision for key in victim.config if (entry := victim.config.entry(key)) is not None}
         assert {key: max(r for name, r in seen if name == key) for key in newest} == newest
 
 
@@ -67,14 +67,14 @@ def test_20262_a_watch_that_cannot_resume_says_where_it_could() -> None:
 
 def test_jetcd_0_8_2_a_write_without_an_answer_is_repeated_and_overwrites_a_newer_one(group: Group) -> None:
     """Its caller is told that the outcome is not known; what goes on in the background happens once, in its place."""
-    lone = followers(group)[0]
+    victim = followers(group)[0]
     key = "k"
-    lone.config[key] = "first"
-    group.cut(group.leader(), lone)
+    victim.config[key] = "first"
+    group.cut(group.leader(), victim)
     with pytest.raises(coord.OutcomeUnknown):
-        lone.config.put(key, "second", timeout=0.5)
+        victim.config.put(key, "second", timeout=0.5)
     group.run(1.0)
-    other = next(node for node in followers(group) if node is not lone)
+    other = next(node for node in followers(group) if node is not victim)
     other.config[key] = "newer"
     version = other.config.entry(key)
     group.heal()

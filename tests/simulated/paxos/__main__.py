@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from collections import Counter
 
-from paxos.mutants import MISTAKES, hunt
+from paxos.mutants import MUTANTS, first_catch
 from paxos.schedules import registers, three_phase
 
 parser = argparse.ArgumentParser(prog="python tests paxos", description=__doc__)
@@ -16,8 +16,8 @@ parser.add_argument("--mutants", action="store_true")
 options = parser.parse_args()
 seeds = range(options.first, options.first + options.seeds)
 if options.mutants:
-    for name in MISTAKES:
-        print(f"{name}: {hunt(name, seeds)}", flush=True)
+    for name in MUTANTS:
+        print(f"{name}: {first_catch(name, seeds)}", flush=True)
 else:
     seen = Counter()
     for seed in seeds:

@@ -14,19 +14,19 @@ class Violation(AssertionError):
     pass
 
 
-def demand(condition, otherwise):
+def require(condition, otherwise):
     if not condition:
         raise Violation(otherwise)
 
 
 @dataclass
-class Noted:
+class RecordedCall:
     key: str
     kind: int
     value: bytes
     number: int
-    began: float
-    ended: float = math.inf
+    started_at: float
+    ended_at: float = math.inf
     answer: tuple | None = None
 
     @property
@@ -46,9 +46,9 @@ def _after(call, value, version):
         return (value, version) if call.is_known and call.answer[0] == DIFFERS else None
     if not call.is_known:
         return call.value, version
-    status, told = call.answer[:2]
-    fits = status == OK and (told > version if value or call.value else told == 0)
-    return (call.value, told or version) if fits else None
+    status, reported = call.answer[:2]
+    fits = status == OK and (reported > version if value or call.value else reported == 0)
+    return (call.value, reported or version) if fits else None
 
 
 def check(calls):
@@ -59,9 +59,9 @@ def check(calls):
         left, value, version = stack.pop()
         if not left & known:
             return
-        first_end = min(calls[number].ended for number in left & known)
+        first_end = min(calls[number].ended_at for number in left & known)
         for number in sorted(left, key=known.__contains__):
-            after = _after(calls[number], value, version) if calls[number].began < first_end else None
+            after = _after(calls[number], value, version) if calls[number].started_at < first_end else None
             if after is not None and (state := (left - {number}, *after)) not in seen:
                 seen.add(state)
                 stack.append(state)

@@ -11,7 +11,7 @@ from coord.machine.values import pack
 from coord.paxos import messages
 from coord.paxos.engine import Paxos
 from coord.paxos.operations import ANY, GET, RegisterCall
-from paxos.checker import Noted, check, demand
+from paxos.checker import RecordedCall, check, require
 
 
 class Frame(NamedTuple):
@@ -25,20 +25,20 @@ class Frame(NamedTuple):
 
 
 class Member:
-    def __init__(self, lab, name):
-        self.lab, self.name = lab, name
+    def __init__(self, cluster, name):
+        self.cluster, self.name = cluster, name
         self.disk, self.unsynced, self.synced, self.slow = [], [], 0, False
         self.start()
 
     def start(self):
         """After a loss of power."""
         self.unsynced = []
-        self.paxos = Paxos((self.name, 1), self, self, self.lab.rng, max_keys=10_000, max_bytes=1 << 20)
-        self.paxos.start(self.lab.now, self.disk, self.synced)
+        self.paxos = Paxos((self.name, 1), self, self, self.cluster.rng, max_keys=10_000, max_bytes=1 << 20)
+        self.paxos.start(self.cluster.now, self.disk, self.synced)
         self.flush()
 
     def flush(self):
-        self.paxos.context.now = self.lab.now
+        self.paxos.context.now = self.cluster.now
         self.due = self.paxos.flush()
 
     def sync(self):
@@ -53,8 +53,10 @@ class Member:
     def transmit(self, name, body):
         for message in messages.unpack(body)[1]:
             if message[0] == messages.ACCEPT:
-                demand(self.lab.proposed.setdefault(message[4], message[5:]) == message[5:], "two values in one ballot")
-        self.lab.frames.append(Frame(self.name, name, body))
+                require(
+                    self.cluster.proposed.setdefault(message[4], message[5:]) == message[5:], "two values in one ballot"
+                )
+        self.cluster.frames.append(Frame(self.name, name, body))
 
     def write(self, number, rows):
         self.unsynced.append(rows)
@@ -65,42 +67,42 @@ class Member:
         return self.synced
 
 
-class Lab:
+class Cluster:
     def __init__(self, voters="abc", learners="", seed=0, member=Member):
         self.rng, self.now, self.frames = random.Random(seed), 0.0, []
         self.history, self.proposed, self.ticks = [], {}, 0
         self.members = {name: member(self, name) for name in voters + learners}
         self.roster = Roster()
         self.towards(voters)
-        self.tell(self.members)
+        self.announce_roster(self.members)
 
     def towards(self, voters, rescanned=False):
         """One step of the roster, which no member knows yet."""
         self.roster = self.roster.towards([(one, 1) for one in self.members], [(one, 1) for one in voters], rescanned)
 
-    def tell(self, names):
+    def announce_roster(self, names):
         for name in names:
             self.members[name].paxos.adopt(self.roster)
             self.members[name].flush()
 
     def rescanned(self, by):
-        self.tell(by)
+        self.announce_roster(by)
         done = self.members[by].paxos.rescanned(self.roster.epoch)
         self.members[by].flush()
         return done
 
     def call(self, name, kind, value=None, number=ANY, key="k"):
         self.ticks += 1
-        noted = Noted(key, kind, b"" if value is None else pack(value), number, self.ticks)
-        self.history.append(noted)
+        recorded = RecordedCall(key, kind, b"" if value is None else pack(value), number, self.ticks)
+        self.history.append(recorded)
 
         def done(answer):
             self.ticks += 1
-            noted.answer, noted.ended = answer, self.ticks
+            recorded.answer, recorded.ended_at = answer, self.ticks
 
-        self.members[name].paxos.add(RegisterCall(kind, key, done, noted.value, number))
+        self.members[name].paxos.add(RegisterCall(kind, key, done, recorded.value, number))
         self.members[name].flush()
-        return noted
+        return recorded
 
     def deliver(self, frame):
         member = self.members[frame.target]
@@ -119,7 +121,7 @@ class Lab:
                 return
             self.frames.remove(frame)
             self.deliver(frame)
-        demand(False, "the members never fall silent")
+        require(False, "the members never fall silent")
 
     def take(self):
         """All frames on their way, which are lost unless they are put back."""
@@ -139,27 +141,27 @@ class Lab:
             if (due := min(self.members[name].due for name in among or self.members)) == math.inf:
                 return
             self.wait(max(0.0, due - self.now) + 1e-9, among)
-        demand(False, "the members do not come to an end")
+        require(False, "the members do not come to an end")
 
     def do(self, among, *arguments, **more):
         """A whole call of the first of these members, which the others never hear of."""
         before = self.take()
-        noted = self.call(among[0], *arguments, **more)
+        recorded = self.call(among[0], *arguments, **more)
         self.settle(among)
         self.frames = before
-        return noted.answer
+        return recorded.answer
 
     def heal(self):
         for member in self.members.values():
             member.slow = False
             member.sync()
-        self.tell(self.members)
+        self.announce_roster(self.members)
         self.settle()
 
-    def judge(self):
+    def check_history(self):
         self.heal()
-        for key in sorted({noted.key for noted in self.history}):
+        for key in sorted({recorded.key for recorded in self.history}):
             last = self.call(self.rng.choice(sorted(self.members)), GET, key=key)
             self.settle()
-            demand(last.answer, "a read got no answer")
-            check([noted for noted in self.history if noted.key == key])
+            require(last.answer, "a read got no answer")
+            check([recorded for recorded in self.history if recorded.key == key])

@@ -16,9 +16,9 @@ from paxos.checker import Violation
 from paxos.schedules import registers, three_phase
 from simulation.rewrite import Edit, rewritten
 
-_OTHER_EPOCH = "epoch != post.roster.epoch"
+_OTHER_EPOCH = "epoch != context.roster.epoch"
 #: A story, or a kind of schedule; and the edit.
-MISTAKES = {
+MUTANTS = {
     "an accept ignores the promise": (registers, synod, "accept", "offered[1] < cell[0]", "offered[1] < cell[1]"),
     "an accept does not raise the promise": (
         scenarios.an_accept_comes_without_its_prepare,
@@ -32,21 +32,21 @@ MISTAKES = {
         Proposer,
         "on_accepted",
         "key.request[3], 0",
-        "key.warm or key.request[3], 0",
+        "key.next_ballot or key.request[3], 0",
         Proposer,
         "_begin",
-        "key.warm, None",
-        "key.warm, key.warm",
+        "key.next_ballot, None",
+        "key.next_ballot, key.next_ballot",
     ),
     "ballots repeat after a restart": (scenarios.a_proposer_restarts, PaxosContext, "new_ballot", "self.start", "1"),
     "a promise leaves before the sync": (
         scenarios.an_acceptor_loses_power_after_its_promise,
         Acceptor,
         "on_prepare",
-        "_post.reply(",
-        "_post.send(",
+        "_context.reply(",
+        "_context.send(",
     ),
-    "an acceptance leaves before the sync": (registers, Acceptor, "on_accept", "post.reply(", "post.send("),
+    "an acceptance leaves before the sync": (registers, Acceptor, "on_accept", "context.reply(", "context.send("),
     "a read takes the newest of any majority": (
         registers,
         Proposer,
@@ -91,7 +91,7 @@ MISTAKES = {
         "(0, ())",
     ),
     "a retry ignores the birth": (
-        scenarios.a_write_is_repeated_in_the_next_life,
+        scenarios.a_write_is_repeated_after_the_key_is_recreated,
         RegisterState,
         "notes",
         "self.birth",
@@ -151,16 +151,16 @@ MISTAKES = {
     "a site speaks before the sync": (
         scenarios.a_site_loses_power_after_its_vote,
         CommitProtocol,
-        "_say",
-        "_post.reply(",
-        "_post.send(",
+        "_send",
+        "_context.reply(",
+        "_context.send(",
     ),
     "a site forgets before all are done": (
         three_phase,
         CommitProtocol,
         "_when_decided",
         "not self._missing(record)",
-        "self._post.me in record.done",
+        "self._context.me in record.done",
     ),
     "a site takes a forgotten transaction up again": (
         three_phase,
@@ -179,11 +179,11 @@ MISTAKES = {
 }
 
 
-def hunt(name, seeds=range(5000)):
+def first_catch(name, seeds=range(5000)):
     """What has caught the mistake; None: nothing."""
-    catch, *words = MISTAKES[name]
+    catch, *words = MUTANTS[name]
     with rewritten([Edit(*words[start : start + 4]) for start in range(0, len(words), 4)]):
-        for seed in [()] if catch in scenarios.STORIES else zip(seeds):
+        for seed in [()] if catch in scenarios.SCENARIOS else zip(seeds):
             try:
                 catch(*seed)
             except Violation as error:

@@ -7,38 +7,38 @@ from collections import Counter
 
 from coord.paxos.operations import ANY, COLLECT, GET, INCREMENT, LOST, SET
 from coord.paxos.three_phase import ABORT, COMMIT
-from paxos.checker import demand
-from paxos.harness import Lab, Member
+from paxos.checker import require
+from paxos.harness import Cluster, Member
 
 
-class Weather:
-    def __init__(self, lab):
-        self.lab, self.names, self.kept, self.away = lab, sorted(lab.members), [], None
-        self.loss = lab.rng.choice((0.0, 0.05, 0.2))
+class Faults:
+    def __init__(self, cluster):
+        self.cluster, self.names, self.kept, self.away = cluster, sorted(cluster.members), [], None
+        self.loss = cluster.rng.choice((0.0, 0.05, 0.2))
 
     def deliver(self):
-        lab, rng = self.lab, self.lab.rng
+        cluster, rng = self.cluster, self.cluster.rng
         for _ in range(rng.choice((1, 3, 10, 30))):
-            if not lab.frames:
+            if not cluster.frames:
                 return
-            frame = lab.frames.pop(rng.randrange(len(lab.frames)))
+            frame = cluster.frames.pop(rng.randrange(len(cluster.frames)))
             lost = self.away in frame[:2] or rng.random() < self.loss
             if rng.random() < (0.5 if lost else 0.1):
                 self.kept.append(frame)
             if not lost:
-                lab.deliver(frame)
+                cluster.deliver(frame)
 
-    def strike(self, seconds):
-        lab, rng = self.lab, self.lab.rng
-        member, kind = lab.members[rng.choice(self.names)], rng.randrange(10)
+    def inject(self, seconds):
+        cluster, rng = self.cluster, self.cluster.rng
+        member, kind = cluster.members[rng.choice(self.names)], rng.randrange(10)
         if kind < 3:
-            lab.wait(rng.choice(seconds))
+            cluster.wait(rng.choice(seconds))
         elif kind < 5:
             self.away = rng.choice((None, member.name))
         elif kind < 7:
-            lab.frames += rng.sample(self.kept, min(4, len(self.kept)))
+            cluster.frames += rng.sample(self.kept, min(4, len(self.kept)))
         elif kind == 7:
-            for one in lab.members.values() if rng.random() < 0.2 else [member]:
+            for one in cluster.members.values() if rng.random() < 0.2 else [member]:
                 if rng.random() < 0.3:
                     one.snapshot()
                 one.start()
@@ -51,11 +51,11 @@ class Weather:
 def registers(seed):
     """Raises Violation; returns what happened."""
     voters = random.Random(seed).choice(("abc", "abc", "abc", "abcde"))
-    lab = Lab(voters, "fg", seed)
-    rng, weather = lab.rng, Weather(lab)
+    cluster = Cluster(voters, "fg", seed)
+    rng, faults = cluster.rng, Faults(cluster)
     changes, driver = rng.choice((0.0, 0.2)), "a"
     for number in range(1, 25):
-        name, chance = rng.choice(rng.choice((voters, weather.names))), rng.random()
+        name, chance = rng.choice(rng.choice((voters, faults.names))), rng.random()
         if chance < 0.45:
             calls = [
                 (GET,),
@@ -64,34 +64,34 @@ def registers(seed):
                 (INCREMENT, None, 1 << number),
                 (SET, number << 30, rng.choice((0, ANY))),
             ]
-            lab.call(name, *rng.choice(calls))
+            cluster.call(name, *rng.choice(calls))
         elif chance < 1 - changes:
-            weather.strike((0.03, 0.2))
-        elif not lab.roster.incoming or rng.random() < 0.1:
-            voters, driver = rng.sample(weather.names, rng.choice((1, 2, 3, 3, 3))), name
-            lab.towards(voters)
-        if lab.roster.incoming and lab.rescanned(driver):
-            lab.towards(voters, rescanned=True)
-            lab.tell(name)
-        weather.deliver()
-    lab.frames += weather.kept
-    lab.judge()
-    answers = [noted.answer[0] for noted in lab.history if noted.answer]
+            faults.inject((0.03, 0.2))
+        elif not cluster.roster.incoming or rng.random() < 0.1:
+            voters, driver = rng.sample(faults.names, rng.choice((1, 2, 3, 3, 3))), name
+            cluster.towards(voters)
+        if cluster.roster.incoming and cluster.rescanned(driver):
+            cluster.towards(voters, rescanned=True)
+            cluster.announce_roster(name)
+        faults.deliver()
+    cluster.frames += faults.kept
+    cluster.check_history()
+    answers = [recorded.answer[0] for recorded in cluster.history if recorded.answer]
     return Counter(
         answered=len(answers) - answers.count(LOST),
         lost=answers.count(LOST),
-        epochs=lab.roster.epoch - 1,
-        forwards=sum(member.paxos.proposer.counts["forwards"] for member in lab.members.values()),
-        dropping=int(any(member.paxos.acceptor.floor for member in lab.members.values())),
+        epochs=cluster.roster.epoch - 1,
+        forwards=sum(member.paxos.proposer.counts["forwards"] for member in cluster.members.values()),
+        dropping=int(any(member.paxos.acceptor.floor for member in cluster.members.values())),
     )
 
 
 class Worker(Member):
     """With a database, on which it does each job some time later."""
 
-    def __init__(self, lab, name):
+    def __init__(self, cluster, name):
         self.branches = {}
-        super().__init__(lab, name)
+        super().__init__(cluster, name)
 
     def start(self):
         self.jobs = []
@@ -99,8 +99,8 @@ class Worker(Member):
 
     def prepare(self, id, work):
         def job():
-            demand(id not in self.branches, "work was done twice")
-            refusal = "no" * (self.lab.rng.random() < 0.03)
+            require(id not in self.branches, "work was done twice")
+            refusal = "no" * (self.cluster.rng.random() < 0.03)
             self.branches[id] = ABORT if refusal else "prepared"
             self.paxos.commits.vote(id, ("db",), refusal)
 
@@ -115,7 +115,7 @@ class Worker(Member):
         self.jobs.append(job)
 
     def blocked(self, id):
-        self.lab.blocked = 1
+        self.cluster.blocked = 1
 
     def flush(self):
         super().flush()
@@ -125,34 +125,37 @@ class Worker(Member):
 
 
 def three_phase(seed):
-    lab = Lab("abc", "de", seed, Worker)
-    rng, weather, told, lab.blocked = lab.rng, Weather(lab), {}, 0
+    cluster = Cluster("abc", "de", seed, Worker)
+    rng, faults, reported, cluster.blocked = cluster.rng, Faults(cluster), {}, 0
     participants = {}
     for step in range(30):
         first = rng.choice("ab")
-        coordinator, id = lab.members[first], str(step)
+        coordinator, id = cluster.members[first], str(step)
         if step % 10 == 0 and coordinator.paxos.context.ready:
             participants[id] = [
                 first,
-                *rng.sample([name for name in weather.names if name != first], rng.choice((2, 2, 3, 4))),
+                *rng.sample([name for name in faults.names if name != first], rng.choice((2, 2, 3, 4))),
             ]
-            work = {weather.names.index(name) + 1: b"work" for name in participants[id]}
-            begun = lambda _, id=id, member=coordinator: member.prepare(id, b"")  # noqa: E731
-            coordinator.paxos.commits.begin(id, work, 2.0, begun, lambda answer, id=id: told.update({id: answer[0]}))
+            work = {faults.names.index(name) + 1: b"work" for name in participants[id]}
+            on_started = lambda _, id=id, member=coordinator: member.prepare(id, b"")  # noqa: E731
+            coordinator.paxos.commits.begin(
+                id, work, 2.0, on_started, lambda answer, id=id: reported.update({id: answer[0]})
+            )
             coordinator.flush()
         else:
-            weather.strike((0.3, 2.0))
-        weather.deliver()
-    lab.heal()
-    lab.frames += weather.kept
-    lab.settle()
-    seen = Counter(blocked=lab.blocked)
+            faults.inject((0.3, 2.0))
+        faults.deliver()
+    cluster.heal()
+    cluster.frames += faults.kept
+    cluster.settle()
+    seen = Counter(blocked=cluster.blocked)
     for id, names in participants.items():
         # A branch that is still prepared is an orphan: its member died before the vote, and will roll it back.
-        outcomes = {COMMIT if lab.members[name].branches.get(id) == COMMIT else ABORT for name in names}
-        demand(
-            len(outcomes) == 1 and told.get(id) in (None, *outcomes), f"{id} ended as {outcomes}, told {told.get(id)}"
+        outcomes = {COMMIT if cluster.members[name].branches.get(id) == COMMIT else ABORT for name in names}
+        require(
+            len(outcomes) == 1 and reported.get(id) in (None, *outcomes),
+            f"{id} ended as {outcomes}, told {reported.get(id)}",
         )
         seen[outcomes.pop().decode()] += 1
-    demand(not any(member.paxos.commits.records for member in lab.members.values()), "records are left")
+    require(not any(member.paxos.commits.records for member in cluster.members.values()), "records are left")
     return seen

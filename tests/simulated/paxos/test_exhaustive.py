@@ -51,8 +51,8 @@ def quorum_form(crash=lambda site: site, ballots=BALLOTS, phase=rules.ASKED):
             for at, ballot in enumerate(ballots):
                 if proposals[at] is None:
                     if at and promises[at][number] is None and (after := promise(site, ballot)):
-                        told = put(promises, at, put(promises[at], number, site.cell[1:3]))
-                        yield put(sites, number, after), proposals, told, accepted, decided
+                        reported = put(promises, at, put(promises[at], number, site.cell[1:3]))
+                        yield put(sites, number, after), proposals, reported, accepted, decided
                 elif number not in accepted[at] and (after := accept(site, ballot, proposals[at])):
                     yield (
                         put(sites, number, after),

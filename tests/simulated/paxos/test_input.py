@@ -11,18 +11,18 @@ from coord.paxos.operations import COLLECT, GET, INCREMENT, LIST, SET
 from coord.security.permissions import parse_permissions
 from golden.test_golden import agrees, from_text, to_text
 from machine.test_transactions import spoiled
-from paxos.harness import Lab
+from paxos.harness import Cluster
 from paxos.schedules import Worker
 from storage.builders import PATH, fresh_storage
 
 
-def story(deliver):
+def scenario(deliver):
     """With a message of every kind."""
-    lab = Lab("abc", "f", member=Worker)
-    lab.deliver = lambda frame: deliver(lab, frame)
-    lab.towards("ab")
-    lab.towards("abc")
-    lab.tell("abf")
+    cluster = Cluster("abc", "f", member=Worker)
+    cluster.deliver = lambda frame: deliver(cluster, frame)
+    cluster.towards("ab")
+    cluster.towards("abc")
+    cluster.announce_roster("abf")
     for call in (
         ("a", SET, 1),
         ("f", INCREMENT, None, 1),
@@ -31,28 +31,28 @@ def story(deliver):
         ("a", SET),
         ("a", COLLECT),
     ):
-        lab.call(*call)
-        lab.run()
-    lab.members["a"].paxos.commits.begin("t", {1: b"", 2: b"", 3: b""}, 1.0, bool, bool)
-    lab.call("a", SET, 2)
-    lab.run()
-    return lab
+        cluster.call(*call)
+        cluster.run()
+    cluster.members["a"].paxos.commits.begin("t", {1: b"", 2: b"", 3: b""}, 1.0, bool, bool)
+    cluster.call("a", SET, 2)
+    cluster.run()
+    return cluster
 
 
 def test_no_field_makes_a_member_fail():
     first = {}
 
-    def note(lab, frame):
+    def record(cluster, frame):
         first.update({kind: first.get(kind, frame) for kind in frame.kinds})
-        Lab.deliver(lab, frame)
+        Cluster.deliver(cluster, frame)
 
-    story(note)
+    scenario(record)
     assert first.keys() == messages._SHAPES.keys()
     for target in first.values():
         for body in map(msgpack.packb, spoiled(messages.unpack(target.body))):
 
-            def swap(lab, frame, target=target, body=body):
-                member = lab.members[frame.target]
+            def swap(cluster, frame, target=target, body=body):
+                member = cluster.members[frame.target]
                 with suppress(ValueError):
                     member.paxos.receive((frame.source, 1), body if frame == target else frame.body)
                 member.flush()
@@ -61,12 +61,12 @@ def test_no_field_makes_a_member_fail():
                 messages.decode(body)
             except ValueError:
                 continue
-            story(swap)
+            scenario(swap)
 
 
 def test_the_formats(rewrite):
     frames = []
-    member = story(lambda lab, frame: (frames.append(frame.body), Lab.deliver(lab, frame))).members["b"]
+    member = scenario(lambda cluster, frame: (frames.append(frame.body), Cluster.deliver(cluster, frame))).members["b"]
     agrees("paxos_v2.txt", "".join(f"{body.hex()}\n" for body in dict.fromkeys(frames)), rewrite)
     disk, storage = fresh_storage(2000)
     for number, rows in enumerate(member.disk, 1):
@@ -78,7 +78,7 @@ def test_the_formats(rewrite):
 
 
 def test_rights_go_by_the_name():
-    rights = parse_permissions(["read=seen/", "write=own/"])
+    permissions = parse_permissions(["read=seen/", "write=own/"])
     calls = [(kind, key) for key in ("rown/1", "dseen/1", "r") for kind in (GET, LIST, SET, INCREMENT)]
-    allowed = [call for call in calls if not rights.denies_query("register", (1, *call, b"", 0))]
+    allowed = [call for call in calls if not permissions.denies_query("register", (1, *call, b"", 0))]
     assert allowed == calls[:6]

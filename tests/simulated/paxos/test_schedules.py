@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from paxos.mutants import MISTAKES, hunt
-from paxos.scenarios import STORIES
+from paxos.mutants import MUTANTS, first_catch
+from paxos.scenarios import SCENARIOS
 from paxos.schedules import registers, three_phase
 
 
@@ -20,11 +20,11 @@ def test_three_phase():
     assert sum(map(three_phase, range(500)), Counter()).keys() == {"committed", "aborted", "blocked"}
 
 
-@pytest.mark.parametrize("story", STORIES)
-def test_a_story(story):
-    story()
+@pytest.mark.parametrize("story", SCENARIOS)
+def test_a_story(scenario):
+    scenario()
 
 
-@pytest.mark.parametrize("name", MISTAKES)
+@pytest.mark.parametrize("name", MUTANTS)
 def test_a_mistake_is_caught(name):
-    assert hunt(name)
+    assert first_catch(name)

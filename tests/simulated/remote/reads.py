@@ -21,7 +21,7 @@ from coord.machine import commands
 from coord.raft.batch import Batch
 from coord.system.threads import Waiter
 from coord.testing.process import SimProcess
-from remote.simulation import NAMES, OPTIONS, SimClient, World
+from remote.simulation import NAMES, OPTIONS, ClientSimulation, SimClient
 
 KEYS = ("p/a", "p/b/x", "q/a", "r")
 #: Disjoint, nested in either order, empty, repeated, and none.
@@ -32,14 +32,14 @@ State = dict[str, int]
 
 
 class _Waiter(Waiter):
-    def __init__(self, world: World) -> None:
-        self.answer, self._world, self._is_done = None, world, False
+    def __init__(self, sim: ClientSimulation) -> None:
+        self.answer, self._sim, self._is_done = None, sim, False
 
     def done(self, answer: Any) -> None:
         self.answer, self._is_done = answer, True
 
     def wait(self, seconds: float) -> bool:
-        return self._world.run_until(lambda: self._is_done, self._world.timeline.now + max(0.0, seconds))
+        return self._sim.run_until(lambda: self._is_done, self._sim.timeline.now + max(0.0, seconds))
 
 
 class _Loop(Loop):
@@ -51,13 +51,13 @@ class _Loop(Loop):
         self._ready.set()
 
     def clock(self) -> float:
-        return self._client.world.timeline.now
+        return self._client.sim.timeline.now
 
     def waiter(self) -> Waiter:
-        return _Waiter(self._client.world)
+        return _Waiter(self._client.sim)
 
     def wait_for(self, waits: Any, predicate: Callable[[], bool], seconds: float) -> None:
-        self._client.world.run_until(predicate, self.clock() + seconds)
+        self._client.sim.run_until(predicate, self.clock() + seconds)
 
     def post(self, function: Callable[[], None]) -> None:
         self._client.calls.append(function)
@@ -69,16 +69,16 @@ class Reader:
 
     def __init__(self, client: SimClient, caches: Sequence[str]) -> None:
         self.client, self.caches = client, caches
-        caller = Caller(client.name, client.world.group, OPTIONS, None)
+        caller = Caller(client.name, client.sim.group, OPTIONS, None)
         caller.loop = _Loop(client)
         caller.view = view = RemoteView(caller, caller.loop, caches)
         caller.loop.post(view.begin)
         self.config = coord.ConfigMap(caller)
-        #: The position in `ReadWorld.states` of the oldest state that all of its reads so far allow.
+        #: The position in `ReadSimulation.states` of the oldest state that all of its reads so far allow.
         self.position = 0
 
 
-class ReadWorld(World):
+class ReadSimulation(ClientSimulation):
     """Clients that only read, while the members write."""
 
     def __init__(self, seed: int, caches: Sequence[Sequence[str]] = CACHES, *, rough: bool = True) -> None:
@@ -122,7 +122,7 @@ class ReadWorld(World):
 
     def read(self, reader: Reader, key: str, *, whole_prefix: bool = False, max_age: float | None = None) -> None:
         """Read a key, or all keys that start with it, and check the result."""
-        config, began, age = reader.config, self.timeline.now, reader.config.age()
+        config, started_at, age = reader.config, self.timeline.now, reader.config.age()
         try:
             if whole_prefix:
                 entries = config.entries(key, timeout=0.1)
@@ -131,7 +131,7 @@ class ReadWorld(World):
         except (coord.TooStale, coord.Unavailable) as error:
             self.outcomes[type(error).__name__] += 1
             return
-        self.outcomes["cached" if self.timeline.now == began else "asked"] += 1
+        self.outcomes["cached" if self.timeline.now == started_at else "asked"] += 1
         found = {entry.key: entry.revision for entry in entries}
         keys = [each for each in KEYS if each.startswith(key)]
         matches = [
@@ -139,27 +139,27 @@ class ReadWorld(World):
             for position in range(reader.position, len(self.states))
             if all(self.states[position].get(each) == found.get(each) for each in keys)
         ]
-        what = f"{found} for {key!r} with cache={reader.caches} at {began:.3f}, seed {self.seed}"
+        what = f"{found} for {key!r} with cache={reader.caches} at {started_at:.3f}, seed {self.seed}"
         assert matches, f"{GOES_BACK}: {what}, after {self.states[reader.position]}"
         reader.position = matches[0]
         for bound, failure in ((age, TOO_OLD), (max_age, BEYOND_MAX_AGE)):
             if bound is not None:
-                due = bisect_left(self.times, began - bound) - 1
+                due = bisect_left(self.times, started_at - bound) - 1
                 assert matches[-1] >= due, f"{failure}: {what} is older than {bound:.3f} s"
 
 
-def read_under_faults(seed: int, seconds: float = 10.0) -> ReadWorld:
-    world = ReadWorld(seed)
-    rng = world.rng
-    world.timeline.after(1.0, world.disturb, seconds)
-    world.keep_writing()
-    while world.timeline.now < seconds:
-        world.run(rng.uniform(0.0, 0.02))
+def read_under_faults(seed: int, seconds: float = 10.0) -> ReadSimulation:
+    sim = ReadSimulation(seed)
+    rng = sim.rng
+    sim.timeline.after(1.0, sim.disturb, seconds)
+    sim.keep_writing()
+    while sim.timeline.now < seconds:
+        sim.run(rng.uniform(0.0, 0.02))
         # Its own thread runs before the loop's, so a reader also reads right after a pause of its process.
-        reader = rng.choice(world.readers)
+        reader = rng.choice(sim.readers)
         for _ in range(3):
             if rng.random() < 0.2:
-                world.read(reader, rng.choice(("", "p/", "p/b/", "q/")), whole_prefix=True)
+                sim.read(reader, rng.choice(("", "p/", "p/b/", "q/")), whole_prefix=True)
             else:
-                world.read(reader, rng.choice(KEYS), max_age=rng.choice((None, None, None, 0.05, 0.3, 1.0)))
-    return world
+                sim.read(reader, rng.choice(KEYS), max_age=rng.choice((None, None, None, 0.05, 0.3, 1.0)))
+    return sim

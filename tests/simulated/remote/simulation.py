@@ -45,10 +45,10 @@ OPTIONS = replace(
 )
 COUNTER, LOCK = "p/counter", "lock"
 #: What the places of side connections begin with.
-SIDE = "side-"
+INLINE = "side-"
 
 
-class World(Simulation):
+class ClientSimulation(Simulation):
     """Three members, and clients at places of their own."""
 
     def __init__(self, seed: int, clients: int = 3, *, rough: bool = True) -> None:
@@ -69,7 +69,7 @@ class World(Simulation):
             name: SimClient(self, name, rough) for name in (f"client-{number}" for number in range(clients))
         }
         #: Who waits at each side connection.
-        self.side_calls: dict[str, Callable[[bytes | None], None]] = {}
+        self.inline_calls: dict[str, Callable[[bytes | None], None]] = {}
         #: Every token granted, in the order of being told.
         self.tokens: list[int] = []
         for name in NAMES:
@@ -77,8 +77,8 @@ class World(Simulation):
 
     def _arrived(self, target: str, source: str, frame: bytes) -> None:
         client = self.clients.get(target)
-        if target.startswith(SIDE):
-            self.side_calls.pop(target, lambda frame: None)(frame)
+        if target.startswith(INLINE):
+            self.inline_calls.pop(target, lambda frame: None)(frame)
         elif client is not None:
             client.receive(source, frame)
         else:
@@ -108,7 +108,7 @@ class World(Simulation):
         elif what == "pause":
             self.pause(name, rng.uniform(0.1, 1.5))
         elif what == "stand still":
-            client.stand_still(rng.choice((0.3, 1.0, 3.0)))
+            client.pause(rng.choice((0.3, 1.0, 3.0)))
         elif what == "break":
             client.events.append(PeerEvent(DOWN, address_of(name)))
             client.schedule_iteration()
@@ -122,10 +122,10 @@ class World(Simulation):
     def reset(self, client: SimClient, name: str) -> None:
         """Reset the connections of the member `name` and of the client's home, which drops the frames in flight."""
         self.network.reset(between([name], NAMES))
-        if (home := client.remote.connection.selector.attached_address) is not None:
+        if (attached := client.remote.connection.selector.attached_address) is not None:
             self.network.reset(between([client.name], NAMES))
             # The client learns of the new connection only a little later.
-            client.later(lambda: client.events.append(PeerEvent(UP, home)), 0.3)
+            client.later(lambda: client.events.append(PeerEvent(UP, attached)), 0.3)
 
     def _start(self, name: str) -> None:
         if self.live_process(name) is None:
@@ -135,29 +135,29 @@ class World(Simulation):
 class SimClient:
     """One client, and what it wants."""
 
-    def __init__(self, world: World, name: str, rough: bool) -> None:
-        self.world = world
+    def __init__(self, sim: ClientSimulation, name: str, rough: bool) -> None:
+        self.sim = sim
         self._stalls = 0.01 if rough else 0.0
         self.name = name
-        self.rng = random.Random(f"{world.seed} {name}")
+        self.rng = random.Random(f"{sim.seed} {name}")
         self.inbox: list[tuple[bytes, bytes]] = []
         self.events: list[PeerEvent] = []
         self.proposals: list[Proposal] = []
         #: As `Loop.post`.
         self.calls: list[Callable[[], None]] = []
-        self.still_until = 0.0
+        self.paused_until = 0.0
         self._planned: float | None = None
         self._is_overdue = False
         self._peers: frozenset[str] = frozenset()
         self.remote = Remote(
             Identity(f"{name}~00000001", self.rng.getrandbits(64) | 1, 0),
-            world.group,
+            sim.group,
             MemberSelector([address_of(member) for member in NAMES], self.rng),
             OPTIONS,
             send=self._send,
             set_peers=self._set_peers,
             rng=self.rng,
-            now=world.timeline.now,
+            now=sim.timeline.now,
         )
         # What came of it.
         self.added = self.unknown = self.conflicts = 0
@@ -167,25 +167,25 @@ class SimClient:
         self.wants = True
         self.read_last = self.wrote_last = 0
         #: Side calls that were answered, and that went the general way after all.
-        self.side_answers = self.sent_again = 0
+        self.inline_answers = self.sent_again = 0
         self.watched: list[int] = []
         self.restarts = 0
         self.mirror = KeyMirror(lambda: None, lambda error: None)
-        world.timeline.after(0.0, self._begin)
+        sim.timeline.after(0.0, self._begin)
 
     # The world's side.
 
     def _send(self, address: str, frame: bytes) -> bool:
-        place = self.world.place_at(address)
+        place = self.sim.place_at(address)
         if place is None or address not in self._peers:
             return False
-        self.world.network.send(self.name, place, frame)
+        self.sim.network.send(self.name, place, frame)
         return True
 
     def _set_peers(self, peers: Any) -> None:
         for address in peers.keys() - self._peers:
-            place = self.world.place_at(address)
-            if place is not None and self.world.live_process(place) is not None:
+            place = self.sim.place_at(address)
+            if place is not None and self.sim.live_process(place) is not None:
                 self.events.append(PeerEvent(UP, address))
         self._peers = frozenset(peers)
 
@@ -193,22 +193,22 @@ class SimClient:
         self.inbox.append((address_of(source).encode(), frame))
         self.schedule_iteration()
 
-    def stand_still(self, seconds: float) -> None:
-        self.still_until = max(self.still_until, self.world.timeline.now + seconds)
+    def pause(self, seconds: float) -> None:
+        self.paused_until = max(self.paused_until, self.sim.timeline.now + seconds)
 
     def schedule_iteration(self, at: float = 0.0) -> None:
-        at = max(at, self.world.timeline.now, self.still_until)
+        at = max(at, self.sim.timeline.now, self.paused_until)
         if self._planned is None or at < self._planned:
             self._planned = at
-            self.world.timeline.at(at, self._turn, at)
+            self.sim.timeline.at(at, self._iterate, at)
 
-    def _turn(self, at: float) -> None:
+    def _iterate(self, at: float) -> None:
         if self._planned != at:
             return
         self._planned = None
-        now = self.world.timeline.now
-        if now < self.still_until:
-            self.schedule_iteration(self.still_until)
+        now = self.sim.timeline.now
+        if now < self.paused_until:
+            self.schedule_iteration(self.paused_until)
             return
         while self.calls:
             self.calls.pop(0)()
@@ -219,7 +219,7 @@ class SimClient:
         # An answer may lead to a request, which the next turn sends.
         was_overdue, self._is_overdue = self._is_overdue, due <= now - 1e-9
         assert frames or not (was_overdue and self._is_overdue), f"{self.name} wants turns without end"
-        holders = self.world.holders()
+        holders = self.sim.holders()
         assert len(holders) <= 1, f"{holders} all rely on one lock"
         self.schedule_iteration(max(due, now + 1e-4))
 
@@ -237,43 +237,43 @@ class SimClient:
 
     def later(self, function: Callable[[], None], longest: float = 0.05) -> None:
         def act() -> None:
-            if self.world.timeline.now < self.still_until:
-                self.world.timeline.at(self.still_until, act)
+            if self.sim.timeline.now < self.paused_until:
+                self.sim.timeline.at(self.paused_until, act)
                 return
             function()
             self.schedule_iteration()
 
-        self.world.timeline.after(self.rng.uniform(0.0, longest), act)
+        self.sim.timeline.after(self.rng.uniform(0.0, longest), act)
 
     # A caller's side call. The turns go on meanwhile, however long the caller stands still.
 
     def _call(self, call: Proposal | Query) -> None:
-        home = inline_calls.address_for(self.remote, call) if self.rng.random() < 0.7 else None
-        if home is None:
-            self._go_general_way(call)
+        attached = inline_calls.address_for(self.remote, call) if self.rng.random() < 0.7 else None
+        if attached is None:
+            self._use_general_path(call)
             return
-        world, place = self.world, f"{SIDE}{self.rng.getrandbits(64)}"
+        sim, place = self.sim, f"{INLINE}{self.rng.getrandbits(64)}"
 
         def came(frame: bytes | None) -> None:
-            pause = self.rng.choice((1.0, 3.0)) if not world.network.calm and self.rng.random() < self._stalls else 0.0
-            world.timeline.after(pause, self._came, call, frame)
+            pause = self.rng.choice((1.0, 3.0)) if not sim.network.calm and self.rng.random() < self._stalls else 0.0
+            sim.timeline.after(pause, self._came, call, frame)
 
-        world.side_calls[place] = came
-        world.network.send(place, world.place_at(home), inline_calls.frame_of(self.remote, call, world.timeline.now))
-        world.timeline.after(MAX_WAIT, lambda: world.side_calls.pop(place, lambda frame: None)(None))
+        sim.inline_calls[place] = came
+        sim.network.send(place, sim.place_at(attached), inline_calls.frame_of(self.remote, call, sim.timeline.now))
+        sim.timeline.after(MAX_WAIT, lambda: sim.inline_calls.pop(place, lambda frame: None)(None))
 
     def _came(self, call: Proposal | Query, frame: bytes | None) -> None:
         answer = None if frame is None else inline_calls.answer_in(self.remote, call, frame)
         if answer is None:
             self.sent_again += 1
-            self._go_general_way(call)
+            self._use_general_path(call)
             return
-        self.side_answers += 1
+        self.inline_answers += 1
         self.remote.numbering.advance()
         if not (isinstance(call, Proposal) and call.queued):  # or the turns tell it, too
             call.done(answer)
 
-    def _go_general_way(self, call: Proposal | Query) -> None:
+    def _use_general_path(self, call: Proposal | Query) -> None:
         if isinstance(call, Query):
             self.remote.queries.add(call)
         elif inline_calls.needs_sending(self.remote, call):
@@ -327,13 +327,13 @@ class SimClient:
             and request.state == HELD
             and request.notified
             and request.lease is not None
-            and request.lease.is_valid(self.world.timeline.now)
+            and request.lease.is_valid(self.sim.timeline.now)
         )
 
     def _granted(self, request: LockRequest) -> None:
         assert request.outcome == GRANTED, request.error
-        assert not self.world.tokens or request.token > max(self.world.tokens), "a token that is not greater"
-        self.world.tokens.append(request.token)
+        assert not self.sim.tokens or request.token > max(self.sim.tokens), "a token that is not greater"
+        self.sim.tokens.append(request.token)
         self.grants += 1
         self.later(partial(self._release, request), 0.3)
 
@@ -360,15 +360,15 @@ class SimClient:
         self.read_last = value
         self.later(self._read)
 
-    def _ask(self, question: str, arguments: tuple[Any, ...], done: Any, *, linearizable: bool = False) -> None:
-        self._call(Query(question, arguments, done, linearizable=linearizable, min_index=self.remote.seen.value))
+    def _ask(self, query: str, arguments: tuple[Any, ...], done: Any, *, linearizable: bool = False) -> None:
+        self._call(Query(query, arguments, done, linearizable=linearizable, min_index=self.remote.seen.value))
 
     # Being told, without a gap.
 
     def _watch(self, place: Any) -> None:
         self.remote.subscriptions.watch(COUNTER, place, _Watcher(self))
 
-    def told(self, changes: list[KeyChange]) -> None:
+    def on_changes(self, changes: list[KeyChange]) -> None:
         for change in changes:
             assert change.record is not None, "nobody deletes it"
             value = decode_value(change.record.value)
@@ -387,10 +387,10 @@ class _Watcher:
 
     def begin(self, changes: list[KeyChange], revision: int | None) -> None:
         self._client.watched.clear()
-        self._client.told(changes)
+        self._client.on_changes(changes)
 
     def changed(self, changes: list[KeyChange], revision: int | None) -> None:
-        self._client.told(changes)
+        self._client.on_changes(changes)
 
     def jumped(self, changes: list[KeyChange], revision: int) -> bool:
         return False

@@ -8,7 +8,7 @@ import coord
 from coord.raft import follower
 from coord.testing import Group
 from coord.testing.network import between
-from remote.reads import ReadWorld
+from remote.reads import ReadSimulation
 from remote.simulation import NAMES
 
 MEMBER_READS = {
@@ -49,10 +49,10 @@ def test_a_read_sees_the_empty_copy_only_until_the_group_is_reached(group, monke
     monkeypatch.setattr(follower, "follow_commit", lambda *arguments: None)  # it hears its leader, and applies nothing
     group.heal()
     group.run(1)
-    began = group.now
+    started_at = group.now
     with pytest.raises(coord.Unavailable, match="has no data yet"):
         config.get("flag", timeout=5)
-    assert group.now - began == pytest.approx(5)
+    assert group.now - started_at == pytest.approx(5)
     monkeypatch.undo()
     assert config.get("flag") is True
 
@@ -60,17 +60,17 @@ def test_a_read_sees_the_empty_copy_only_until_the_group_is_reached(group, monke
 @pytest.mark.parametrize("caches", [[], [""]])
 @pytest.mark.parametrize("alone_for", [0.0, 2.0])
 def test_a_client_of_an_empty_member_waits_too(caches, alone_for):
-    world = ReadWorld(0, [caches], rough=False)
-    (reader,) = world.readers
-    world.cut(between(["c"], NAMES) + between([reader.client.name], NAMES))
-    world.put("r", True)
-    world.kill("c")
-    world.start("c")
-    world.network.restore(between([reader.client.name], ["c"]))
-    assert world.run_until(lambda: reader.client.remote.connection.address, world.timeline.now + 10)
-    world.run(alone_for)
+    sim = ReadSimulation(0, [caches], rough=False)
+    (reader,) = sim.readers
+    sim.cut(between(["c"], NAMES) + between([reader.client.name], NAMES))
+    sim.put("r", True)
+    sim.kill("c")
+    sim.start("c")
+    sim.network.restore(between([reader.client.name], ["c"]))
+    assert sim.run_until(lambda: reader.client.remote.connection.address, sim.timeline.now + 10)
+    sim.run(alone_for)
     # It hears its leader from now on, but its answers do not arrive, so it gets no data.
-    world.network.restore([("a", "c"), ("b", "c")])
-    world.run(0.2)
-    world.timeline.after(2.0, world.network.restore, between(["c"], NAMES))
+    sim.network.restore([("a", "c"), ("b", "c")])
+    sim.run(0.2)
+    sim.timeline.after(2.0, sim.network.restore, between(["c"], NAMES))
     assert reader.config.get("r") is True

@@ -8,24 +8,24 @@ from coord.engine.lock_requests import GRANTED, LockRequest
 from coord.machine import commands
 from coord.wire.client_messages import CommandResults, LockUpdate, Replies, Taken
 from coord.wire.version import NEWEST
-from remote.simulation import OPTIONS, World
+from remote.simulation import OPTIONS, ClientSimulation
 
 
 def start(clients=1, max_version=NEWEST):
     """Return a world whose clients are attached to member "a", and a list of its (client, message type) from now on."""
-    world = World(1, clients, rough=False)
-    world.network.conditions.jitter = 0.0
-    for client in world.clients.values():
+    sim = ClientSimulation(1, clients, rough=False)
+    sim.network.conditions.jitter = 0.0
+    for client in sim.clients.values():
         client.wants = False
         client.remote.connection.identity = client.remote.identity._replace(max_version=max_version)
         client.schedule_iteration()
-    for client in world.clients.values():
-        wait(world, lambda client=client: client.remote.session_open)
+    for client in sim.clients.values():
+        wait(sim, lambda client=client: client.remote.session_open)
         client.remote.connection.go_to("a")
         client.schedule_iteration()
-        wait(world, lambda client=client: client.remote.can_send)
-    replica = world.processes["a"].replica
-    wait(world, lambda: replica.core.membership.protocol == NEWEST)
+        wait(sim, lambda client=client: client.remote.can_send)
+    replica = sim.processes["a"].replica
+    wait(sim, lambda: replica.core.membership.protocol == NEWEST)
     sent, send = [], replica.service.send
 
     def record(client, message):
@@ -34,11 +34,11 @@ def start(clients=1, max_version=NEWEST):
         return send(client, message)
 
     replica.service.send = record
-    return world, sent
+    return sim, sent
 
 
-def wait(world, condition):
-    assert world.run_until(condition, world.timeline.now + 10)
+def wait(sim, condition):
+    assert sim.run_until(condition, sim.timeline.now + 10)
 
 
 def request_lock(client):
@@ -48,61 +48,61 @@ def request_lock(client):
     return request
 
 
-def release(world, client, request):
+def release(sim, client, request):
     replies = []
-    wait(world, lambda: request.outcome == GRANTED)
+    wait(sim, lambda: request.outcome == GRANTED)
     client.remote.requests.release(request, replies.append)
     client.schedule_iteration()
-    wait(world, lambda: replies)
+    wait(sim, lambda: replies)
 
 
 @pytest.mark.parametrize(("max_version", "answer"), [(NEWEST, [CommandResults]), (2, [LockUpdate, Replies, Taken])])
 def test_a_lock_call_is_answered_by_one_frame_if_the_client_supports_it(max_version, answer):
-    world, sent = start(max_version=max_version)
-    (client,) = world.clients.values()
-    release(world, client, request_lock(client))
-    world.run_until(lambda: False, world.timeline.now + 1)
+    sim, sent = start(max_version=max_version)
+    (client,) = sim.clients.values()
+    release(sim, client, request_lock(client))
+    sim.run_until(lambda: False, sim.timeline.now + 1)
     assert [kind for _, kind in sent] == 2 * answer
     assert not client.remote.outbox, "a command was not acknowledged"
 
 
 def test_pipelined_commands_are_acknowledged_with_their_replies():
-    world, sent = start()
-    (client,) = world.clients.values()
+    sim, sent = start()
+    (client,) = sim.clients.values()
     limits = {"most": 10, "max_bytes": 1000, "timeout": 0.0, "expires_at": math.inf}
     for _ in range(3):
         put = client.remote.numbering.begin(commands.put, ("k", b"\x01"), lambda reply: None, **limits)
-        client.remote.iterate(world.timeline.now, proposals=[put])
-    wait(world, lambda: not client.remote.unanswered)
+        client.remote.iterate(sim.timeline.now, proposals=[put])
+    wait(sim, lambda: not client.remote.unanswered)
     assert {kind for _, kind in sent} == {CommandResults}
     assert not client.remote.outbox, "a command was not acknowledged"
 
 
 def test_a_command_without_a_reply_is_acknowledged_before_the_client_retries():
-    world, sent = start()
-    (client,) = world.clients.values()
-    world.kill("b")
-    world.kill("c")
+    sim, sent = start()
+    (client,) = sim.clients.values()
+    sim.kill("b")
+    sim.kill("c")
     request_lock(client)
-    world.run_until(lambda: False, world.timeline.now + 3 * OPTIONS.heartbeat)
+    sim.run_until(lambda: False, sim.timeline.now + 3 * OPTIONS.heartbeat)
     assert sent == [(client.name, Taken)]
 
 
 def test_the_next_holder_is_notified_before_the_client_that_released():
-    world, sent = start(clients=2)
-    first, second = world.clients.values()
+    sim, sent = start(clients=2)
+    first, second = sim.clients.values()
     held = request_lock(first)
-    wait(world, lambda: held.outcome == GRANTED)
+    wait(sim, lambda: held.outcome == GRANTED)
     request_lock(second)
-    wait(world, lambda: not second.remote.unanswered)
+    wait(sim, lambda: not second.remote.unanswered)
     sent.clear()
-    release(world, first, held)
+    release(sim, first, held)
     assert sent == [(second.name, LockUpdate), (first.name, CommandResults)]
 
 
 def test_a_client_forgets_released_locks():
-    world, _ = start()
-    (client,) = world.clients.values()
+    sim, _ = start()
+    (client,) = sim.clients.values()
     request = request_lock(client)
-    release(world, client, request)
+    release(sim, client, request)
     assert not client.remote.machine.locks.is_known(request.id)

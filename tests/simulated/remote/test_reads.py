@@ -13,7 +13,7 @@ from coord.remote.connection import MemberConnection
 from coord.testing.hardware import address_of
 from coord.testing.network import between
 from coord.wire.client_messages import WatchUpdate
-from remote.reads import BEYOND_MAX_AGE, GOES_BACK, TOO_OLD, ReadWorld, read_under_faults
+from remote.reads import BEYOND_MAX_AGE, GOES_BACK, TOO_OLD, ReadSimulation, read_under_faults
 from remote.simulation import NAMES
 from simulation.rewrite import Edit, rewritten
 from support.sample_sizes import histories
@@ -27,16 +27,16 @@ def test_reads_under_faults(seed):
 
 def steady(*caches):
     """A world with one client, whose home is a follower, after its caches have loaded some keys."""
-    world = ReadWorld(0, [caches], rough=False)
-    (reader,) = world.readers
-    world.run(1)
+    sim = ReadSimulation(0, [caches], rough=False)
+    (reader,) = sim.readers
+    sim.run(1)
     reader.client.remote.connection.go_to(
         next(name for name in NAMES if name != reader.client.remote.connection.leader)
     )
     for key in ("p/a", "p/b/x", "q/a", "r"):
-        world.put(key)
-    world.run(1)
-    return world, reader
+        sim.put(key)
+    sim.run(1)
+    return sim, reader
 
 
 def starve(reader, prefix):
@@ -54,22 +54,22 @@ def starve(reader, prefix):
 
 @pytest.mark.parametrize("caches", [["p/"], ["p/", "q/"]])
 def test_a_cache_serves_an_outage_that_follows_a_read_of_other_keys(caches):
-    world, reader = steady(*caches)
+    sim, reader = steady(*caches)
     cached = reader.config["p/a"]
-    world.put("q/a")
-    world.run(0.03)
+    sim.put("q/a")
+    sim.run(0.03)
     reader.config["q/a"]
-    world.run(0.03)
-    world.cut(between([reader.client.name], NAMES))
+    sim.run(0.03)
+    sim.cut(between([reader.client.name], NAMES))
     assert reader.config.get("p/a", timeout=1) == cached
 
 
 def cache_without_changes(max_age=None):
-    world, reader = steady("p/")
+    sim, reader = steady("p/")
     starve(reader, "p/")
-    world.put("p/a")
-    world.run(2)
-    world.read(reader, "p/a", max_age=max_age)
+    sim.put("p/a")
+    sim.run(2)
+    sim.read(reader, "p/a", max_age=max_age)
 
 
 def cache_without_changes_and_max_age():
@@ -77,92 +77,92 @@ def cache_without_changes_and_max_age():
 
 
 def nested_caches():
-    world, reader = steady("p/b/", "p/")
+    sim, reader = steady("p/b/", "p/")
     starve(reader, "p/b/")
-    world.put("p/b/x")
-    world.run(0.1)
-    world.read(reader, "p/", whole_prefix=True)
-    world.read(reader, "p/b/x")
+    sim.put("p/b/x")
+    sim.run(0.1)
+    sim.read(reader, "p/", whole_prefix=True)
+    sim.read(reader, "p/b/x")
 
 
 def two_caches():
-    world, reader = steady("p/", "q/")
+    sim, reader = steady("p/", "q/")
     starve(reader, "p/")
-    world.put("p/a")
-    world.put("q/a")
-    world.run(0.1)
-    world.read(reader, "q/a")
-    world.read(reader, "p/a")
+    sim.put("p/a")
+    sim.put("q/a")
+    sim.run(0.1)
+    sim.read(reader, "q/a")
+    sim.read(reader, "p/a")
 
 
 def uncached_then_cached():
-    world, reader = steady("p/")
+    sim, reader = steady("p/")
     starve(reader, "p/")
-    world.put("p/a")
-    world.put("r")
-    world.run(0.1)
-    world.read(reader, "r")
-    world.read(reader, "p/a")
+    sim.put("p/a")
+    sim.put("r")
+    sim.run(0.1)
+    sim.read(reader, "r")
+    sim.read(reader, "p/a")
 
 
 def absent_then_cached():
-    world, reader = steady("p/")
-    world.read(reader, "r")
+    sim, reader = steady("p/")
+    sim.read(reader, "r")
     starve(reader, "p/")
-    world.put("p/a")
-    world.alive()[0].propose(commands.delete_prefix, ("r",), lambda reply: None)
-    world.run(0.2)
-    world.read(reader, "r")
-    world.read(reader, "p/a")
+    sim.put("p/a")
+    sim.alive()[0].propose(commands.delete_prefix, ("r",), lambda reply: None)
+    sim.run(0.2)
+    sim.read(reader, "r")
+    sim.read(reader, "p/a")
 
 
 def paused_client():
     """The answers to its pings wait in its socket."""
-    world, reader = steady()
+    sim, reader = steady()
     client, remote = reader.client, reader.client.remote
-    world.put("r")
-    assert world.run_until(lambda: remote.connection._pings, world.timeline.now + 1)
-    client.stand_still(1.5)
-    world.run(0.1)
-    leave_home_behind(world, reader)
-    world.run(1.5)
-    world.read(reader, "r")
+    sim.put("r")
+    assert sim.run_until(lambda: remote.connection._pings, sim.timeline.now + 1)
+    client.pause(1.5)
+    sim.run(0.1)
+    isolate_member(sim, reader)
+    sim.run(1.5)
+    sim.read(reader, "r")
 
 
-def paused_home():
+def paused_member():
     """The answer to its renewal waits in its socket."""
-    world, reader = steady()
-    home = reader.client.remote.connection.member_name
-    freshness = world.processes[home].replica.freshness
-    assert world.run_until(lambda: freshness._sent, world.timeline.now + 1)
-    world.pause(home, 0.4)
-    world.run(0.15)
-    leave_home_behind(world, reader)
-    world.run(0.5)
-    world.read(reader, "r")
+    sim, reader = steady()
+    attached = reader.client.remote.connection.member_name
+    freshness = sim.processes[attached].replica.freshness
+    assert sim.run_until(lambda: freshness._sent, sim.timeline.now + 1)
+    sim.pause(attached, 0.4)
+    sim.run(0.15)
+    isolate_member(sim, reader)
+    sim.run(0.5)
+    sim.read(reader, "r")
 
 
-def leave_home_behind(world, reader, name=""):
+def isolate_member(sim, reader, name=""):
     """Partition the client's home, or the member `name`, from the other members, which then write."""
     name = name or reader.client.remote.connection.member_name
-    world.cut(between([name], NAMES))
-    world.put("r", member=reader.client.remote.connection.leader)
+    sim.cut(between([name], NAMES))
+    sim.put("r", member=reader.client.remote.connection.leader)
 
 
 def move_to_a_member_that_is_behind():
-    world, reader = steady()
+    sim, reader = steady()
     remote = reader.client.remote
     (behind,) = set(NAMES) - {remote.connection.member_name, remote.connection.leader}
-    leave_home_behind(world, reader, behind)
-    world.run(1)
+    isolate_member(sim, reader, behind)
+    sim.run(1)
     remote.connection._detach("for the test", first=address_of(behind))
     reader.client.schedule_iteration()
-    world.read(reader, "r")
+    sim.read(reader, "r")
 
 
 SCENARIOS = (
     *(cache_without_changes, cache_without_changes_and_max_age, nested_caches, two_caches, uncached_then_cached),
-    *(absent_then_cached, paused_client, paused_home, move_to_a_member_that_is_behind),
+    *(absent_then_cached, paused_client, paused_member, move_to_a_member_that_is_behind),
 )
 
 
@@ -213,7 +213,7 @@ MUTANTS = {
         Edit(MemberConnection, "_record_age", "sent_at - age", "self._owner.now - age"),
     ),
     "a follower counts from the arrival of the answer": (
-        (paused_home,),
+        (paused_member,),
         TOO_OLD,
         Edit(Freshness, "renewal_answered", "message.index, sent_at", "message.index, self._replica.now"),
     ),
@@ -239,23 +239,23 @@ def test_the_mutant_is_caught(name):
 
 
 def test_caches_are_read_again_after_reads_of_other_keys():
-    world, reader = steady("p/", "q/")
+    sim, reader = steady("p/", "q/")
     for key in ("q/a", "r"):
-        world.put(key)
-        world.run(0.05)
-        world.read(reader, key)
-        world.read(reader, "p/a")
-        world.run(0.05)
-        world.outcomes.clear()
-        world.read(reader, "p/a")
-        assert world.outcomes == {"cached": 1}
+        sim.put(key)
+        sim.run(0.05)
+        sim.read(reader, key)
+        sim.read(reader, "p/a")
+        sim.run(0.05)
+        sim.outcomes.clear()
+        sim.read(reader, "p/a")
+        assert sim.outcomes == {"cached": 1}
 
 
 def test_max_age_succeeds_on_a_healthy_group_and_an_idle_client_sends_no_pings():
-    world, reader = steady("p/")
+    sim, reader = steady("p/")
     pings = reader.client.remote.connection._ping_number
     for number in range(30):
-        world.run(0.07)
-        world.read(reader, "p/a", max_age=(1.0, 0.1)[number % 2])
-    assert world.outcomes.keys() == {"cached", "asked"}
+        sim.run(0.07)
+        sim.read(reader, "p/a", max_age=(1.0, 0.1)[number % 2])
+    assert sim.outcomes.keys() == {"cached", "asked"}
     assert reader.client.remote.connection._ping_number == pings

@@ -42,10 +42,10 @@ def test_a_follower_reports_its_connections(group, monkeypatch):
     (follower, other), leader = group.followers(), group.leader()
     # The simulated network has no connections, so the test plays the transport.
     replica = member_of(caller_of(follower).running_loop())
-    news = replica.peer_monitor
-    news.take([PeerEvent(UP, leader.name), PeerEvent(UP, other.name), PeerEvent(DOWN, other.name)])
+    events = replica.peer_monitor
+    events.take([PeerEvent(UP, leader.name), PeerEvent(UP, other.name), PeerEvent(DOWN, other.name)])
     assert connected(follower) == {follower.name, leader.name}
-    news.take([PeerEvent(UP, other.name)])
+    events.take([PeerEvent(UP, other.name)])
     assert connected(follower) == {"a", "b", "c"}
     moved = replica.peers() | {other.name: "tcp://127.0.0.1:7999"}
     monkeypatch.setattr(replica, "peers", lambda: moved)

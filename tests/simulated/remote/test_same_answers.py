@@ -17,7 +17,7 @@ from coord.member.replica import Replica, member_of
 from coord.member.report import report_of
 from coord.raft.roles import PRE_CANDIDATE
 from coord.testing import Group
-from remote.reads import ReadWorld
+from remote.reads import ReadSimulation
 from remote.simulation import NAMES
 
 
@@ -58,18 +58,18 @@ def test_the_lag_is_never_negative(group: Group, monkeypatch: pytest.MonkeyPatch
 
 
 def test_a_member_reports_the_address_that_it_was_started_with() -> None:
-    world = ReadWorld(0, [[]], rough=False)
-    (reader,) = world.readers
-    assert world.run_until(lambda: reader.client.remote.session_open, world.timeline.now + 10)
-    world.put("key")  # The others cannot reach the new address, so the disk must record all that the client has seen.
-    world.kill("a")
+    sim = ReadSimulation(0, [[]], rough=False)
+    (reader,) = sim.readers
+    assert sim.run_until(lambda: reader.client.remote.session_open, sim.timeline.now + 10)
+    sim.put("key")  # The others cannot reach the new address, so the disk must record all that the client has seen.
+    sim.kill("a")
     moved = "tcp://127.0.0.1:7999"
-    world.starts["a"] = replace(world.starts["a"], peers={**world.addresses, "a": moved})
-    world.start("a")
-    world.cut([(reader.client.name, name) for name in NAMES if name != "a"])
-    assert world.run_until(lambda: reader.client.remote.connection.member_name == "a", world.timeline.now + 10)
+    sim.starts["a"] = replace(sim.starts["a"], peers={**sim.addresses, "a": moved})
+    sim.start("a")
+    sim.cut([(reader.client.name, name) for name in NAMES if name != "a"])
+    assert sim.run_until(lambda: reader.client.remote.connection.member_name == "a", sim.timeline.now + 10)
     assert reader.config._caller.view.query("members").value[0][:2] == ("a", moved)
-    assert report_of(world.processes["a"].replica)["members"][0]["address"] == moved
+    assert report_of(sim.processes["a"].replica)["members"][0]["address"] == moved
 
 
 def test_lock_ls_shows_when_the_first_slot_of_a_semaphore_is_free(group: Group) -> None:
@@ -91,14 +91,14 @@ def test_lock_ls_shows_no_delay_while_a_shared_lock_is_held(group: Group) -> Non
 
 
 def test_a_client_counts_waiters_that_do_not_fit_into_the_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    world = ReadWorld(0, [[]], rough=False)
-    world.put("key")
-    (reader,) = world.readers
+    sim = ReadSimulation(0, [[]], rough=False)
+    sim.put("key")
+    (reader,) = sim.readers
     for _ in range(4):
         request = LockRequest("job", notify=lambda request: None, lost=lambda request, reason: None)
         reader.client.calls.append(partial(reader.client.remote.requests.acquire, request))
     reader.client.schedule_iteration()
-    world.run(3)
+    sim.run(3)
     monkeypatch.setattr(client_queries, "ROWS_MAX", 2)
     facts = reader.config._caller.view.lock("job")
     assert len(facts.queue) == 2

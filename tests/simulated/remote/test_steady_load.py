@@ -10,7 +10,7 @@ from coord.engine.proposals import Outbox
 from coord.machine import commands
 from coord.remote.engine import Remote
 from coord.testing.network import between
-from remote.simulation import NAMES, SimClient, World
+from remote.simulation import NAMES, ClientSimulation, SimClient
 from simulation.rewrite import Edit, rewritten
 
 SEEDS = range(3)
@@ -31,10 +31,10 @@ def keep_writing(client: SimClient) -> None:
     client.later(lambda: keep_writing(client), 0.1)
 
 
-def drop_frames(world: World) -> None:
-    if world.timeline.now < FAULTS_UNTIL:
-        world.network.reset(between(NAMES, [*NAMES, *world.clients]))
-        world.timeline.after(world.rng.uniform(0.1, 0.3), drop_frames, world)
+def drop_frames(sim: ClientSimulation) -> None:
+    if sim.timeline.now < FAULTS_UNTIL:
+        sim.network.reset(between(NAMES, [*NAMES, *sim.clients]))
+        sim.timeline.after(sim.rng.uniform(0.1, 0.3), drop_frames, sim)
 
 
 def run(*seeds: int) -> None:
@@ -43,16 +43,16 @@ def run(*seeds: int) -> None:
 
 
 def run_one(seed: int) -> None:
-    world = World(seed, clients=2, rough=False)
-    for client in world.clients.values():
+    sim = ClientSimulation(seed, clients=2, rough=False)
+    for client in sim.clients.values():
         client.wants = False
         client.later(lambda client=client: keep_writing(client))
-    world.timeline.at(FAULTS_FROM, drop_frames, world)
-    world.run_until(lambda: False, FAULTS_UNTIL)
-    numberings = [client.remote.numbering for client in world.clients.values()]
+    sim.timeline.at(FAULTS_FROM, drop_frames, sim)
+    sim.run_until(lambda: False, FAULTS_UNTIL)
+    numberings = [client.remote.numbering for client in sim.clients.values()]
     pending = [(numbering, proposal.sequence) for numbering in numberings for proposal in numbering.unanswered()]
-    assert world.network.lost
-    world.run_until(lambda: False, FAULTS_UNTIL + BOUND)
+    assert sim.network.lost
+    sim.run_until(lambda: False, FAULTS_UNTIL + BOUND)
     assert not [sequence for numbering, sequence in pending if numbering.find(sequence)], "writes are stalled"
 
 

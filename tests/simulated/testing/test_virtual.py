@@ -29,23 +29,23 @@ def test_its_members_have_the_real_defaults(group: Group) -> None:
 def test_a_timeout_takes_its_time_in_virtual_time_only(group: Group) -> None:
     leader = group.leader()
     group.partition([leader])
-    began, before = clock(), group.now
+    started_at, before = clock(), group.now
     with pytest.raises(coord.OutcomeUnknown, match="within 100 s"):
         leader.config.put("k", 1, timeout=100)
     assert group.now - before == pytest.approx(100)
     with pytest.raises(coord.Unavailable, match="within 10 s"):
         leader.config.get("k", linearizable=True)
-    assert clock() - began < group.now - before
+    assert clock() - started_at < group.now - before
 
 
 def test_exactly_the_timeout_passes(group: Group) -> None:
     leader = group.leader()
     group.partition(*group.names)
     for seconds in (0.0, 0.25, 10.0):
-        began = group.now
+        started_at = group.now
         with pytest.raises(coord.CoordError):
             leader.config.put("k", 1, timeout=seconds)
-        assert group.now - began == pytest.approx(seconds)
+        assert group.now - started_at == pytest.approx(seconds)
 
 
 def test_run_lets_time_pass_and_ends_what_has_a_ttl(group: Group) -> None:
@@ -77,9 +77,9 @@ def test_a_member_behind_a_cut_gets_its_answer_when_the_cut_heals(group: Group) 
     follower = group.followers()[0]
     group.partition([follower])
     group.after(3.0, group.heal)
-    began = group.now
+    started_at = group.now
     follower.config["k"] = 1
-    assert 3.0 < group.now - began < DEFAULTS.default_timeout
+    assert 3.0 < group.now - started_at < DEFAULTS.default_timeout
 
 
 def test_a_call_to_a_paused_member_waits_until_it_is_resumed(group: Group) -> None:
@@ -88,9 +88,9 @@ def test_a_call_to_a_paused_member_waits_until_it_is_resumed(group: Group) -> No
     with pytest.raises(coord.Unavailable, match="is paused"):
         follower.status()
     group.after(2.0, group.resume, follower)
-    began = group.now
+    started_at = group.now
     follower.config["k"] = 1
-    assert 2.0 < group.now - began < 4.0
+    assert 2.0 < group.now - started_at < 4.0
     assert follower.status().applied_index > 0
 
 
@@ -98,9 +98,9 @@ def test_a_paused_member_takes_no_turn(group: Group) -> None:
     follower = group.followers()[0]
     group.pause(follower)
     term = group.leader().status().term
-    turns = follower._caller.running_loop().engine.counters.iterations
+    iterations = follower._caller.running_loop().engine.counters.iterations
     group.run(60)
-    assert follower._caller.running_loop().engine.counters.iterations == turns
+    assert follower._caller.running_loop().engine.counters.iterations == iterations
     assert group.leader().status().term == term
     group.resume(follower)
     group.wait_converged()
@@ -145,7 +145,7 @@ def test_waiting_for_several_futures_as_with_threads_is_refused(group: Group, wa
 
 def test_callbacks_come_one_at_a_time_and_may_wait(group: Group) -> None:
     node = group["a"]
-    told: list[str] = []
+    received: list[str] = []
     inside: list[str] = []
     together: list[list[str]] = []
 
@@ -154,14 +154,14 @@ def test_callbacks_come_one_at_a_time_and_may_wait(group: Group) -> None:
         together.append(list(inside))
         if event.key.startswith("in/"):
             node.config[f"out/{event.key}"] = event.value
-        told.append(event.key)
+        received.append(event.key)
         inside.remove(event.key)
 
     watches = [node.config.watch(prefix, callback=callback) for prefix in ("in/1", "in/2", "out/")]
     futures = [group[name].config.put_async(key, 1) for name, key in (("b", "in/1"), ("c", "in/2"))]
-    group.wait_until(lambda: len(told) == 4)
+    group.wait_until(lambda: len(received) == 4)
     assert all(future.done() for future in futures)
-    assert sorted(told) == ["in/1", "in/2", "out/in/1", "out/in/2"]
+    assert sorted(received) == ["in/1", "in/2", "out/in/1", "out/in/2"]
     assert [len(keys) for keys in together] == [1, 1, 1, 1]
     for watch in watches:
         watch.close()
@@ -176,9 +176,9 @@ def test_watches_with_and_without_a_timeout(group: Group, monkeypatch: pytest.Mo
     monkeypatch.setattr(virtual, "_FOREVER_SECONDS", 60.0)
     watch = group["a"].config.watch("k", timeout=30)
     group.after(20, group["b"].config.put, "k", 1)
-    began = group.now
+    started_at = group.now
     assert [event.value for event in watch] == [1]
-    assert group.now - began == pytest.approx(50, abs=1)
+    assert group.now - started_at == pytest.approx(50, abs=1)
     watch = group["a"].config.watch("other")
     group.after(20, watch.close)
     assert list(watch) == []
@@ -201,9 +201,9 @@ def test_updates_that_meet(group: Group) -> None:
 
 
 def test_waiting_for_the_end_of_a_member(group: Group) -> None:
-    node, began = group["a"], group.now
+    node, started_at = group["a"], group.now
     assert node.wait(5.0) is False
-    assert group.now >= began + 5.0
+    assert group.now >= started_at + 5.0
     group.after(1.0, group.kill, "a")
     assert node.wait() is True
 
@@ -212,10 +212,10 @@ def test_handing_over_and_stopping(group: Group) -> None:
     leader, (follower, _) = group.leader(), group.followers()
     leader.cluster.transfer_leadership(follower.name)
     assert group.leader() is follower
-    began = group.now
+    started_at = group.now
     follower.stop()
     assert group.leader() is not follower
-    assert group.now - began < DEFAULTS.election_timeout[0], "it did not hand over"
+    assert group.now - started_at < DEFAULTS.election_timeout[0], "it did not hand over"
     with pytest.raises(coord.ClosedError, match="has been stopped"):
         follower.config["k"]
     group.restart(follower).config["k"] = 1
@@ -224,9 +224,9 @@ def test_handing_over_and_stopping(group: Group) -> None:
 def test_a_stop_without_a_majority_returns(group: Group) -> None:
     leader = group.leader()
     group.partition(*group.names)
-    began = group.now
+    started_at = group.now
     leader.stop(timeout=5)
-    assert group.now - began < 8
+    assert group.now - started_at < 8
 
 
 def test_a_node_of_an_earlier_life_leaves_the_later_one_alone(group: Group) -> None:
@@ -256,13 +256,13 @@ def test_a_group_of_one_and_one_of_seven() -> None:
 
 def test_other_threads_are_refused(group: Group) -> None:
     group["a"].config["k"] = 1
-    told: list[str] = []
+    received: list[str] = []
 
     def use(call: Callable[[], Any]) -> None:
         try:
             call()
         except RuntimeError as error:
-            told.append(str(error))
+            received.append(str(error))
 
     calls: list[Callable[[], Any]] = [
         lambda: group["a"].config["k"],
@@ -276,8 +276,8 @@ def test_other_threads_are_refused(group: Group) -> None:
         thread = threading.Thread(target=use, args=(call,))
         thread.start()
         thread.join()
-    assert len(told) == len(calls)
-    assert all("another thread" in text for text in told)
+    assert len(received) == len(calls)
+    assert all("another thread" in text for text in received)
     assert group["a"].config["k"] == 1
 
 

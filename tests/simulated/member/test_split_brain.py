@@ -74,8 +74,8 @@ class Machines(Simulation):
 
     def change(self, at, kind, name):
         answers, process = [], self.processes[at]
-        wish = MembershipRequest(kind, name, address_of(name) if kind == ADD else "", False, False, answers.append)
-        process.calls.append(lambda: process.replica.membership_requests.begin(wish))
+        request = MembershipRequest(kind, name, address_of(name) if kind == ADD else "", False, False, answers.append)
+        process.calls.append(lambda: process.replica.membership_requests.begin(request))
         process.wake()
         self.run_until(lambda: answers, self.timeline.now + 60)
         assert answers == [None]

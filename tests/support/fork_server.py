@@ -94,10 +94,10 @@ class ForkedProcess:
         self._server.call("pause", self.pid)
 
 
-def run_forked(*arguments: str | Path, timeout: float = LONG_WAIT) -> subprocess.CompletedProcess[str]:
+def run_forked(*arguments: str | Path, timeout: float = LONG_WAIT, **options: Any) -> subprocess.CompletedProcess[str]:
     """Run a `ForkedProcess` without input until it exits, and return its exit code and output."""
     with open(os.devnull) as nothing, tempfile.TemporaryFile("a+") as out, tempfile.TemporaryFile("a+") as err:
-        process = ForkedProcess(*arguments, stdin=nothing, stdout=out, stderr=err)
+        process = ForkedProcess(*arguments, stdin=nothing, stdout=out, stderr=err, **options)
         try:
             code = process.wait(timeout)
         finally:

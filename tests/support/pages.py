@@ -12,12 +12,13 @@ from pathlib import Path
 
 import coord
 from support.checkout import ROOT
+from support.fork_server import run_forked
 from support.waiting import LONG_WAIT
 
 DOCS = ROOT / "docs"
 #: The path of each page by its file name without the suffix, which is unique.
 PAGES = {path.stem: path for path in sorted(DOCS.rglob("*.md"))}
-#: What coord warns of where others leave it no processor. Nothing is wrong with who said it.
+#: Warnings that coord logs when other processes starve it of CPU time.
 _BUSY = re.compile(
     r".*: (the background thread woke [\d.]+ s late\. .*the application holds the GIL or the CPU is overloaded\."
     r"|its session is JEOPARDY: .*)\n?"
@@ -50,6 +51,14 @@ def output(code: str, directory: Path) -> str:
     return run_shell("python -W error main.py", directory)
 
 
+def forked_output(code: str, directory: Path) -> str:
+    """Like `output`, but cheaper. The script starts with coord already imported."""
+    script = directory / "main.py"
+    script.write_text(code)
+    done = run_forked(script, env={**shell_variables(directory), "PYTHONWARNINGS": "error"}, cwd=directory)
+    return _checked_output(code, done)
+
+
 def run_shell(block: str, directory: Path) -> str:
     """Run a shell block in `directory`, and return its stdout. Every line must succeed."""
     done = subprocess.run(
@@ -62,8 +71,12 @@ def run_shell(block: str, directory: Path) -> str:
         timeout=LONG_WAIT,
         check=False,
     )
+    return _checked_output(block, done)
+
+
+def _checked_output(source: str, done: subprocess.CompletedProcess[str]) -> str:
     assert done.returncode == 0 and not without_load_warnings(done.stderr), (
-        f"{block}\nended with {done.returncode}:\n{done.stderr}"
+        f"{source}\nexited with {done.returncode}:\n{done.stderr}"
     )
     return done.stdout
 

@@ -5,29 +5,13 @@ from __future__ import annotations
 import signal
 import tempfile
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import pytest
 
-from cli import harness
-from cli.fork_server import ForkServer
 from cli.harness import Process, StartNode
 from cli.terminal import StartTerminal, Terminal
-
-
-@pytest.fixture(scope="session")
-def fork_server() -> Iterator[ForkServer]:
-    with closing(ForkServer(harness.environment())) as server:
-        yield server
-
-
-@pytest.fixture(scope="module", autouse=True)
-def use_fork_server(fork_server: ForkServer) -> Iterator[None]:
-    with mock.patch.object(harness, "fork_server", fork_server):
-        yield
 
 
 @pytest.fixture(scope="module")

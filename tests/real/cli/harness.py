@@ -19,9 +19,9 @@ from typing import Any
 from unittest import mock
 
 import coord
-from cli.fork_server import ForkedProcess, ForkServer
 from coord.cli.commands import build_parser
 from coord.cli.main import main
+from support.fork_server import ForkedProcess
 from support.pages import without_load_warnings
 from support.waiting import MAX_WAIT, until
 
@@ -40,8 +40,6 @@ def environment(**more: str) -> dict[str, str]:
 
 #: These take over the process they run in.
 NEED_A_PROCESS = ("node", "demo")
-#: Set by conftest.py while a test of this directory runs.
-fork_server: ForkServer | None = None
 #: Building the parser takes longer than most commands.
 _cached_parser = cache(build_parser)
 
@@ -131,23 +129,19 @@ def in_parallel(*calls: Callable[[], object]) -> None:
 class Process:
     """A command in a subprocess, whose output is collected line by line.
 
-    It is forked from `fork_server`, unless it needs variables that may affect the startup of the interpreter.
+    It is forked from a preloaded server, unless it needs variables that may affect the startup of the interpreter.
     """
 
     def __init__(self, *arguments: str, cwd: str = "/", **more: str) -> None:
         self.process: ForkedProcess | subprocess.Popen[str]
-        if fork_server is not None and all(name.startswith("COORD_") for name in more):
-            self.process = ForkedProcess(fork_server, arguments, environment(**more), cwd)
-        else:
-            self.process = subprocess.Popen(
-                [sys.executable, "-m", "coord.cli", *arguments],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.PIPE,
-                text=True,
-                env=environment(**more),
-                cwd=cwd,
-            )
+        command = ["-m", "coord.cli", *arguments]
+        with open(os.devnull) as nothing:
+            options: dict[str, Any] = {"stdin": nothing, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+            options.update(text=True, env=environment(**more), cwd=cwd)
+            if all(name.startswith("COORD_") for name in more):
+                self.process = ForkedProcess(*command, preload="coord.cli.commands", **options)
+            else:
+                self.process = subprocess.Popen([sys.executable, *command], **options)
         self.lines: list[str] = []
         self._errors: list[str] = []
         self._changed = threading.Condition()
@@ -174,9 +168,7 @@ class Process:
         return self.wait()
 
     def wait(self) -> int:
-        until(lambda: self.process.poll() is not None, "the command exits")
-        code = self.process.poll()
-        assert code is not None
+        code = self.process.wait(MAX_WAIT)
         for thread in self._threads:
             thread.join()
         assert self.process.stdout is not None

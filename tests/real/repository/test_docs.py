@@ -37,7 +37,7 @@ from coord.wire import frame as frames
 from coord.wire.client_codec import MESSAGE_BYTES_MAX
 from coord.wire.client_messages import WATCHES_MAX
 from frameworks.server import environment, run
-from support.pages import DOCS, PAGES, ROOT, blocks, output, read
+from support.pages import DOCS, PAGES, ROOT, blocks, forked_output, read
 from support.waiting import until
 
 #: The expected output of each page's code blocks, run in order as one program.
@@ -108,7 +108,7 @@ def test_every_page_with_code_is_tested() -> None:
 def test_the_code_of_a_page_prints_the_expected_output(page: str, workdir: Path) -> None:
     # Pydantic is optional, so its recipe has a separate test.
     code = [block for block in blocks(read(page)) if "from pydantic" not in block]
-    assert output("\n".join(code), workdir) == PRINTS[page]
+    assert forked_output("\n".join(code), workdir) == PRINTS[page]
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -130,7 +130,7 @@ AWAIT_CHECKPOINT = """
 def test_the_code_for_shards(workdir: Path) -> None:
     first, tenants, checkpoint = blocks(read("shards"))
     polling = "import threading\npolled = threading.Event()\n" + first.replace("print(", "polled.set(), (") + POLL_ONCE
-    printed = output(polling + tenants + checkpoint + AWAIT_CHECKPOINT, workdir)
+    printed = forked_output(polling + tenants + checkpoint + AWAIT_CHECKPOINT, workdir)
     assert printed == "True\n{'tenants/acme': 'node'}\nTrue\nTrue\n"
 
 
@@ -153,9 +153,12 @@ asyncio.run(serve())
 
 def test_the_code_for_asyncio(workdir: Path) -> None:
     plain, lifespan, shards = blocks(read("asyncio"))
-    assert output(shards, workdir) == "{0: 'node'}\n1\n"
-    assert output(plain, workdir) == "postgres://10.0.0.5/orders\nTrue\nscheduler leader\nput db/url\n"
-    assert output(SERVE.format(code=lifespan.replace("/var/lib/app/coord", str(workdir / "d"))), workdir) == "1\n2\n"
+    assert forked_output(shards, workdir) == "{0: 'node'}\n1\n"
+    assert forked_output(plain, workdir) == "postgres://10.0.0.5/orders\nTrue\nscheduler leader\nput db/url\n"
+    assert (
+        forked_output(SERVE.format(code=lifespan.replace("/var/lib/app/coord", str(workdir / "d"))), workdir)
+        == "1\n2\n"
+    )
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -166,17 +169,19 @@ def test_the_node_of_three_and_the_client_are_accepted(workdir: Path) -> None:
     """The constructors validate the settings. Nothing is started, because the ports and paths are only examples."""
     _, _, node, client = blocks(read("processes"))
     made = client.replace("coord.connect(", "coord.Client(")
-    assert output(f"import coord\n{node}{made}print(node, client)", workdir) == (
+    assert forked_output(f"import coord\n{node}{made}print(node, client)", workdir) == (
         "coord.Node('a', group='orders') coord.Client('worker-17', group='orders')\n"
     )
 
 
 def test_the_pool_and_the_arguments_for_three_hosts(workdir: Path) -> None:
     pool, three, _, _ = blocks(read("processes"))
-    assert output(pool, workdir) == "leader ['client', 'client', 'client', 'client', 'client', 'client'] 6\n"
+    assert forked_output(pool, workdir) == "leader ['client', 'client', 'client', 'client', 'client', 'client'] 6\n"
     # The addresses are only examples, so check that a node accepts the arguments without starting it.
     made = three.replace("coord.open(", "coord.Node(")
-    assert output(f"import coord\nkeys = coord.Keys('11' * 32)\n{made}print(handle)", workdir).startswith("coord.Node(")
+    assert forked_output(f"import coord\nkeys = coord.Keys('11' * 32)\n{made}print(handle)", workdir).startswith(
+        "coord.Node("
+    )
 
 
 def test_the_numbers_in_processes_match_the_code() -> None:

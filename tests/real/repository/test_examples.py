@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 import coord
 from support.checkout import ROOT
+from support.fork_server import run_forked
 from support.pages import without_load_warnings
-from support.waiting import LONG_WAIT
 
 EXAMPLES = ROOT / "examples"
 #: What each must have come to say, in this order.
@@ -101,15 +99,7 @@ def test_every_example_is_tested() -> None:
 @pytest.mark.parametrize("name", EXPECTED)
 def test_an_example(name: str, tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(Path(coord.__file__).parent.parent), "PYTHONWARNINGS": "error"}
-    done = subprocess.run(
-        [sys.executable, str(EXAMPLES / f"{name}.py")],
-        capture_output=True,
-        text=True,
-        env=environment,
-        cwd=tmp_path,
-        timeout=LONG_WAIT,
-        check=False,
-    )
+    done = run_forked(EXAMPLES / f"{name}.py", env=environment, cwd=tmp_path)
     assert done.returncode == 0 and not without_load_warnings(done.stderr), (
         f"{name} ended with {done.returncode}:\n{done.stderr}"
     )

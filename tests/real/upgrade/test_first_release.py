@@ -23,7 +23,7 @@ def commit(client, connection, timeout):
 
 @pytest.mark.parametrize("release", ["c4cdd0d"], indirect=True)
 def test_new_features_are_unavailable_until_the_last_member_is_upgraded(release, tmp_path):
-    group, history = Group(tmp_path), History()
+    group, history = Group(tmp_path, forked=True), History()
     for member in group.members.values():
         use(member, release)
     with group, coord.connect(group.peers) as client, closing(sqlite3.connect(tmp_path / "orders.db")) as connection:

@@ -47,6 +47,7 @@ class Mixed(Group):
         super().__init__(directory)
         for member in self.members.values():
             member.script = Path(__file__).with_name("member.py")
+            member.forked = True
 
 
 def install(member: MemberProcess, release: Path | None) -> None:

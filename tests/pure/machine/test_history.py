@@ -143,7 +143,7 @@ def told(difference: Difference, at_a_time: int) -> list[KeyChange]:
 def test_a_difference_worked_out_beside_is_the_one_there_is_in_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
     """The old store goes on while the two are compared, and the new one once it has taken its place."""
     monkeypatch.setattr(history, "_SORTED_MAX", 4)
-    monkeypatch.setattr(history, "_HEAP_BITS", 2)
+    monkeypatch.setattr(history, "_BUCKET_BITS", 2)
     for seed in seeds(100):
         compare_beside(seed)
 

@@ -1,4 +1,4 @@
-"""One minute of the campaign. `python tests deployed` runs it for longer."""
+"""Short runs of the campaign. `python tests deployed` runs it for longer."""
 
 from __future__ import annotations
 
@@ -6,11 +6,30 @@ from pathlib import Path
 
 import pytest
 
+from campaigns.deployed import injection
 from campaigns.deployed.campaign import run
+from campaigns.deployed.injection import FAULTS
 from campaigns.faults.network import namespaces_allowed
 
+ONE_OF_EACH_FAMILY = (
+    injection.isolate_leader,
+    injection.reset_to_leader,
+    injection.kill_member_worker,
+    injection.pause_leader,
+)
 
-def test_a_deployment_survives_every_kind_of_fault(tmp_path: Path) -> None:
+
+@pytest.fixture(autouse=True)
+def needs_namespaces() -> None:
     if not namespaces_allowed():
         pytest.skip("network namespaces need root, iproute2 and util-linux")
+
+
+def test_a_deployment_survives_a_partition_a_reset_a_kill_and_a_pause(tmp_path: Path) -> None:
+    faults = [fault for fault in FAULTS if fault.inject in ONE_OF_EACH_FAMILY]
+    print(run(tmp_path, seed=1, seconds=0.0, faults=faults))
+
+
+@pytest.mark.slow
+def test_a_deployment_survives_every_kind_of_fault(tmp_path: Path) -> None:
     print(run(tmp_path, seed=1, seconds=60.0))

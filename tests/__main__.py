@@ -8,7 +8,7 @@ from __future__ import annotations
 import runpy
 import sys
 
-from support.checkout import FOLDERS, ROOT
+from support.checkout import IMPORT_ROOTS, ROOT
 
 COMMANDS = {
     "conformance": "the public API on every entry point, with a matrix of the results",
@@ -52,7 +52,7 @@ def main() -> int:
         print(f"usage: python tests NAME [ARGUMENT ...]\n\n{_listed()}", file=sys.stderr)
         return 2
     # The checkout comes before what is installed: it is what is being worked on.
-    sys.path[:0] = [str(ROOT), *map(str, FOLDERS)]
+    sys.path[:0] = [str(ROOT), *map(str, IMPORT_ROOTS)]
     del sys.argv[1]
     runpy.run_module(_MODULES.get(name, name), run_name="__main__", alter_sys=True)
     return 0

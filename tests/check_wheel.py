@@ -11,15 +11,15 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 #: Where each package's sources are, in the repository.
-FOLDERS = {"coord": ROOT / "coord", "coord/transports": ROOT / "transports", "coord/metrics": ROOT / "metrics"}
+SOURCES = {"coord": ROOT / "coord", "coord/transports": ROOT / "transports", "coord/metrics": ROOT / "metrics"}
 
 
 def expected() -> set[str]:
     """Every module and page of the repository, as the wheel should name it."""
     names = {"coord/py.typed"}
-    for installed, folder in FOLDERS.items():
-        for path in (*folder.rglob("*.py"), *folder.rglob("*.html")):
-            names.add(f"{installed}/{path.relative_to(folder).as_posix()}")
+    for installed, directory in SOURCES.items():
+        for path in (*directory.rglob("*.py"), *directory.rglob("*.html")):
+            names.add(f"{installed}/{path.relative_to(directory).as_posix()}")
     return names
 
 

@@ -77,13 +77,13 @@ def rewrite(request: pytest.FixtureRequest) -> bool:
 
 
 @pytest.fixture(autouse=True)
-def repeats_are_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def log_every_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
     """What one test has logged would otherwise be left out in the next."""
     monkeypatch.setattr(logs, "REPEAT_SECONDS", 0.0)
 
 
 @pytest.fixture(autouse=True)
-def starts_what_its_folder_says(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+def forbid_processes_and_sockets(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only tests in `real` start processes or use the network: only they can fail by chance."""
     if request.path.is_relative_to(TESTS / "real"):
         return

@@ -21,10 +21,10 @@ _kept: list[int] = []
 
 def free_port() -> int:
     """A port on loopback that nobody listens on, and that no other test is given while this process lives."""
-    folder = Path(tempfile.gettempdir()) / f"coord-test-ports-{os.getuid()}"
-    folder.mkdir(mode=0o700, exist_ok=True)
+    directory = Path(tempfile.gettempdir()) / f"coord-test-ports-{os.getuid()}"
+    directory.mkdir(mode=0o700, exist_ok=True)
     for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
-        lock = os.open(folder / str(port), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        lock = os.open(directory / str(port), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             with socket.socket() as probe:

@@ -23,7 +23,7 @@ KIND = "tests/real/"
 #: If more than so many fail, that is no accident.
 TESTS_MAX = 5
 #: Files that judge histories, locks and states: what is raised in them is a finding.
-JUDGES = frozenset(
+CHECKERS = frozenset(
     {
         "support/safety.py",
         "membership/checker.py",
@@ -72,7 +72,7 @@ def _errors(error: BaseException | None) -> Iterator[BaseException]:
 
 def _is_finding(error: BaseException) -> bool:
     files = (Path(frame.f_code.co_filename) for frame, _ in traceback.walk_tb(error.__traceback__))
-    return any("/".join(file.parts[-2:]) in JUDGES for file in files)
+    return any("/".join(file.parts[-2:]) in CHECKERS for file in files)
 
 
 def may_run_again(report: pytest.TestReport) -> bool:

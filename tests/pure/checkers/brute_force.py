@@ -20,7 +20,7 @@ class Written:
 
 
 @dataclass(frozen=True)
-class World:
+class Model:
     #: (value as text, place in `writes`) by key.
     keys: dict[str, tuple[str, int]] = field(default_factory=dict)
     writes: tuple[Written, ...] = ()
@@ -39,7 +39,7 @@ class World:
                     last += 1
         return True
 
-    def at(self, place: int, revision: int) -> World | None:
+    def at(self, place: int, revision: int) -> Model | None:
         """Somebody was told that the write at `place` has `revision`."""
         write = self.writes[place]
         if write.exactly not in (0, revision):
@@ -48,7 +48,7 @@ class World:
         writes[place] = replace(write, exactly=revision)
         return replace(self, writes=tuple(writes))
 
-    def not_at(self, place: int, revision: int) -> World:
+    def not_at(self, place: int, revision: int) -> Model:
         writes = list(self.writes)
         writes[place] = replace(writes[place], not_at=writes[place].not_at | {revision})
         return replace(self, writes=tuple(writes))
@@ -61,29 +61,29 @@ def show(value: object) -> str:
 def is_possible(operations: list[Operation]) -> bool:
     wanted = [op for op in operations if op.outcome != FAILED and op.kind != LOOK]
     wanted = [op for op in wanted if op.outcome != UNKNOWN or op.kind != GET]
-    return _try(wanted, World())
+    return _try(wanted, Model())
 
 
-def _try(left: list[Operation], world: World) -> bool:
+def _try(left: list[Operation], model: Model) -> bool:
     if all(op.outcome == UNKNOWN for op in left):
         return True
     ends = [op.returned for op in left if op.outcome != UNKNOWN]
     for operation in left:
         if all(operation.invoked <= end for end in ends):
             rest = [op for op in left if op is not operation]
-            for after in happen(operation, world):
+            for after in happen(operation, model):
                 if after.is_possible() and _try(rest, after):
                     return True
     return False
 
 
-def happen(operation: Operation, world: World) -> list[World]:
+def happen(operation: Operation, model: Model) -> list[Model]:
     """What the world may be once `operation` has happened, as it was answered."""
     if operation.kind == GET:
-        return found(operation, world)
+        return found(operation, model)
     if operation.outcome == CONFLICT:
-        return conflicted(operation, world)
-    current: World | None = world
+        return conflicted(operation, model)
+    current: Model | None = model
     for key, required in operation.requires.items():
         assert current is not None
         if (required == 0) != (key not in current.keys):
@@ -100,23 +100,23 @@ def happen(operation: Operation, world: World) -> list[World]:
         keys.pop(key, None)
     for key, value in operation.puts.items():
         keys[key] = (show(value), len(current.writes))
-    return [World(keys, (*current.writes, Written(operation.revision)))]
+    return [Model(keys, (*current.writes, Written(operation.revision)))]
 
 
-def found(operation: Operation, world: World) -> list[World]:
-    there = world.keys.get(operation.key)
+def found(operation: Operation, model: Model) -> list[Model]:
+    there = model.keys.get(operation.key)
     if operation.found is None or there is None:
-        return [world] if operation.found is None and there is None else []
+        return [model] if operation.found is None and there is None else []
     assert isinstance(operation.found, Found)
     if there[0] != show(operation.found.value):
         return []
-    after = world.at(there[1], operation.found.revision) if operation.found.revision else world
+    after = model.at(there[1], operation.found.revision) if operation.found.revision else model
     return [] if after is None else [after]
 
 
-def conflicted(operation: Operation, world: World) -> list[World]:
+def conflicted(operation: Operation, model: Model) -> list[Model]:
     told = operation.found is None or isinstance(operation.found, Found)
-    worlds = found(operation, world) if told else [world]
+    worlds = found(operation, model) if told else [model]
     keys = [operation.key] if operation.key else list(operation.requires)
     possible = []
     for current in worlds:

@@ -83,9 +83,9 @@ class Group:
             return
         process = f"p{number % shape.processes}"
         operation = Operation(
-            len(run.operations), process, self._names[number], rng.choice(shape.kinds), now, **self._wish(number)
+            len(run.operations), process, self._names[number], rng.choice(shape.kinds), now, **self._request(number)
         )
-        self._shape_wish(operation)
+        self._shape_request(operation)
         run.operations.append(operation)
         if operation.kind == "look":
             self._look(operation)
@@ -105,10 +105,10 @@ class Group:
             self._later(happens, lambda then: self._happen(operation, then, returns))
         self._later(returns + rng.random(), partial(self._ask, number))
 
-    def _wish(self, number: int) -> dict[str, Any]:
+    def _request(self, number: int) -> dict[str, Any]:
         return {"key": f"k{self._rng.randrange(self._shape.keys)}"}
 
-    def _shape_wish(self, operation: Operation) -> None:
+    def _shape_request(self, operation: Operation) -> None:
         rng, kind, key = self._rng, operation.kind, operation.key
         if kind in ("get", "look"):
             return

@@ -1,4 +1,4 @@
-"""The judge of locks: a story it must let pass, and one change to it for each thing it must not."""
+"""The judge of locks: a scenario it must let pass, and one change to it for each thing it must not."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from coord.system.clock import clock
 
 
 @dataclass(slots=True)
-class Story:
+class Scenario:
     truth: Truth
     file: File
     records: Records
@@ -35,7 +35,7 @@ def held(process: str, number: int, token: int, asked: float, granted: float, **
 
 
 @pytest.fixture
-def story() -> Story:
+def scenario() -> Scenario:
     """`a` holds, writes and releases. `b` gets it at 20, is stopped from 3.0 to 6.0, and is refused. `c`, who waits
     since 12, gets it at 40, and has not released it before `a` waits again."""
     grants = [
@@ -59,16 +59,16 @@ def story() -> Story:
     file = File(
         [Written(110, "a contender 0", 1), Written(140, "c contender 0", 2), Written(150, "a contender 0", 3)], 3
     )
-    return Story(Truth(grants, "", 1, 51), file, records, [Fault("stop holder", "b", 3.0, 6.0, 120, True)])
+    return Scenario(Truth(grants, "", 1, 51), file, records, [Fault("stop holder", "b", 3.0, 6.0, 120, True)])
 
 
-def test_what_must_pass(story: Story) -> None:
-    checked = story.check()
+def test_what_must_pass(scenario: Scenario) -> None:
+    checked = scenario.check()
     assert checked == {"holds": 4, "writes": 3, "refusals": 1, "records": 4, "looks": 5, "stopped": 1}
 
 
-def change(story: Story, number: int, **values: Any) -> None:
-    hold = list(story.records.holds.values())[number]
+def change(scenario: Scenario, number: int, **values: Any) -> None:
+    hold = list(scenario.records.holds.values())[number]
     for name, value in values.items():
         setattr(hold, name, value)
 
@@ -78,15 +78,15 @@ def forget_last(file: File) -> None:
     file.counter -= 1
 
 
-def look_late(story: Story) -> None:
+def look_late(scenario: Scenario) -> None:
     """`b` finds that it holds once it goes on, and nobody can say when others were granted it."""
-    change(story, 1, looks=[(6.1, True)])
-    story.records.applied.clear()
+    change(scenario, 1, looks=[(6.1, True)])
+    scenario.records.applied.clear()
 
 
 #: What is changed, and what must be said of it.
-MISTAKES: dict[str, tuple[Callable[[Story], Any], str]] = {
-    "two hold at once": (lambda story: setattr(story.truth, "most", 2), "2 held the lock at once"),
+MUTANTS: dict[str, tuple[Callable[[Scenario], Any], str]] = {
+    "two hold at once": (lambda scenario: setattr(scenario.truth, "most", 2), "2 held the lock at once"),
     "one is granted before the other is gone": (lambda s: setattr(s.truth.grants[1], "gone", 41), "overlaps"),
     "one is never gone": (lambda s: setattr(s.truth.grants[3], "gone", 0), "is held still"),
     "a token that goes down": (lambda s: setattr(s.truth.grants[2], "token", 115), "tokens do not rise"),
@@ -116,32 +116,32 @@ MISTAKES: dict[str, tuple[Callable[[Story], Any], str]] = {
 }
 
 
-@pytest.mark.parametrize("mistake", MISTAKES)
-def test_what_must_not_pass(story: Story, mistake: str) -> None:
-    make, said = MISTAKES[mistake]
-    make(story)
+@pytest.mark.parametrize("mutant", MUTANTS)
+def test_what_must_not_pass(scenario: Scenario, mutant: str) -> None:
+    make, said = MUTANTS[mutant]
+    make(scenario)
     with pytest.raises(AssertionError, match=said):
-        story.check()
+        scenario.check()
 
 
-def test_how_long_it_was_free(story: Story) -> None:
+def test_how_long_it_was_free(scenario: Scenario) -> None:
     """From the release, from the moment somebody was stopped, or from when the next asked."""
-    waits = checker.find_waits(story.truth, story.records, story.faults)
+    waits = checker.find_waits(scenario.truth, scenario.records, scenario.faults)
     assert [(round(wait.seconds, 3), wait.why) for wait in waits] == [
         (0.05, "released"),
         (2.5, "stop holder"),
         (0.05, "released"),
     ]
-    assert [round(seconds, 3) for seconds in checker.find_lost(story.records, story.faults, "stop")] == [0.2]
-    assert checker.find_lost(story.records, story.faults, "cut") == []
-    assert [round(seconds, 3) for seconds in checker.find_told(story.records, story.truth, story.faults)] == [
+    assert [round(seconds, 3) for seconds in checker.find_lost(scenario.records, scenario.faults, "stop")] == [0.2]
+    assert checker.find_lost(scenario.records, scenario.faults, "cut") == []
+    assert [round(seconds, 3) for seconds in checker.find_told(scenario.records, scenario.truth, scenario.faults)] == [
         *(0.0, 0.05, 0.1, 0.15),
     ]
 
 
-def test_a_hold_whose_end_nobody_explains(story: Story) -> None:
-    story.faults.clear()
-    assert checker.find_waits(story.truth, story.records, story.faults)[1].why == ""
+def test_a_hold_whose_end_nobody_explains(scenario: Scenario) -> None:
+    scenario.faults.clear()
+    assert checker.find_waits(scenario.truth, scenario.records, scenario.faults)[1].why == ""
 
 
 def test_the_truth_is_in_the_log() -> None:
@@ -185,14 +185,14 @@ def test_what_a_killed_process_noted(tmp_path: Path) -> None:
     assert hold.granted < clock(), "the clock of this machine counts from long ago"
 
 
-def test_a_log_that_makes_another_state(story: Story) -> None:
-    checker.check_replayed(story.truth, story.truth.state_hash)
+def test_a_log_that_makes_another_state(scenario: Scenario) -> None:
+    checker.check_replayed(scenario.truth, scenario.truth.state_hash)
     with pytest.raises(AssertionError, match="and the members have beef"):
-        checker.check_replayed(story.truth, "beef")
+        checker.check_replayed(scenario.truth, "beef")
 
 
-def test_who_never_got_at_the_file_was_not_refused(story: Story) -> None:
+def test_who_never_got_at_the_file_was_not_refused(scenario: Scenario) -> None:
     """Somebody else had it for too long: then there is nothing to look at."""
-    assert story.check()["stopped"] == 1
-    change(story, 1, write="undone")
-    assert story.check()["stopped"] == 0
+    assert scenario.check()["stopped"] == 1
+    change(scenario, 1, write="undone")
+    assert scenario.check()["stopped"] == 0

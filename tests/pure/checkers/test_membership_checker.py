@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from campaigns.membership.checker import check_counter, check_guests
-from campaigns.membership.harness import Deed
+from campaigns.membership.harness import Action
 from campaigns.membership.service import Failure, check_failures, check_kept, longest_gap, read_failures
 
-DEEDS = [
-    Deed("add d", 0.0, False, ended=5.0),
-    Deed("kill -9 of a", 10.0, True, "a", ended=12.0),
-    Deed("remove b", 20.0, True, ended=21.0),
+ACTIONS = [
+    Action("add d", 0.0, False, ended=5.0),
+    Action("kill -9 of a", 10.0, True, "a", ended=12.0),
+    Action("remove b", 20.0, True, ended=21.0),
 ]
 
 
@@ -32,7 +32,7 @@ def test_failures_that_may_be() -> None:
         failure("b", "IdentityError", 22.0, 22.0),
         failure("a", "ClosedError", 11.0, 11.0),
     ]
-    assert check_failures(failures, DEEDS, gone="b") == {"OutcomeUnknown": 2, "IdentityError": 1, "ClosedError": 1}
+    assert check_failures(failures, ACTIONS, gone="b") == {"OutcomeUnknown": 2, "IdentityError": 1, "ClosedError": 1}
 
 
 @pytest.mark.parametrize(
@@ -49,23 +49,23 @@ def test_failures_that_may_be() -> None:
 )
 def test_failures_that_may_not_be(bad: Failure) -> None:
     with pytest.raises(AssertionError, match=r"a write failed|nothing was done"):
-        check_failures([bad], DEEDS, gone="b")
+        check_failures([bad], ACTIONS, gone="b")
 
 
 def test_what_is_unknown_as_another_leader_was_elected() -> None:
     """On a busy machine that may be without anybody's doing."""
     unknown = failure("c", "OutcomeUnknown", 2.0, 4.0)
-    assert check_failures([unknown], DEEDS, "b", elected=[1.0, 3.0]) == {"OutcomeUnknown": 1}
+    assert check_failures([unknown], ACTIONS, "b", elected=[1.0, 3.0]) == {"OutcomeUnknown": 1}
     with pytest.raises(AssertionError, match="nothing was done"):
-        check_failures([unknown], DEEDS, "b", elected=[1.0, 4.5])
+        check_failures([unknown], ACTIONS, "b", elected=[1.0, 4.5])
 
 
 def test_the_longest_gap_and_what_was_done_in_it() -> None:
-    gap = longest_gap([1.0, 9.5, 2.0, 12.5, 3.0], DEEDS)
+    gap = longest_gap([1.0, 9.5, 2.0, 12.5, 3.0], ACTIONS)
     assert (gap.seconds, gap.began, gap.meanwhile) == (6.5, 3.0, ("add d",))
-    assert longest_gap([9.0, 10.5, 19.5, 20.5], DEEDS).meanwhile == ("kill -9 of a",)
-    assert longest_gap([1.0], DEEDS).seconds == 0.0
-    assert str(longest_gap([13.0, 14.0], DEEDS)) == "1000 ms, during: nothing"
+    assert longest_gap([9.0, 10.5, 19.5, 20.5], ACTIONS).meanwhile == ("kill -9 of a",)
+    assert longest_gap([1.0], ACTIONS).seconds == 0.0
+    assert str(longest_gap([13.0, 14.0], ACTIONS)) == "1000 ms, during: nothing"
 
 
 def test_failures_are_read_but_for_a_line_cut_short(tmp_path: Path) -> None:

@@ -48,11 +48,11 @@ def test_the_search_takes_few_steps_for_each_operation(silent: float) -> None:
 
 def test_the_revisions_take_work_in_proportion() -> None:
     """Ten times the operations, ten times the work: with its square no long run could be judged."""
-    few, many = (events(lambda count=count: judge_revisions(count)) for count in (500, 5000))
+    few, many = (events(lambda count=count: revision_checks(count)) for count in (500, 5000))
     assert many < 15 * few
 
 
-def judge_revisions(count: int) -> None:
+def revision_checks(count: int) -> None:
     operations: list[Operation] = []
     writes: list[Operation] = []
     # Fifty clients in turn, each operation beside the others' last: what the group does is simple, to be made quickly.

@@ -39,7 +39,7 @@ def test_notes_are_bounded_and_the_newest_kept() -> None:
 
 def test_role_changes_count_elections_leaders_and_step_downs() -> None:
     counters = Counters()
-    story = [
+    scenario = [
         ("pre-candidate", 1, None),
         ("candidate", 2, None),
         ("leader", 2, "a"),
@@ -50,10 +50,10 @@ def test_role_changes_count_elections_leaders_and_step_downs() -> None:
         ("candidate", 4, None),
         ("leader", 4, "a"),
     ]
-    for at, (role, term, leader) in enumerate(story):
+    for at, (role, term, leader) in enumerate(scenario):
         counters.role_changed(float(at), role, term, leader, "as told")
     assert (counters.elections, counters.leader_changes, counters.step_downs) == (2, 3, 1)
-    assert len(counters.recent) == len(story)
+    assert len(counters.recent) == len(scenario)
     assert counters.recent[2].text == "leader in term 2, leader a: as told"
 
 

@@ -353,7 +353,7 @@ class Leader:
         return stream, self._expected[stream], outcomes
 
 
-class Story:
+class Scenario:
     """One member and leaders that come and go. The first of each message may be lost or doubled, answers too."""
 
     def __init__(self, seed: int) -> None:
@@ -433,25 +433,25 @@ class Story:
 
 def test_each_happens_once_and_in_order() -> None:
     for seed in seeds(12):
-        check_story(seed)
+        check_scenario(seed)
 
 
-def check_story(seed: int) -> None:
-    story = Story(seed)
+def check_scenario(seed: int) -> None:
+    scenario = Scenario(seed)
     for _ in range(400):
-        story.step()
-    while len(story.numbering):
-        story.exchange(reliable=True)
-    store = story.machine.store
+        scenario.step()
+    while len(scenario.numbering):
+        scenario.exchange(reliable=True)
+    store = scenario.machine.store
     revisions = []
-    for call in range(story.started):
+    for call in range(scenario.started):
         record = store.get(f"k{call}")
-        if call in story.given_up:
+        if call in scenario.given_up:
             assert record is None or record.version == 1
-            assert not (story.given_up[call] and record), "given up before it was sent, it never happens"
+            assert not (scenario.given_up[call] and record), "given up before it was sent, it never happens"
             continue
         assert record is not None and record.version == 1
-        assert story.answers[call] == (0, record.revision, 1)
+        assert scenario.answers[call] == (0, record.revision, 1)
         revisions.append(record.revision)
-    assert story.started > 50
+    assert scenario.started > 50
     assert revisions == sorted(revisions)

@@ -69,7 +69,7 @@ _COMMANDS: list[list[Any]] = [
 #: Commands that are about a request for a lock.
 _OF_A_HOLD = (commands.RELEASE, commands.CANCEL, commands.SET_VALUE, commands.DOWNGRADE)
 #: Questions that are answered, with arguments that make sense.
-_QUESTIONS: dict[str, list[Any]] = {
+_QUERIES: dict[str, list[Any]] = {
     **{name: [] for name in ("revision", "status", "members", "history", "report", "confirm", "readiness")},
     **{name: ["db/"] for name in ("get", "count", "lock", "leader", "transfer")},
     "range": ["", "", 0, True],
@@ -81,7 +81,7 @@ _QUESTIONS: dict[str, list[Any]] = {
     "hold": ["jobs/1", ONE, 5, 9, False],
     "change": [ADD, "c", "tcp://127.0.0.1:3", 0],
 }
-assert {name: len(arguments) for name, arguments in _QUESTIONS.items()} == _ARGUMENTS
+assert {name: len(arguments) for name, arguments in _QUERIES.items()} == _ARGUMENTS
 #: What fields are replaced by, mostly.
 _KNOWN = (
     *(_SESSION, _OWNER, "a", "b", "c", "jobs/1", "pool", "other", "db/", "db/a", "é/key", ""),
@@ -99,15 +99,15 @@ def seeds() -> list[bytes]:
 
 
 def run(data: bytes) -> None:
-    world = World(Chooser(data))
+    harness = Harness(Chooser(data))
     for _ in range(_STEPS_MAX):
-        if world.chooser.left <= 0 or world.replica.failure is not None:
+        if harness.chooser.left <= 0 or harness.replica.failure is not None:
             break
-        world.step()
-    world.judge()
+        harness.step()
+    harness.check()
 
 
-class World:
+class Harness:
     """A leader of one, a learner, and two connections of a client."""
 
     def __init__(self, chooser: Chooser) -> None:
@@ -139,7 +139,7 @@ class World:
         if what & 1:
             rights = Permissions(("db/",), ("é/", "t/"), ("jobs/",), what & 2 == 2)
             replica.service.permissions_of = lambda key, name: rights
-        self.turn()
+        self.iterate()
         self.client = Identity(_OWNER, 0xAB12CD, _HOME.fingerprint, replica.identity.group_number)
         if what & 4:
             change = MemberChange(
@@ -162,11 +162,11 @@ class World:
                 self.number = answer.expected
         return True
 
-    def turn(self, *arrivals: tuple[bytes, bytes]) -> None:
+    def iterate(self, *arrivals: tuple[bytes, bytes]) -> None:
         self.replica.iterate(self.now, arrivals)
 
     def say(self, route: bytes, *messages: Any) -> None:
-        self.turn(*((route, client_codec.encode(self.client, "a", message)) for message in messages))
+        self.iterate(*((route, client_codec.encode(self.client, "a", message)) for message in messages))
 
     def known(self) -> tuple[Any, ...]:
         """What fields are replaced by, mostly: also what only who listens can know."""
@@ -180,11 +180,11 @@ class World:
         what = self.chooser.byte()
         if what < 20:
             self.now += (0.01, 0.2, 3.0, 11.0, 400.0)[what % 5]
-            self.turn()
+            self.iterate()
         elif what < 120:
             self.commands()
         elif what < 160:
-            self.question()
+            self.query()
         elif what < 170:
             self.say(_ROUTES[0], WatchAck(3, self.told))
         elif what < 210:
@@ -212,10 +212,10 @@ class World:
             self.say(_ROUTES[0], Submit(1, self.number, entries))
         else:
             self.replica.core.propose(self.now, entries)
-            self.turn()
+            self.iterate()
 
-    def question(self) -> None:
-        name, arguments = self.chooser.choice([*_QUESTIONS.items()])
+    def query(self) -> None:
+        name, arguments = self.chooser.choice([*_QUERIES.items()])
         arguments = self.chooser.changed(arguments, self.known())
         self.message(QueryRequest(self.chooser.byte(), name, tuple(arguments), self.chooser.byte() > 200, 0, 100))
 
@@ -248,11 +248,11 @@ class World:
             frame = peer_codec.encode(sender, "a", message)
         except (struct.error, OverflowError, TypeError, ValueError, AttributeError):
             return
-        self.turn((b"member", frame))
+        self.iterate((b"member", frame))
 
     # What must be so.
 
-    def judge(self) -> None:
+    def check(self) -> None:
         failure = self.replica.failure
         assert failure is None or isinstance(failure, IdentityError), failure
         machine, again = self.replica.machine, Machine()

@@ -30,7 +30,7 @@ _TIGHT = RaftSettings(
 )
 _USUAL = RaftSettings()
 _STEPS_MAX = 60
-_GHOSTS = (placeholder_of("b", 98), placeholder_of("c", 5))
+_PLACEHOLDERS = (placeholder_of("b", 98), placeholder_of("c", 5))
 _NO_NAMES = ("b c", "~", "é", "", "n" * 254, " 0000000000000001")
 
 
@@ -121,9 +121,9 @@ class _Forger(Forger):
         members = {name: MemberRecord("ipc://x", *self._record()) for name in "abcde" if rng.byte() < 180}
         if flags & 15 == 15:
             members[rng.choice(_NO_NAMES)] = MemberRecord("ipc://x")
-        ids = (*"abcd", *_GHOSTS, *(_NO_NAMES if flags & 16 else ()))
+        ids = (*"abcd", *_PLACEHOLDERS, *(_NO_NAMES if flags & 16 else ()))
         outgoing = tuple(dict.fromkeys(rng.choice(ids) for _ in range(rng.byte() % 4)))
-        placeholders = tuple(dict.fromkeys(rng.choice(_GHOSTS) for _ in range(flags >> 6)))
+        placeholders = tuple(dict.fromkeys(rng.choice(_PLACEHOLDERS) for _ in range(flags >> 6)))
         return Membership(members, rng.byte() % 3, outgoing, placeholders, rng.choice((1, 1, 1, 2, 255)))
 
     def _record(self) -> tuple[int, bool, bool, bool, int]:

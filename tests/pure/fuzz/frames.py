@@ -47,11 +47,11 @@ def run(data: bytes) -> None:
         return
     reader, frame = data[0] & ~AS_IT_IS, data[1:]
     if reader <= HOME_TO_CLIENT and not data[0] & AS_IT_IS:
-        frame = mended(frame)
+        frame = repaired(frame)
     _READERS[reader % len(_READERS)](frame)
 
 
-def mended(frame: bytes) -> bytes:
+def repaired(frame: bytes) -> bytes:
     """`frame` with its length and all checksums right."""
     changed = bytearray(frame)
     if len(changed) < frames.HEADER_BYTES:
@@ -60,12 +60,12 @@ def mended(frame: bytes) -> bytes:
     end = len(changed)
     if changed[12] == _APPEND:
         end = min(end, frames.HEADER_BYTES + changed[13] + changed[14] + 32)
-        mend_batches(changed, end)
+        repair_batches(changed, end)
     _LENGTH.pack_into(changed, 4, zlib.crc32(changed[8:end], zlib.crc32(changed[:4])))
     return bytes(changed)
 
 
-def mend_batches(data: bytearray, at: int, most: int = 1 << 30) -> int:
+def repair_batches(data: bytearray, at: int, most: int = 1 << 30) -> int:
     """Make the checksums of up to `most` batches from `at` on right; where they end."""
     while most and at + BATCH_HEADER_BYTES <= len(data):
         end = at + BATCH_HEADER_BYTES + _LENGTH.unpack_from(data, at + 4)[0]

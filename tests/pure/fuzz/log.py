@@ -22,7 +22,7 @@ from coord.storage.recovery import segment_name
 from coord.testing.memory_disk import MemoryDisk
 from coord.wire.frame import BadFrame, Identity
 from coord.wire.peer_codec import decode, encode
-from fuzz.frames import mend_batches
+from fuzz.frames import repair_batches
 from golden import samples
 from properties.frames import noop_batch
 
@@ -73,7 +73,7 @@ def run(data: bytes) -> None:
         split = _SPLIT.unpack_from(data, 1)[0] + 1 + _SPLIT.size
         segments = [data[1 + _SPLIT.size : split], data[split:]]
     if not data[0] & AS_IT_IS:
-        segments = mended(segments)
+        segments = repaired(segments)
     files = {**_FILES}
     for number, segment in enumerate(segments, start=1):
         files[f"segment {number}"] = (segment_name(number), segment.ljust(4096, b"\0"))
@@ -136,8 +136,8 @@ def _follow(replica: Replica) -> None:
     record = core.membership.members.get(_LEADER)
     leader = replica.identity._replace(name=_LEADER, incarnation=(record and record.incarnation) or 0x2222)
     last, term, time = core.log.last_index, core.log.last_term, core.log.last_time
-    news = make_batch(NOOP, core.term + 1, last + 1, time, [encode_entry(b"")], 1)
-    for message in (Append(core.term + 1, last, term, last, 1, [news]), Heartbeat(core.term + 1, last + 1, 2)):
+    noop = make_batch(NOOP, core.term + 1, last + 1, time, [encode_entry(b"")], 1)
+    for message in (Append(core.term + 1, last, term, last, 1, [noop]), Heartbeat(core.term + 1, last + 1, 2)):
         try:
             frame = encode(leader, core.name, message)
             decode(frame, replica.identity)
@@ -146,7 +146,7 @@ def _follow(replica: Replica) -> None:
         replica.iterate(10.0, [(b"", frame)])
 
 
-def mended(segments: list[bytes]) -> list[bytes]:
+def repaired(segments: list[bytes]) -> list[bytes]:
     """`segments` as records that follow each other, every checksum right."""
     found, sequence = [], 0
     for number, segment in enumerate(segments, start=1):
@@ -155,12 +155,12 @@ def mended(segments: list[bytes]) -> list[bytes]:
             _SEQUENCE.pack_into(data, 16, number)
             if sequence:
                 _SEQUENCE.pack_into(data, 24, sequence)
-            sequence = _mend(data)
+            sequence = _repair(data)
         found.append(bytes(data))
     return found
 
 
-def _mend(data: bytearray) -> int:
+def _repair(data: bytearray) -> int:
     """One segment; the number of the record that comes next."""
     _CRC.pack_into(data, SEGMENT_HEADER_BYTES - 4, zlib.crc32(data[: SEGMENT_HEADER_BYTES - 4]))
     previous = seed = _CRC.unpack_from(data, 12)[0]
@@ -173,19 +173,19 @@ def _mend(data: bytearray) -> int:
         _CRC.pack_into(data, at + 8, previous)
         _CRC.pack_into(data, at + 12, length)
         _SEQUENCE.pack_into(data, at + 24, sequence)
-        _mend_body(data, at, end)
+        _repair_body(data, at, end)
         previous = zlib.crc32(data[at + 8 : end], seed)
         _CRC.pack_into(data, at + 4, previous)
         at, sequence = end, sequence + 1
     return int(sequence) & (1 << 64) - 1
 
 
-def _mend_body(data: bytearray, at: int, end: int) -> None:
+def _repair_body(data: bytearray, at: int, end: int) -> None:
     parts, batches, inside = data[at + 17], _CRC.unpack_from(data, at + 20)[0], at + RECORD_HEADER_BYTES
     if parts & HARD_STATE and inside + 10 <= end:
         inside += 10 + int.from_bytes(data[inside + 8 : inside + 10], "little")
     inside += 16 * bool(parts & POSITION) + 8 * bool(parts & TRUNCATE)
     if inside < end:
         body = data[inside:end]
-        mend_batches(body, 0, batches)
+        repair_batches(body, 0, batches)
         data[inside:end] = body

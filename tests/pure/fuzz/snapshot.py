@@ -42,13 +42,13 @@ def run(data: bytes) -> None:
     if not data:
         return
     if data[0] & FILE:
-        _read_file(data[1:] if data[0] & AS_IT_IS else mended_file(data[1:]))
+        _read_file(data[1:] if data[0] & AS_IT_IS else repaired_file(data[1:]))
     else:
-        _read_state(data[1:], mend=not data[0] & AS_IT_IS)
+        _read_state(data[1:], repair=not data[0] & AS_IT_IS)
 
 
-def _read_state(data: bytes, *, mend: bool) -> None:
-    if mend and len(data) > len(MAGIC) + 5:
+def _read_state(data: bytes, *, repair: bool) -> None:
+    if repair and len(data) > len(MAGIC) + 5:
         at = len(MAGIC) + 1
         data = data[:at] + _LENGTH.pack(len(data) - at - 4) + data[at + 4 :]
     machine = Machine()
@@ -56,7 +56,7 @@ def _read_state(data: bytes, *, mend: bool) -> None:
         machine.restore([data])
     except DamagedState as error:
         wrong = _HASHES.search(str(error))
-        if not mend or wrong is None:
+        if not repair or wrong is None:
             return
         right, said = (msgpack.packb(int(number, 16)) for number in wrong.groups())
         data = data.replace(said, right, 1)
@@ -102,7 +102,7 @@ def _work(machine: Machine) -> None:
     assert again.state_hash == machine.state_hash
 
 
-def mended_file(data: bytes) -> bytes:
+def repaired_file(data: bytes) -> bytes:
     """`data` with the hash of its content and the checksum of its description right."""
     if len(data) < _HEADER_BYTES * 2:
         return data

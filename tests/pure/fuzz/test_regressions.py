@@ -15,7 +15,7 @@ from coord.wire.client_messages import CLIENT, REFUSED, Hello, QueryRequest, Que
 from coord.wire.peer_codec import decode
 from coord.wire.peer_messages import ChangeRequest, ChangeResponse
 from fuzz.chooser import Chooser
-from fuzz.clients import _MEMBER, _ROUTES, World
+from fuzz.clients import _MEMBER, _ROUTES, Harness
 from storage.builders import appended, fresh_storage, open_storage, put
 
 #: Who reads this in the log of its group could not encode a frame to that member, or not dial it, and would stop.
@@ -24,15 +24,15 @@ IMPOSSIBLE = [("é", "tcp://127.0.0.1:3"), ("a b", "tcp://127.0.0.1:3"), ("", "t
 
 @pytest.mark.parametrize(("name", "address"), [*IMPOSSIBLE, ("c", "")])
 def test_a_client_cannot_add_a_member_that_cannot_be(name: str, address: str) -> None:
-    world = World(Chooser(b""))
-    before = world.replica.core.membership
-    world.say(_ROUTES[0], QueryRequest(7, "change", (ADD, name, address, 0), False, 0, 100))
-    answers = [client_codec.decode_from_member(frame, world.client).message for frame in world.answers]
+    harness = Harness(Chooser(b""))
+    before = harness.replica.core.membership
+    harness.say(_ROUTES[0], QueryRequest(7, "change", (ADD, name, address, 0), False, 0, 100))
+    answers = [client_codec.decode_from_member(frame, harness.client).message for frame in harness.answers]
     (answer,) = [answer for answer in answers if isinstance(answer, QueryResponse)]
     assert (answer.number, answer.status) == (7, REFUSED)
     assert "nothing was changed" in answer.value
-    assert world.replica.core.membership == before
-    world.judge()
+    assert harness.replica.core.membership == before
+    harness.check()
 
 
 @pytest.mark.parametrize("host", ["h" * 300, "é" * 150, "[fe80::1%" + "x" * 300 + "]"])
@@ -40,37 +40,37 @@ def test_an_address_too_long_for_a_welcome_locks_no_client_out(host: str) -> Non
     address = f"tcp://{host}:1"
     with pytest.raises(ConfigurationError, match="more than 253 bytes"):
         parse_peer(address)
-    world = World(Chooser(b""))
-    core = world.replica.core
+    harness = Harness(Chooser(b""))
+    core = harness.replica.core
     # From a release that did not mind.
-    core.change_members(world.now, MemberChange(ADD, "c", core.history.latest_index, address, learner=True))
-    world.answers.clear()
-    world.say(_ROUTES[0], Hello(frames.group_hash("orders"), CLIENT))
-    welcomes = [client_codec.decode_from_member(frame, world.client).message for frame in world.answers]
+    core.change_members(harness.now, MemberChange(ADD, "c", core.history.latest_index, address, learner=True))
+    harness.answers.clear()
+    harness.say(_ROUTES[0], Hello(frames.group_hash("orders"), CLIENT))
+    welcomes = [client_codec.decode_from_member(frame, harness.client).message for frame in harness.answers]
     assert [("a", "tcp://127.0.0.1:1", True), ("c", "", False)] in [welcome.members for welcome in welcomes]
 
 
 @pytest.mark.parametrize("kind", [ADD, REPLACE])
 def test_a_member_cannot_have_a_leader_write_down_an_address_that_is_none(kind: str) -> None:
     """Neither can one with a bug, nor one of another release."""
-    world = World(Chooser(bytes([4])))
-    core = world.replica.core
+    harness = Harness(Chooser(bytes([4])))
+    core = harness.replica.core
     heard: list[bytes] = []
 
     def send(to: str, frame: bytes) -> bool:
         heard.append(frame)
         return True
 
-    world.replica.send_frame = send
+    harness.replica.send_frame = send
     name, index = ("c" if kind == ADD else "b"), core.history.latest_index
-    member = _MEMBER._replace(group_number=world.replica.identity.group_number)
+    member = _MEMBER._replace(group_number=harness.replica.identity.group_number)
     request = ChangeRequest(core.term, 9, MemberChange(kind, name, index, "tcp://*:0"))
-    world.turn((b"member", peer_codec.encode(member, "a", request)))
+    harness.iterate((b"member", peer_codec.encode(member, "a", request)))
     (answer,) = [m for m in (decode(frame, member).message for frame in heard) if isinstance(m, ChangeResponse)]
     assert (answer.number, answer.index, answer.again) == (9, 0, False)
     assert "port 0" in answer.reason
     assert core.history.latest_index == index
-    world.judge()
+    harness.check()
 
 
 def test_a_log_whose_entries_are_newer_than_its_term_is_refused() -> None:

@@ -91,10 +91,10 @@ def test_a_change_is_seen_whole_whenever_a_reader_looks_during_it() -> None:
     assert lines > 20
     assert everything(store) == [NEW] * 4
     # All of one, then all of the other: nobody goes back, whichever ways of reading are mixed.
-    turn = seen.index(NEW) if NEW in seen else len(seen)
-    assert seen[:turn] == [OLD] * turn
-    assert seen[turn:] == [NEW] * (len(seen) - turn)
-    assert turn > 20
+    switch = seen.index(NEW) if NEW in seen else len(seen)
+    assert seen[:switch] == [OLD] * switch
+    assert seen[switch:] == [NEW] * (len(seen) - switch)
+    assert switch > 20
 
 
 def test_a_reader_sees_one_version_whenever_a_change_happens_during_its_read() -> None:

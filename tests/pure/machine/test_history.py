@@ -176,10 +176,10 @@ def compare_beside(seed: int) -> None:
 
 def test_who_had_gone_astray_hears_of_everything_and_is_not_taken_back() -> None:
     for seed in seeds(25):
-        go_astray(seed)
+        diverge(seed)
 
 
-def go_astray(seed: int) -> None:
+def diverge(seed: int) -> None:
     rng = random.Random(seed)
     pair = Pair(rng)
     for _ in range(20):

@@ -232,7 +232,7 @@ class Observer:
             self.ever.add((session, request))
             self.holds.add((name, session, request))
         held = {(name, hold.session, hold.request) for name, parts in table_of(machine).items() for hold in parts[2]}
-        assert self.holds == held, "the events tell another story than the table"
+        assert self.holds == held, "the events tell another scenario than the table"
 
     def check_token(self, machine: Machine, hold: HoldRecord) -> None:
         """Greater than every earlier one of that slot, but for those who share."""
@@ -346,7 +346,7 @@ def _only_touch(self: LockTable, lock: LockRecord) -> None:
     self._touched[lock.name] = lock
 
 
-MISTAKES: dict[str, tuple[type, str, Any]] = {
+MUTANTS: dict[str, tuple[type, str, Any]] = {
     "removed requests wake nobody": (LockTable, "pump", _pump_but_not_for("_remove")),
     "ended sessions wake nobody": (LockTable, "pump", _pump_but_not_for("end_session")),
     "ticks wake nobody": (LockTable, "pump", _pump_but_not_for("tick")),
@@ -365,9 +365,9 @@ def run_all() -> None:
             pass
 
 
-@pytest.mark.parametrize("mistake", MISTAKES)
-def test_a_mistake_in_the_table_is_found_by_these_checks(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    owner, name, replacement = MISTAKES[mistake]
+@pytest.mark.parametrize("mutant", MUTANTS)
+def test_a_mistake_in_the_table_is_found_by_these_checks(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    owner, name, replacement = MUTANTS[mutant]
     monkeypatch.setattr(owner, name, replacement)
     with pytest.raises(AssertionError):
         run_all()

@@ -97,9 +97,9 @@ class Invariants:
         shared = [hold[3] for hold in holders]
         assert len(holders) == 1 or all(shared), f"slot {slot} of {name} has {holders}"
         highest = self.highest.get((name, slot), 0)
-        news = [hold for hold in holders if self.tokens.get(hold[:2]) != hold[5]]
-        for hold in news:
-            joins = hold[3] and len(news) < len(holders)
+        new_holds = [hold for hold in holders if self.tokens.get(hold[:2]) != hold[5]]
+        for hold in new_holds:
+            joins = hold[3] and len(new_holds) < len(holders)
             assert hold[5] >= highest if joins else hold[5] > highest, f"{hold} of {name} after token {highest}"
 
     def _note(self) -> None:

@@ -567,18 +567,18 @@ def test_an_older_state_is_refused() -> None:
 
 
 def test_a_member_that_had_gone_astray_is_put_right_and_its_watches_do_not_go_back() -> None:
-    right, astray = Machine(), Machine()
-    for machine, value in ((right, b"right"), (astray, b"wrong")):
+    right, diverged = Machine(), Machine()
+    for machine, value in ((right, b"right"), (diverged, b"wrong")):
         open_session(machine)
         machine.apply(2, 1, 1, commands.put(7, 1, 0, "k", value))
-    astray.apply(3, 1, 1, commands.put(7, 2, 0, "only here", b""))
+    diverged.apply(3, 1, 1, commands.put(7, 2, 0, "only here", b""))
     right.skip(3, 1)
-    assert astray.state_hash != right.state_hash
-    astray.take_changes()
-    astray.restore(right.capture().chunks())
-    changes = astray.take_changes()
+    assert diverged.state_hash != right.state_hash
+    diverged.take_changes()
+    diverged.restore(right.capture().chunks())
+    changes = diverged.take_changes()
     assert [(c.kind, c.key, c.revision) for c in changes] == [("put", "k", 3), ("delete", "only here", 3)]
-    assert astray.state_hash == right.state_hash
+    assert diverged.state_hash == right.state_hash
 
 
 def test_readers_keep_their_store_through_a_restore() -> None:

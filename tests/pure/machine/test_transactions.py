@@ -110,4 +110,4 @@ def test_rights():
     assert all(parse_permissions(set(needed) - {one}).denies(COMMANDS[0]) for one in needed)
     without = parse_permissions(needed[:-1])
     assert all(map(without.denies, COMMANDS))
-    assert all(without.denies_query(question, ()) for question in ("stem", "transaction", "transactions"))
+    assert all(without.denies_query(query, ()) for query in ("stem", "transaction", "transactions"))

@@ -19,18 +19,20 @@ class Follower:
         self.core = SimpleNamespace(
             role=FOLLOWER, leader="b", leader_contact=0.0, settings=SimpleNamespace(lease_reads=options.lease_reads)
         )
-        self.news = PeerMonitor(self)
+        self.monitor = PeerMonitor(self)
         #: When it asked, and for how long it waits for an answer.
         self.asked: list[tuple[float, float]] = []
-        self.news.check_paused = lambda peer, patience: self.asked.append((round(self.now, 6), round(patience, 6)))
+        self.monitor.check_paused = lambda peer, probe_timeout: self.asked.append(
+            (round(self.now, 6), round(probe_timeout, 6))
+        )
 
     def wait(self, until: float) -> None:
-        while (due := self.news.check_leader()) <= until:
+        while (due := self.monitor.check_leader()) <= until:
             self.now = max(self.now, due)
 
 
 @pytest.mark.parametrize(
-    ("heartbeat", "timeout", "silence", "patience"),
+    ("heartbeat", "timeout", "silence", "probe_timeout"),
     [
         (0.15, (1.5, 3.0), 0.3, 0.15),
         (0.15, (10.0, 20.0), 2.0, 1.0),  # whose hosts or networks pause for seconds
@@ -39,11 +41,11 @@ class Follower:
     ],
 )
 def test_it_scales_with_the_options(
-    heartbeat: float, timeout: tuple[float, float], silence: float, patience: float
+    heartbeat: float, timeout: tuple[float, float], silence: float, probe_timeout: float
 ) -> None:
     member = Follower(Options(heartbeat=heartbeat, election_timeout=timeout, session_ttl=60.0))
     member.wait(timeout[1])
-    assert member.asked[0] == (silence, patience)
+    assert member.asked[0] == (silence, probe_timeout)
     assert [at for at, _ in member.asked] == pytest.approx([silence * 2**n for n in range(len(member.asked))])
 
 
@@ -52,10 +54,10 @@ def test_a_leader_that_speaks_is_not_asked_after() -> None:
     for _ in range(100):
         member.now += 0.25
         member.core.leader_contact = member.now
-        member.news.check_leader()
+        member.monitor.check_leader()
     assert not member.asked
 
 
 def test_with_a_lease_nobody_asks() -> None:
     member = Follower(Options(lease_reads=True))
-    assert member.news.check_leader() == float("inf")
+    assert member.monitor.check_leader() == float("inf")

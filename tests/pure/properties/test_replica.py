@@ -59,10 +59,10 @@ class Member:
         opening = commands.open_session(SESSION, "a", 1, 10**12)
         noop = make_batch(NOOP, 3, 1, 1000, [encode_entry(b"")], 1)
         first = make_batch(COMMANDS, 3, 2, 2000, [encode_entry(opening), encode_entry(self._put(1))], 2)
-        self.turn(encode(A, "b", Append(3, 0, 0, 3, 1, [noop, first])))
+        self.iterate(encode(A, "b", Append(3, 0, 0, 3, 1, [noop, first])))
         assert self.replica.machine.applied_index == 3, "the member did not begin to follow"
-        self.turn()
-        self.turn()
+        self.iterate()
+        self.iterate()
 
     def _send(self, to: str, frame: bytes) -> bool:
         self.sent.append((to, frame))
@@ -71,7 +71,7 @@ class Member:
     def _put(self, sequence: int) -> bytes:
         return commands.put(SESSION, sequence, 0, f"key {sequence}", b"value", False, 0, commands.ANY)
 
-    def turn(self, *frames: bytes) -> None:
+    def iterate(self, *frames: bytes) -> None:
         self.replica.iterate(self.now, [(b"route", frame) for frame in frames])
 
     def state(self) -> dict[str, Any]:
@@ -100,7 +100,9 @@ class Member:
         core, before = self.replica.core, len(self.sent)
         index = core.log.last_index + 1
         more = noop_batch(index, 3, self._put(index))
-        self.turn(encode(A, "b", Append(3, index - 1, 3, index - 1, 2, [more])), encode(A, "b", Heartbeat(3, index, 3)))
+        self.iterate(
+            encode(A, "b", Append(3, index - 1, 3, index - 1, 2, [more])), encode(A, "b", Heartbeat(3, index, 3))
+        )
         assert (core.term, core.leader, core.log.persisted) == (3, "a", index), "it no longer follows its leader"
         assert self.replica.machine.applied_index == index, "it no longer applies what is committed"
         assert self.replica.machine.store.get(f"key {index}") is not None, "the write is not there"
@@ -109,8 +111,8 @@ class Member:
 
 
 @settings.get_profile("properties")
-@given(frames=st.lists(damaged(whole) | foreign, min_size=1, max_size=6), one_turn=st.booleans())
-def test_what_is_not_believed_is_counted_once_and_changes_nothing(frames: list[bytes], one_turn: bool) -> None:
+@given(frames=st.lists(damaged(whole) | foreign, min_size=1, max_size=6), one_iteration=st.booleans())
+def test_what_is_not_believed_is_counted_once_and_changes_nothing(frames: list[bytes], one_iteration: bool) -> None:
     member = Member()
     expected = dict(member.replica.counters.frames_dropped)
     received = member.replica.counters.frames_received
@@ -122,10 +124,10 @@ def test_what_is_not_believed_is_counted_once_and_changes_nothing(frames: list[b
             expected[error.reason] += 1
             refused.append(frame)
     before = member.state()
-    for batch in [refused] if one_turn else [[frame] for frame in refused]:
+    for batch in [refused] if one_iteration else [[frame] for frame in refused]:
         # Time goes on, but not so far that anything falls due.
         member.now += 1 / 1024
-        member.turn(*batch)
+        member.iterate(*batch)
     after = member.state()
     assert after == before, {name: (before[name], after[name]) for name in before if before[name] != after[name]}
     assert member.replica.counters.frames_dropped == expected, "not one drop each, by its reason"
@@ -142,7 +144,7 @@ def test_no_frame_makes_a_member_raise_or_fail(frames: list[bytes], later: float
     member = Member()
     for frame in frames:
         member.now += later
-        member.turn(frame)
+        member.iterate(frame)
         core = member.replica.core
         assert core.log.persisted <= core.log.last_index, "more durable than there is"
         assert core.term >= 3, "the term went back"

@@ -27,7 +27,7 @@ slot = st.sampled_from([0, 1, (1 << 32) - 1])
 whole = st.sampled_from([sent(sample) for sample in SAMPLES.values()]) | (MESSAGES | EXTREMES).map(sent)
 
 
-def judged(frame: bytes, receiver: Identity = B) -> PeerEnvelope | str:
+def decode_or_reject(frame: bytes, receiver: Identity = B) -> PeerEnvelope | str:
     """What is in `frame`, or the counted reason why it is refused; any other exception passes through."""
     try:
         return decode(frame, receiver)
@@ -53,7 +53,7 @@ def test_every_field_at_its_limits_comes_back(
 @PROPERTIES
 @given(damaged(whole) | whole.flatmap(forged))
 def test_whatever_arrives_is_a_message_as_encoded_or_a_counted_refusal(frame: bytes) -> None:
-    found = judged(frame)
+    found = decode_or_reject(frame)
     if isinstance(found, PeerEnvelope):
         meant = int.from_bytes(frame[44:52], "little")
         again = encode(found.sender, "b", found.message, recipient_incarnation=meant, version=frame[3])
@@ -70,7 +70,7 @@ def test_a_burst_of_up_to_four_bytes_is_always_noticed(frame: bytes, place: floa
         if at + step < len(frame):
             changed[at + step] ^= mask
     if bytes(changed) != frame:
-        assert isinstance(judged(bytes(changed)), str), f"bytes {at} to {at + 3} changed unnoticed"
+        assert isinstance(decode_or_reject(bytes(changed)), str), f"bytes {at} to {at + 3} changed unnoticed"
 
 
 @PROPERTIES
@@ -79,7 +79,7 @@ def test_a_splice_is_refused_or_made_of_whole_summed_parts(one: bytes, other: by
     """A batch carries its own checksum and stays what it is; what is before the batches is summed as one."""
     cut = data.draw(st.integers(0, len(one)), label="up to")
     resume = data.draw(st.sampled_from([cut, max(0, len(other) - len(one) + cut)]), label="from")
-    found = judged(one[:cut] + other[resume:])
+    found = decode_or_reject(one[:cut] + other[resume:])
     if isinstance(found, str):
         return
     sources = [decode(one, B).message, decode(other, B).message]
@@ -122,7 +122,7 @@ def test_batches_are_believed_when_each_follows_the_one_before(message: Append) 
         for before, after in pairwise(entries)
     )
     fits = all(entry[2] < frames.NUMBER_LIMIT for entry in entries)
-    found = judged(sent(message))
+    found = decode_or_reject(sent(message))
     if follows and fits:
         assert isinstance(found, PeerEnvelope), f"a good message was refused: {found}"
     else:
@@ -133,7 +133,7 @@ def test_batches_are_believed_when_each_follows_the_one_before(message: Append) 
 @given(whole, st.builds(Identity, name, unsigned, st.sampled_from([FOUNDING, 0, 1]), unsigned, slot, st.just(NEWEST)))
 def test_who_is_not_meant_believes_nothing(frame: bytes, receiver: Identity) -> None:
     """But who is of no group believes an Introduction."""
-    found = judged(frame, receiver)
+    found = decode_or_reject(frame, receiver)
     may_join = isinstance(decode(frame, B).message, Introduction) and not receiver.group_number
     if not frames.same_cluster(A, receiver) and not may_join:
         assert found == "cluster", f"{receiver} took a frame of another group for its own"

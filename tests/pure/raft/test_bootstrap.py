@@ -40,7 +40,7 @@ def test_one_membership_is_chosen_however_old_the_pledges_that_seeds_see():
 
 
 @pytest.mark.parametrize(
-    "pledge",
+    "record",
     [
         BootstrapRecord((1, 1), (2, 1), longest(1)),
         BootstrapRecord((1, 1), (1, 1)),
@@ -48,9 +48,9 @@ def test_one_membership_is_chosen_however_old_the_pledges_that_seeds_see():
         BootstrapRecord((1, 1), (1, 1), longest(9)),
     ],
 )
-def test_a_pledge_that_no_seed_makes_is_refused(pledge):
+def test_a_pledge_that_no_seed_makes_is_refused(record):
     with pytest.raises(ValueError, match="bootstrap record"):
-        read_bootstrap_record(pledge.encode())
+        read_bootstrap_record(record.encode())
 
 
 @pytest.mark.parametrize(

@@ -600,8 +600,8 @@ NAMES = "abcde"
 @st.composite
 def memberships(draw: Any) -> Membership:
     """What any number of changes may make of a group."""
-    founders = draw(st.sampled_from(["a", NAMES]))
-    membership = Membership({name: MemberRecord(f"ipc://{name}", 1) for name in founders}, 7, protocol=2)
+    initial_members = draw(st.sampled_from(["a", NAMES]))
+    membership = Membership({name: MemberRecord(f"ipc://{name}", 1) for name in initial_members}, 7, protocol=2)
     for index in range(draw(st.integers(0, 12))):
         kind, name = draw(st.sampled_from(CHANGES)), draw(st.sampled_from(NAMES))
         change = MemberChange(kind, name, 0, f"ipc://{name}{index}", draw(st.booleans()))

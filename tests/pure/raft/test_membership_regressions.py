@@ -230,7 +230,7 @@ def test_refusals_count_only_while_they_are_repeated() -> None:
     assert "a majority of the group has rejected 'b': no such member" in core.removed
 
 
-class World(Simulation):
+class Harness(Simulation):
     """Members in virtual time, on a network where nothing goes wrong by itself."""
 
     def __init__(self, names: str) -> None:
@@ -256,8 +256,8 @@ class World(Simulation):
     def want(self, process: SimProcess, kind: str, name: str, address: str) -> list[CoordError | None]:
         """Ask `process` for a change; what will have been said to whoever wanted it."""
         told: list[CoordError | None] = []
-        wish = MembershipRequest(kind, name, address, False, False, told.append)
-        process.calls.append(lambda: process.replica.membership_requests.begin(wish))
+        request = MembershipRequest(kind, name, address, False, False, told.append)
+        process.calls.append(lambda: process.replica.membership_requests.begin(request))
         self.schedule_iteration(process, self.timeline.now)
         return told
 
@@ -278,116 +278,116 @@ class World(Simulation):
 
 def test_members_started_before_they_are_added_found_no_group_of_their_own() -> None:
     """`Cluster.add`: "Then, or before, start it", with the present members and itself for peers."""
-    world = World("a")
+    harness = Harness("a")
     peers = {name: address_of(name) for name in "abc"}
     for name in "bc":
-        world.add_place(name, name, OPTIONS, StartArguments(peers))
-        world.start(name)
-    world.wait(3.0)
-    assert [process.name for process in world.leading()] == ["a"]
+        harness.add_place(name, name, OPTIONS, StartArguments(peers))
+        harness.start(name)
+    harness.wait(3.0)
+    assert [process.name for process in harness.leading()] == ["a"]
 
 
 def test_who_was_refused_by_a_group_founds_no_other() -> None:
     """Two of three disks are lost at once. The third has all there was, and says so before it goes."""
-    world = World("abc")
+    harness = Harness("abc")
     peers = {"a": address_of("a"), "b": address_of("b2"), "c": address_of("c2")}
     for name in "bc":
-        world.kill(name, power=False)
-        world.add_place(f"{name}2", name, OPTIONS, StartArguments(peers))
-        world.start(f"{name}2")
-    world.wait(0.5)
-    world.kill("a", power=False)
-    world.wait(30.0)
-    assert not world.leading()
-    world.start("a")
-    world.wait(5.0)
-    assert not world.leading(), "one of three decides"
+        harness.kill(name, power=False)
+        harness.add_place(f"{name}2", name, OPTIONS, StartArguments(peers))
+        harness.start(f"{name}2")
+    harness.wait(0.5)
+    harness.kill("a", power=False)
+    harness.wait(30.0)
+    assert not harness.leading()
+    harness.start("a")
+    harness.wait(5.0)
+    assert not harness.leading(), "one of three decides"
 
 
 def test_a_name_added_again_is_found_where_it_was_said_to_be() -> None:
-    world = World("abc")
-    gone = world.follower().name
-    world.kill(gone, power=False)
-    world.wait(1.0)
-    world.start(gone)
-    world.wait(1.0)
-    world.kill(gone, power=False)
-    world.made(REMOVE, gone)
-    world.wait(3.0)
-    world.made(ADD, gone, address_of("elsewhere"))
-    world.start_elsewhere(gone)
-    world.wait(20.0)
-    assert world.votes(gone), f"they look for it at {world.leader().replica.joining.peers()[gone]}"
+    harness = Harness("abc")
+    gone = harness.follower().name
+    harness.kill(gone, power=False)
+    harness.wait(1.0)
+    harness.start(gone)
+    harness.wait(1.0)
+    harness.kill(gone, power=False)
+    harness.made(REMOVE, gone)
+    harness.wait(3.0)
+    harness.made(ADD, gone, address_of("elsewhere"))
+    harness.start_elsewhere(gone)
+    harness.wait(20.0)
+    assert harness.votes(gone), f"they look for it at {harness.leader().replica.joining.peers()[gone]}"
 
 
 def test_an_address_that_was_added_later_wins_over_the_peers_of_an_older_start() -> None:
-    world = World("abc")
-    gone = world.follower().name
-    world.kill(gone, power=False)
-    world.made(REMOVE, gone)
-    world.wait(3.0)
+    harness = Harness("abc")
+    gone = harness.follower().name
+    harness.kill(gone, power=False)
+    harness.made(REMOVE, gone)
+    harness.wait(3.0)
     for name in sorted({*"abc"} - {gone}):
-        world.kill(name, power=False)
-        world.start(name)
-        world.wait(2.0)
-    world.made(ADD, gone, address_of("elsewhere"))
-    world.start_elsewhere(gone)
-    world.wait(20.0)
-    assert world.votes(gone), f"they look for it at {world.leader().replica.joining.peers()[gone]}"
+        harness.kill(name, power=False)
+        harness.start(name)
+        harness.wait(2.0)
+    harness.made(ADD, gone, address_of("elsewhere"))
+    harness.start_elsewhere(gone)
+    harness.wait(20.0)
+    assert harness.votes(gone), f"they look for it at {harness.leader().replica.joining.peers()[gone]}"
 
 
 def test_a_leader_may_be_replaced_at_another_address() -> None:
-    world = World("abc")
-    gone = world.leader().name
-    told = world.want(world.follower(), REPLACE, gone, address_of("elsewhere"))
-    assert world.run_until(lambda: told, world.timeline.now + 10)
+    harness = Harness("abc")
+    gone = harness.leader().name
+    told = harness.want(harness.follower(), REPLACE, gone, address_of("elsewhere"))
+    assert harness.run_until(lambda: told, harness.timeline.now + 10)
     assert told == [None]
-    world.kill(gone, power=False)
-    world.wait(3.0)
-    world.start_elsewhere(gone)
-    world.wait(15.0)
-    assert world.votes(gone), f"they look for it at {world.leader().replica.joining.peers()[gone]}"
+    harness.kill(gone, power=False)
+    harness.wait(3.0)
+    harness.start_elsewhere(gone)
+    harness.wait(15.0)
+    assert harness.votes(gone), f"they look for it at {harness.leader().replica.joining.peers()[gone]}"
 
 
 def test_a_replacement_that_never_reached_a_leader_is_not_said_to_be_done() -> None:
-    world = World("abc")
-    world.made(ADD, "d", address_of("d"))
-    leader, asked = world.leader(), world.follower()
-    world.cut([(asked.name, leader.name)])
-    told = world.want(asked, REPLACE, "d", address_of("elsewhere"))
-    world.wait(0.3)
-    world.made(ADD, "e", address_of("e"))
-    world.wait(1.0)
+    harness = Harness("abc")
+    harness.made(ADD, "d", address_of("d"))
+    leader, asked = harness.leader(), harness.follower()
+    harness.cut([(asked.name, leader.name)])
+    told = harness.want(asked, REPLACE, "d", address_of("elsewhere"))
+    harness.wait(0.3)
+    harness.made(ADD, "e", address_of("e"))
+    harness.wait(1.0)
     assert leader.replica.core.membership.members["d"].address == address_of("d")
     assert told != [None], "it was said to be done, and was not"
 
 
 def test_what_was_made_and_undone_while_its_asker_slept_is_not_made_again() -> None:
-    world = World("abc")
-    asked = world.follower()
-    told = world.want(asked, ADD, "d", address_of("d"))
-    assert world.run_until(lambda: "d" in world.leader().replica.core.membership.members, world.timeline.now + 5)
-    world.cut([(other.name, asked.name) for other in world.alive() if other is not asked])
-    world.wait(1.0)
-    world.made(REMOVE, "d")
+    harness = Harness("abc")
+    asked = harness.follower()
+    told = harness.want(asked, ADD, "d", address_of("d"))
+    assert harness.run_until(lambda: "d" in harness.leader().replica.core.membership.members, harness.timeline.now + 5)
+    harness.cut([(other.name, asked.name) for other in harness.alive() if other is not asked])
+    harness.wait(1.0)
+    harness.made(REMOVE, "d")
     for number in range(2 * OPTIONS.snapshot_entries):
-        leader = world.leader()
+        leader = harness.leader()
         leader.propose(commands.put, (f"k{number}", b"\xc0"), lambda reply: None)
         if number % 100 == 0:
-            world.wait(0.1)
-    world.wait(2.0)
+            harness.wait(0.1)
+    harness.wait(2.0)
     assert not told, "it has heard of it already"
-    world.heal()
-    assert world.run_until(lambda: told, world.timeline.now + 20)
-    world.wait(2.0)
+    harness.heal()
+    assert harness.run_until(lambda: told, harness.timeline.now + 20)
+    harness.wait(2.0)
     assert isinstance(told[0], coord.OutcomeUnknown)
-    assert "d" not in world.leader().replica.core.membership.members
+    assert "d" not in harness.leader().replica.core.membership.members
 
 
 def test_what_was_refused_is_not_made_when_the_request_comes_again() -> None:
     """Its caller was told that nothing was changed."""
-    world = World("abc")
-    leader, asked = world.leader().replica, world.follower().replica
+    harness = Harness("abc")
+    leader, asked = harness.leader().replica, harness.follower().replica
     answers: list[Any] = []
     leader.send = lambda to, message: answers.append(message)
     first = ChangeRequest(leader.core.term, 7, MemberChange(REMOVE, "nobody", leader.core.history.latest_index))
@@ -417,15 +417,15 @@ def test_a_leader_whose_replacement_did_not_commit_is_answered() -> None:
 
 
 def test_what_another_disk_of_the_name_speaks_is_not_the_members() -> None:
-    world = World("abc")
-    leader, name = world.leader().replica, world.follower().name
-    stranger = leader.identity._replace(name=name, incarnation=12345, max_version=9)
-    leader.inbox._step(stranger, Heartbeat(leader.core.term, 0, 0))
+    harness = Harness("abc")
+    leader, name = harness.leader().replica, harness.follower().name
+    unknown_peer = leader.identity._replace(name=name, incarnation=12345, max_version=9)
+    leader.inbox._step(unknown_peer, Heartbeat(leader.core.term, 0, 0))
     assert leader.core.max_versions[name] == NEWEST
 
 
 def test_a_disk_without_room_for_the_groups_number_stops_nobody() -> None:
-    process = World("abc").follower()
+    process = Harness("abc").follower()
     replica, kept, room = process.replica, list[tuple[int, int]](), list[bool]()
 
     def keep(number: int, fingerprint: int) -> None:
@@ -444,19 +444,19 @@ def test_a_disk_without_room_for_the_groups_number_stops_nobody() -> None:
 
 
 def test_who_is_no_member_changes_no_members() -> None:
-    world = World("abc")
-    leader = world.leader().replica
+    harness = Harness("abc")
+    leader = harness.leader().replica
     before = leader.core.history.latest_index
-    stranger = Identity("zz", 5, leader.identity.fingerprint, leader.identity.group_number)
-    leader.inbox._step(stranger, ChangeRequest(leader.core.term, 1, MemberChange(ADD, "zz", before, "ipc://zz")))
+    unknown_peer = Identity("zz", 5, leader.identity.fingerprint, leader.identity.group_number)
+    leader.inbox._step(unknown_peer, ChangeRequest(leader.core.term, 1, MemberChange(ADD, "zz", before, "ipc://zz")))
     assert leader.core.history.latest_index == before
 
 
 def test_who_takes_this_group_for_another_is_told_but_not_each_time() -> None:
-    world = World("abc")
-    replica = world.leader().replica
+    harness = Harness("abc")
+    replica = harness.leader().replica
     told: list[tuple[bytes, bytes]] = []
-    stranger = Identity("zz", 5, 1, 2)
+    unknown_peer = Identity("zz", 5, 1, 2)
 
     def reply(route: bytes, frame: bytes) -> bool:
         told.append((route, frame))
@@ -465,23 +465,25 @@ def test_who_takes_this_group_for_another_is_told_but_not_each_time() -> None:
     replica.service.reply = reply
 
     def say(number: int, incarnation: int) -> None:
-        sender = stranger._replace(incarnation=incarnation)
+        sender = unknown_peer._replace(incarnation=incarnation)
         replica.inbox._receive(b"%d" % number, encode(sender, "x", Heartbeat(9, 0, 0)))
 
     for number in range(100):
         say(number, 5)
     ((route, frame),) = told
     assert route == b"0"
-    answer = decode(frame, stranger).message
+    answer = decode(frame, unknown_peer).message
     assert isinstance(answer, Unknown) and "knows no member 'zz'. The members are a, b, c" in answer.reason
     for number in range(1000):
         say(number, 6 + number)
     assert len(told) < 100
-    world.wait(1.0)
+    harness.wait(1.0)
     told.clear()
     # An answer is not answered, whether it was meant for this member or not.
     for incarnation in (replica.identity.incarnation, 77):
-        replica.inbox._receive(b"", encode(stranger, replica.identity.name, answer, recipient_incarnation=incarnation))
+        replica.inbox._receive(
+            b"", encode(unknown_peer, replica.identity.name, answer, recipient_incarnation=incarnation)
+        )
     assert told == []
     say(0, 5)
     assert len(told) == 1
@@ -489,8 +491,8 @@ def test_who_takes_this_group_for_another_is_told_but_not_each_time() -> None:
 
 def test_one_address_that_is_another_groups_is_not_held_against_a_member() -> None:
     """Without a leader it names what it was told; it is refused once the others are too few to have one."""
-    world = World("abc")
-    process = world.follower()
+    harness = Harness("abc")
+    process = harness.follower()
     replica, others = process.replica, sorted({*"abc"} - {process.name})
 
     def told_by(name: str) -> None:
@@ -502,14 +504,14 @@ def test_one_address_that_is_another_groups_is_not_held_against_a_member() -> No
         told_by(name)
     assert (replica.refusals.reason, replica.refusals.from_other_groups) == ("", {}), "it follows a leader"
     for name in others:
-        world.kill(name, power=False)
-    assert world.run_until(lambda: replica.core.leader is None, world.timeline.now + 10)
+        harness.kill(name, power=False)
+    assert harness.run_until(lambda: replica.core.leader is None, harness.timeline.now + 10)
     for _ in range(10):
         told_by(others[0])
     assert (replica.refusals.reason, replica.refusals.from_other_groups) == ("", {others[0]: "no"})
     told_by(others[1])
     assert replica.refusals.reason == "refused by no"
     for name in others:
-        world.start(name)
-    assert world.run_until(lambda: replica.core.leader is not None, world.timeline.now + 10)
+        harness.start(name)
+    assert harness.run_until(lambda: replica.core.leader is not None, harness.timeline.now + 10)
     assert (replica.refusals.reason, replica.refusals.from_other_groups) == ("", {}), "it is over"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from support.checkout import FOLDERS
+from support.checkout import IMPORT_ROOTS
 
 RAFT, STORAGE, MACHINE, WIRE = "raft", "storage", "machine", "wire"
 WHERE = {
@@ -30,7 +30,7 @@ def test_each_pitfall_has_a_test_in_its_package() -> None:
 
 def pitfalls_in(where: str) -> set[int]:
     """Return the numbers of the pitfalls that the tests of this package cover."""
-    places = [kind / where for kind in FOLDERS]
+    places = [kind / where for kind in IMPORT_ROOTS]
     sources = [path for place in places for path in ([place] if place.is_file() else place.glob("*.py"))]
     pattern = re.compile(r"^ *def test_pitfall_(\d\d)_", re.MULTILINE)
     return {int(number) for source in sources for number in pattern.findall(source.read_text(encoding="utf-8"))}

@@ -8,7 +8,7 @@ import pytest
 from coord.errors import ClosedError
 from coord.remote.caches import Caches
 from coord.wire.client_messages import DENIED, OK, QueryRequest, QueryResponse, WatchRequest, WatchUpdate
-from remote.test_engine import Lab
+from remote.test_engine import Harness
 from support.interruptions import at_line
 
 
@@ -22,52 +22,52 @@ def test_it_never_falls_though_another_thread_raises_it_in_between():
 
 
 @pytest.fixture
-def lab():
+def harness():
     """A client whose copy of "k" is at revision 5."""
-    made = Lab()
+    made = Harness()
     made.open()
     made.caches = Caches(["k"], lambda function: function())
     made.caches.begin(made.remote)
-    made.turn()
+    made.iterate()
     (watch,) = made.heard(WatchRequest)
     made.hear(WatchUpdate(watch.number, (5, "", True), (5, "", False), []))
     assert made.caches.copy_of("k", 0) is not None
     return made
 
 
-def absent_at(lab, index):
+def absent_at(harness, index):
     """Returns the questions that follow from such an answer."""
-    lab.remote.seen.raise_to(index)
-    lab.caches.doubt()
-    lab.turn()
-    return questions(lab)
+    harness.remote.seen.raise_to(index)
+    harness.caches.doubt()
+    harness.iterate()
+    return queries(harness)
 
 
-def questions(lab):
+def queries(harness):
     """But for pings, which are no `Query`."""
-    return [ask for ask in lab.heard(QueryRequest) if ask.number in lab.remote.queries._asked]
+    return [ask for ask in harness.heard(QueryRequest) if ask.number in harness.remote.queries._in_flight]
 
 
-def test_one_question_at_a_time_until_the_newest_answer_has_its_revision(lab):
-    (first,) = absent_at(lab, 10)
-    assert absent_at(lab, 20) == []
-    lab.hear(QueryResponse(first.number, 10, OK, (5, 0)))
-    assert lab.caches.copy_of("k", 0) is None
-    lab.turn()
-    (second,) = questions(lab)
+def test_one_question_at_a_time_until_the_newest_answer_has_its_revision(harness):
+    (first,) = absent_at(harness, 10)
+    assert absent_at(harness, 20) == []
+    harness.hear(QueryResponse(first.number, 10, OK, (5, 0)))
+    assert harness.caches.copy_of("k", 0) is None
+    harness.iterate()
+    (second,) = queries(harness)
     assert (first.min_index, second.min_index) == (10, 20)
-    lab.hear(QueryResponse(second.number, 20, OK, (5, 0)))
-    assert lab.caches.copy_of("k", 0) is not None
+    harness.hear(QueryResponse(second.number, 20, OK, (5, 0)))
+    assert harness.caches.copy_of("k", 0) is not None
 
 
-def test_a_refused_question_leaves_the_doubt_and_is_asked_after_the_next_answer(lab):
-    (asked,) = absent_at(lab, 10)
-    lab.hear(QueryResponse(asked.number, 10, DENIED, "read"))
-    assert lab.caches.copy_of("k", 0) is None
-    assert len(absent_at(lab, 10)) == 1
+def test_a_refused_question_leaves_the_doubt_and_is_asked_after_the_next_answer(harness):
+    (asked,) = absent_at(harness, 10)
+    harness.hear(QueryResponse(asked.number, 10, DENIED, "read"))
+    assert harness.caches.copy_of("k", 0) is None
+    assert len(absent_at(harness, 10)) == 1
 
 
-def test_the_client_may_stop_while_it_asks(lab):
-    absent_at(lab, 10)
-    lab.remote.end(ClosedError("stopped"))
-    assert lab.caches.copy_of("k", 0) is None
+def test_the_client_may_stop_while_it_asks(harness):
+    absent_at(harness, 10)
+    harness.remote.end(ClosedError("stopped"))
+    assert harness.caches.copy_of("k", 0) is None

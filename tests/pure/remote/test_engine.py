@@ -55,7 +55,7 @@ MEMBERS = [("a", A, True), ("b", B, True)]
 HASH = group_hash("coord")
 
 
-class Lab:
+class Harness:
     """A client, and what it says; the test is whoever answers."""
 
     def __init__(self, *addresses: str, options: coord.Options = OPTIONS, version: int = 1) -> None:
@@ -88,7 +88,7 @@ class Lab:
             self._events.append(PeerEvent(UP, address))
         self.peers = dict(peers)
 
-    def turn(self, seconds: float = 0.0, **arguments: Any) -> float:
+    def iterate(self, seconds: float = 0.0, **arguments: Any) -> float:
         self.now += seconds
         frames, self._frames = self._frames, []
         events, self._events = self._events, []
@@ -100,11 +100,11 @@ class Lab:
         for message in messages:
             frame = encode(member(name), "me~00000001", message, recipient_incarnation=77, version=self.version)
             self._frames.append((address.encode(), frame))
-        self.turn()
+        self.iterate()
 
     def event(self, kind: str, address: str = A) -> None:
         self._events.append(PeerEvent(kind, address))
-        self.turn()
+        self.iterate()
 
     def heard(self, kind: type[Any]) -> list[Any]:
         """What the client has said of that kind since this was last asked."""
@@ -116,8 +116,8 @@ class Lab:
 
     def settle(self, address: str = A) -> None:
         """It has a home, and no session yet."""
-        self.turn()
-        self.turn()
+        self.iterate()
+        self.iterate()
         self.hear(welcome(), address=address)
         (attach,) = self.heard(Attach)
         self.hear(AttachResponse(attach.session, 1, OVER, [], []), address=address)
@@ -145,13 +145,13 @@ class Lab:
             timeout=0.0,
             expires_at=float("inf"),
         )
-        self.turn(proposals=[proposal])
+        self.iterate(proposals=[proposal])
         return proposal
 
     def acquire(self, name: str = "lock") -> LockRequest:
         request = LockRequest(name, notify=self.told.append, lost=lambda request, reason: self.told.append(reason))
         self.remote.requests.acquire(request)
-        self.turn()
+        self.iterate()
         return request
 
 
@@ -172,20 +172,20 @@ def command(entry: bytes) -> tuple[Any, ...]:
 
 
 def test_hello_welcome_attach_and_only_then_commands() -> None:
-    lab = Lab()
-    lab.put()
-    lab.turn()
-    assert lab.heard(Hello) and not lab.heard(Submit), "it sent commands to nobody in particular"
-    lab.hear(welcome())
-    (attach,) = lab.heard(Attach)
-    assert not lab.heard(Submit), "it sends before it knows how its session stands"
-    lab.hear(AttachResponse(attach.session, 1, OVER, [], []))
-    (submit,) = lab.heard(Submit)
+    harness = Harness()
+    harness.put()
+    harness.iterate()
+    assert harness.heard(Hello) and not harness.heard(Submit), "it sent commands to nobody in particular"
+    harness.hear(welcome())
+    (attach,) = harness.heard(Attach)
+    assert not harness.heard(Submit), "it sends before it knows how its session stands"
+    harness.hear(AttachResponse(attach.session, 1, OVER, [], []))
+    (submit,) = harness.heard(Submit)
     opening, put = map(command, submit.entries)
     assert (opening[0], opening[1], opening[2]) == (commands.OPEN_SESSION, attach.session, "me~00000001")
     assert (put[0], put[1]) == (commands.PUT, attach.session)
-    lab.hear(Replies(attach.session, 6, [(0, (replies.OK, 5, 0)), (1, (replies.OK, 6, 1))]))
-    assert lab.told == [(replies.OK, 6, 1)] and lab.remote.session_open and lab.remote.seen.value == 6
+    harness.hear(Replies(attach.session, 6, [(0, (replies.OK, 5, 0)), (1, (replies.OK, 6, 1))]))
+    assert harness.told == [(replies.OK, 6, 1)] and harness.remote.session_open and harness.remote.seen.value == 6
 
 
 @pytest.mark.parametrize(
@@ -196,215 +196,217 @@ def test_hello_welcome_attach_and_only_then_commands() -> None:
     ],
 )
 def test_who_sends_it_away_is_no_home_and_the_next_is_tried(word: Welcome, why: str) -> None:
-    lab = Lab(A, B)
-    lab.turn()
-    lab.turn(0.2)
-    first, second = lab.peers
-    lab.hear(word, address=first)
-    assert why in lab.remote.connection.selector.report()
-    lab.hear(welcome(), address=second)
-    assert (lab.remote.connection.selector.attached_address, list(lab.peers)) == (second, [second])
+    harness = Harness(A, B)
+    harness.iterate()
+    harness.iterate(0.2)
+    first, second = harness.peers
+    harness.hear(word, address=first)
+    assert why in harness.remote.connection.selector.report()
+    harness.hear(welcome(), address=second)
+    assert (harness.remote.connection.selector.attached_address, list(harness.peers)) == (second, [second])
 
 
 def test_the_first_of_two_is_its_home_and_the_other_is_told_so() -> None:
-    lab = Lab(A, B)
-    lab.turn()
-    lab.turn(0.2)
-    lab.turn()
-    first, second = lab.peers
-    lab.hear(welcome(), address=second)
-    assert [address for address, message in lab.said if type(message).__name__ == "Bye"] == [first]
+    harness = Harness(A, B)
+    harness.iterate()
+    harness.iterate(0.2)
+    harness.iterate()
+    first, second = harness.peers
+    harness.hear(welcome(), address=second)
+    assert [address for address, message in harness.said if type(message).__name__ == "Bye"] == [first]
 
 
 def test_a_silent_home_is_left_and_a_quiet_one_is_not() -> None:
-    lab = Lab(A, B)
-    lab.settle(next(iter(_dialled(lab))))
-    home = lab.remote.connection.selector.attached_address
+    harness = Harness(A, B)
+    harness.settle(next(iter(_dialled(harness))))
+    home = harness.remote.connection.selector.attached_address
     assert home is not None
     for _ in range(20):
-        lab.turn(OPTIONS.keepalive)
-        for ask in lab.heard(QueryRequest):
-            lab.hear(QueryResponse(ask.number, 1, OK, (0, 0)), address=home)
-    assert lab.remote.connection.selector.attached_address == home, "it left a home that answers"
+        harness.iterate(OPTIONS.keepalive)
+        for ask in harness.heard(QueryRequest):
+            harness.hear(QueryResponse(ask.number, 1, OK, (0, 0)), address=home)
+    assert harness.remote.connection.selector.attached_address == home, "it left a home that answers"
     for _ in range(5):
-        lab.turn(OPTIONS.keepalive)
+        harness.iterate(OPTIONS.keepalive)
     assert (
-        lab.remote.connection.selector.attached_address is None
-        and "stopped responding" in lab.remote.connection.selector.report()
+        harness.remote.connection.selector.attached_address is None
+        and "stopped responding" in harness.remote.connection.selector.report()
     )
-    assert next(iter(lab.peers)) != home, "it goes on with the silent one first"
+    assert next(iter(harness.peers)) != home, "it goes on with the silent one first"
 
 
 def test_a_home_through_which_no_renewal_is_acknowledged_is_left_for_another() -> None:
-    lab = Lab()
-    session = lab.open()
+    harness = Harness()
+    session = harness.open()
     for _ in range(8):
-        lab.turn(OPTIONS.keepalive)
-        for ask in lab.heard(QueryRequest):
-            lab.hear(QueryResponse(ask.number, 1, OK, (0, 0)))
-    assert lab.remote.connection.selector.attached_address == A and list(lab.peers) == [A, B], (
+        harness.iterate(OPTIONS.keepalive)
+        for ask in harness.heard(QueryRequest):
+            harness.hear(QueryResponse(ask.number, 1, OK, (0, 0)))
+    assert harness.remote.connection.selector.attached_address == A and list(harness.peers) == [A, B], (
         "it lets go before there is another"
     )
-    lab.heard(Attach)
-    lab.hear(welcome(leader=""), address=B)
-    assert lab.remote.connection.selector.attached_address == A, "that one is of no more use"
+    harness.heard(Attach)
+    harness.hear(welcome(leader=""), address=B)
+    assert harness.remote.connection.selector.attached_address == A, "that one is of no more use"
     for _ in range(60):
-        lab.turn(OPTIONS.keepalive)
-        for ask in lab.heard(QueryRequest):
-            lab.hear(QueryResponse(ask.number, 1, OK, (0, 0)))
-        if B in lab.peers:
+        harness.iterate(OPTIONS.keepalive)
+        for ask in harness.heard(QueryRequest):
+            harness.hear(QueryResponse(ask.number, 1, OK, (0, 0)))
+        if B in harness.peers:
             break
-    lab.hear(welcome(leader="b"), address=B)
+    harness.hear(welcome(leader="b"), address=B)
     assert (
-        lab.remote.connection.selector.attached_address == B
-        and "no session renewal" in lab.remote.connection.selector.report()
+        harness.remote.connection.selector.attached_address == B
+        and "no session renewal" in harness.remote.connection.selector.report()
     )
-    (attach,) = lab.heard(Attach)
-    assert attach.session == session and list(lab.peers) == [B]
+    (attach,) = harness.heard(Attach)
+    assert attach.session == session and list(harness.peers) == [B]
 
 
 def test_a_home_that_renews_sessions_but_stays_behind_is_left_for_another() -> None:
     """As one does whose disk is full."""
-    lab = Lab()
-    session = lab.open()
+    harness = Harness()
+    session = harness.open()
     for age in range(8):
-        lab.turn(OPTIONS.keepalive)
-        for renew in lab.heard(Renew):
-            lab.hear(Renewed(session, renew.number, True, 1, 0))
-        for ask in lab.heard(QueryRequest):
-            lab.hear(QueryResponse(ask.number, 1, OK, (0, age * 1_000_000_000)))
-    assert lab.remote.connection.selector.attached_address == A and list(lab.peers) == [A, B], (
+        harness.iterate(OPTIONS.keepalive)
+        for renew in harness.heard(Renew):
+            harness.hear(Renewed(session, renew.number, True, 1, 0))
+        for ask in harness.heard(QueryRequest):
+            harness.hear(QueryResponse(ask.number, 1, OK, (0, age * 1_000_000_000)))
+    assert harness.remote.connection.selector.attached_address == A and list(harness.peers) == [A, B], (
         "it lets go before there is another"
     )
-    lab.hear(welcome(leader="b"), address=B)
+    harness.hear(welcome(leader="b"), address=B)
     assert (
-        lab.remote.connection.selector.attached_address == B
-        and "is lagging behind" in lab.remote.connection.selector.report()
+        harness.remote.connection.selector.attached_address == B
+        and "is lagging behind" in harness.remote.connection.selector.report()
     )
 
 
 def test_a_home_that_is_of_use_again_is_kept() -> None:
-    lab = Lab()
-    session = lab.open()
+    harness = Harness()
+    session = harness.open()
     renewals: list[Renew] = []
     for _ in range(8):
-        lab.turn(OPTIONS.keepalive)
-        renewals += lab.heard(Renew)
-        for ask in lab.heard(QueryRequest):
-            lab.hear(QueryResponse(ask.number, 1, OK, (0, 0)))
-    assert B in lab.peers
-    lab.hear(Renewed(session, renewals[-1].number, True, 1, 0))
-    assert list(lab.peers) == [A] and lab.remote.connection.selector.settled
-    lab.hear(welcome(), address=B)
-    assert lab.remote.connection.selector.attached_address == A
+        harness.iterate(OPTIONS.keepalive)
+        renewals += harness.heard(Renew)
+        for ask in harness.heard(QueryRequest):
+            harness.hear(QueryResponse(ask.number, 1, OK, (0, 0)))
+    assert B in harness.peers
+    harness.hear(Renewed(session, renewals[-1].number, True, 1, 0))
+    assert list(harness.peers) == [A] and harness.remote.connection.selector.settled
+    harness.hear(welcome(), address=B)
+    assert harness.remote.connection.selector.attached_address == A
 
 
-def _dialled(lab: Lab) -> list[str]:
-    lab.turn()
-    return list(lab.peers)
+def _dialled(harness: Harness) -> list[str]:
+    harness.iterate()
+    return list(harness.peers)
 
 
 @pytest.mark.parametrize("kind", [DOWN, PEER_GONE])
 def test_a_home_whose_connection_ends_is_left_at_once(kind: str) -> None:
-    lab = Lab()
-    lab.open()
-    lab.event(kind)
-    assert lab.remote.connection.selector.attached_address is None and list(lab.peers) == [B]
+    harness = Harness()
+    harness.open()
+    harness.event(kind)
+    assert harness.remote.connection.selector.attached_address is None and list(harness.peers) == [B]
 
 
 def test_a_home_that_has_forgotten_the_client_is_told_everything_again() -> None:
-    lab = Lab()
-    session = lab.open()
-    lab.put()
-    lab.heard(Submit)
-    lab.hear(Busy("frame", 0, "hello"))
-    assert lab.heard(Hello), "it does not introduce itself"
-    lab.hear(welcome())
-    (attach,) = lab.heard(Attach)
+    harness = Harness()
+    session = harness.open()
+    harness.put()
+    harness.heard(Submit)
+    harness.hear(Busy("frame", 0, "hello"))
+    assert harness.heard(Hello), "it does not introduce itself"
+    harness.hear(welcome())
+    (attach,) = harness.heard(Attach)
     assert (attach.session, attach.applied_index, attach.unanswered) == (session, 5, [1])
-    lab.hear(AttachResponse(session, 9, OPEN, [], []))
-    (submit,) = lab.heard(Submit)
+    harness.hear(AttachResponse(session, 9, OPEN, [], []))
+    (submit,) = harness.heard(Submit)
     assert [command(entry)[2] for entry in submit.entries] == [1], "not what is unanswered, or more than that"
 
 
 def test_nothing_reachable_costs_next_to_nothing() -> None:
-    lab = Lab(A, B)
-    lab.put()
-    turns, end = 0, lab.now + 120.0
-    while lab.now < end:
-        due = lab.turn()
-        lab._events.clear()
-        assert due > lab.now, "a turn is due at once, again and again"
-        lab.now = min(due, end)
-        turns += 1
+    harness = Harness(A, B)
+    harness.put()
+    iterations, end = 0, harness.now + 120.0
+    while harness.now < end:
+        due = harness.iterate()
+        harness._events.clear()
+        assert due > harness.now, "a turn is due at once, again and again"
+        harness.now = min(due, end)
+        iterations += 1
     # A housekeeping for each heartbeat while a write waits, and a few for each round.
-    assert turns < 120 / OPTIONS.heartbeat * 1.5, f"{turns} turns in two minutes"
+    assert iterations < 120 / OPTIONS.heartbeat * 1.5, f"{iterations} turns in two minutes"
 
 
 def test_while_it_is_idle_it_hardly_speaks() -> None:
-    lab = Lab()
-    session = lab.open()
-    end, said = lab.now + 60.0, 0
-    while lab.now < end:
-        due = lab.turn()
-        for ask in lab.heard(QueryRequest):
-            lab.hear(QueryResponse(ask.number, 5, OK, (0, 0)))
+    harness = Harness()
+    session = harness.open()
+    end, said = harness.now + 60.0, 0
+    while harness.now < end:
+        due = harness.iterate()
+        for ask in harness.heard(QueryRequest):
+            harness.hear(QueryResponse(ask.number, 5, OK, (0, 0)))
             said += 1
-        for renew in lab.heard(Renew):
-            lab.hear(Renewed(session, renew.number, True, 1, 0))
+        for renew in harness.heard(Renew):
+            harness.hear(Renewed(session, renew.number, True, 1, 0))
             said += 1
-        assert due > lab.now
-        lab.now = min(due, end)
+        assert due > harness.now
+        harness.now = min(due, end)
     assert said <= 2 * 60 / OPTIONS.keepalive + 4, f"{said} messages in a minute"
 
 
-def _renew_with_age(lab: Lab, session: int, seconds: float) -> int:
+def _renew_with_age(harness: Harness, session: int, seconds: float) -> int:
     """Let the next renewal fall due, and answer it. Returns how many pings went with it."""
-    lab.turn(OPTIONS.keepalive)
-    (renew,) = lab.heard(Renew)
-    lab.hear(RenewedWithAge(session, renew.number, True, 1, 0, int(seconds * 1e9)))
-    return len(lab.heard(QueryRequest))
+    harness.iterate(OPTIONS.keepalive)
+    (renew,) = harness.heard(Renew)
+    harness.hear(RenewedWithAge(session, renew.number, True, 1, 0, int(seconds * 1e9)))
+    return len(harness.heard(QueryRequest))
 
 
 def test_a_renewal_that_tells_the_age_spares_the_next_ping() -> None:
-    lab = Lab()
-    session = lab.open()
-    _renew_with_age(lab, session, 0.25)
-    assert [_renew_with_age(lab, session, 0.25) for _ in range(10)] == [0] * 10
-    assert lab.remote.connection.age(lab.now) == pytest.approx(0.25) and lab.remote.connection.selector.settled
-    lab.turn(OPTIONS.keepalive)
-    lab.turn(OPTIONS.keepalive)
-    assert len(lab.heard(QueryRequest)) == 1, (
+    harness = Harness()
+    session = harness.open()
+    _renew_with_age(harness, session, 0.25)
+    assert [_renew_with_age(harness, session, 0.25) for _ in range(10)] == [0] * 10
+    assert (
+        harness.remote.connection.age(harness.now) == pytest.approx(0.25) and harness.remote.connection.selector.settled
+    )
+    harness.iterate(OPTIONS.keepalive)
+    harness.iterate(OPTIONS.keepalive)
+    assert len(harness.heard(QueryRequest)) == 1, (
         "without an answer, only a ping tells whether the home or its leader is gone"
     )
 
 
 def test_the_age_in_a_late_answer_does_not_count_from_a_newer_renewal() -> None:
-    lab = Lab()
-    session = lab.open()
-    _renew_with_age(lab, session, 0.0)
-    lab.turn(OPTIONS.keepalive)
-    lab.turn(OPTIONS.keepalive)
-    lab.hear(RenewedWithAge(session, lab.heard(Renew)[0].number, True, 1, 0, 0))
-    assert lab.remote.connection.age(lab.now) >= OPTIONS.keepalive
+    harness = Harness()
+    session = harness.open()
+    _renew_with_age(harness, session, 0.0)
+    harness.iterate(OPTIONS.keepalive)
+    harness.iterate(OPTIONS.keepalive)
+    harness.hear(RenewedWithAge(session, harness.heard(Renew)[0].number, True, 1, 0, 0))
+    assert harness.remote.connection.age(harness.now) >= OPTIONS.keepalive
 
 
 def test_renewals_alone_show_a_home_that_stays_behind() -> None:
-    lab = Lab()
-    session = lab.open()
+    harness = Harness()
+    session = harness.open()
     for age in range(8):
-        _renew_with_age(lab, session, age)
-    assert list(lab.peers) == [A, B]
+        _renew_with_age(harness, session, age)
+    assert list(harness.peers) == [A, B]
 
 
 def test_a_silent_home_is_left_as_soon_without_pings() -> None:
-    lab = Lab()
-    _renew_with_age(lab, lab.open(), 0.0)
+    harness = Harness()
+    _renew_with_age(harness, harness.open(), 0.0)
     for _ in range(3):
-        lab.turn(OPTIONS.keepalive)
-    assert lab.remote.connection.selector.attached_address == A
-    lab.turn(OPTIONS.keepalive)
-    assert lab.remote.connection.selector.attached_address is None
+        harness.iterate(OPTIONS.keepalive)
+    assert harness.remote.connection.selector.attached_address == A
+    harness.iterate(OPTIONS.keepalive)
+    assert harness.remote.connection.selector.attached_address is None
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -412,143 +414,143 @@ def test_a_silent_home_is_left_as_soon_without_pings() -> None:
 
 
 def test_a_reply_that_was_lost_with_its_home_is_asked_for_at_the_next() -> None:
-    lab = Lab()
-    session = lab.open()
-    lab.put()
-    lab.event(DOWN)
-    lab.turn()
-    lab.hear(welcome(), address=B)
-    (attach,) = [message for message in lab.heard(Attach) if message.unanswered]
+    harness = Harness()
+    session = harness.open()
+    harness.put()
+    harness.event(DOWN)
+    harness.iterate()
+    harness.hear(welcome(), address=B)
+    (attach,) = [message for message in harness.heard(Attach) if message.unanswered]
     assert attach.unanswered == [1]
-    lab.heard(Submit)
-    lab.hear(AttachResponse(session, 9, OPEN, [(1, (replies.OK, 7, 1))], []), address=B)
-    assert lab.told == [(replies.OK, 7, 1)]
-    assert not lab.heard(Submit), "it was done, and is sent again"
+    harness.heard(Submit)
+    harness.hear(AttachResponse(session, 9, OPEN, [(1, (replies.OK, 7, 1))], []), address=B)
+    assert harness.told == [(replies.OK, 7, 1)]
+    assert not harness.heard(Submit), "it was done, and is sent again"
 
 
 def test_what_a_home_had_taken_and_lost_is_sent_again() -> None:
-    lab = Lab()
-    lab.open()
-    lab.put()
-    (submit,) = lab.heard(Submit)
-    lab.hear(Taken(submit.stream, 2, True))
-    lab.hear(Taken(submit.stream, 0, True))
-    (again,) = lab.heard(Submit)
+    harness = Harness()
+    harness.open()
+    harness.put()
+    (submit,) = harness.heard(Submit)
+    harness.hear(Taken(submit.stream, 2, True))
+    harness.hear(Taken(submit.stream, 0, True))
+    (again,) = harness.heard(Submit)
     assert again.stream != submit.stream and again.entries[-1] == submit.entries[-1]
 
 
 def test_what_a_home_has_lost_without_a_word_is_sent_again_in_the_end() -> None:
-    lab = Lab()
-    session = lab.open()
-    lab.put()
-    (submit,) = lab.heard(Submit)
-    lab.hear(Taken(submit.stream, 2, True))
+    harness = Harness()
+    session = harness.open()
+    harness.put()
+    (submit,) = harness.heard(Submit)
+    harness.hear(Taken(submit.stream, 2, True))
     for _ in range(200):
-        lab.turn(0.1)
-        keep_alive(lab, session)
-        for _ in lab.heard(Attach):
-            lab.hear(AttachResponse(session, 5, OPEN, [], []))
-        if lab.heard(Submit):
+        harness.iterate(0.1)
+        keep_alive(harness, session)
+        for _ in harness.heard(Attach):
+            harness.hear(AttachResponse(session, 5, OPEN, [], []))
+        if harness.heard(Submit):
             return
     raise AssertionError("it waits for ever for what nobody has any more")
 
 
-def keep_alive(lab: Lab, session: int) -> None:
+def keep_alive(harness: Harness, session: int) -> None:
     """Answer pings and renewals, so that the client stays with its member."""
-    for ask in lab.heard(QueryRequest):
-        lab.hear(QueryResponse(ask.number, 5, OK, (0, 0)))
-    for renew in lab.heard(Renew):
-        lab.hear(Renewed(session, renew.number, True, 1, 0))
+    for ask in harness.heard(QueryRequest):
+        harness.hear(QueryResponse(ask.number, 5, OK, (0, 0)))
+    for renew in harness.heard(Renew):
+        harness.hear(Renewed(session, renew.number, True, 1, 0))
 
 
 def test_new_writes_do_not_postpone_the_retry_of_a_lost_submit() -> None:
-    lab = Lab()
-    session = lab.open()
-    lost = lab.put()
-    lab.heard(Submit)
+    harness = Harness()
+    session = harness.open()
+    lost = harness.put()
+    harness.heard(Submit)
     for _ in range(3):
-        lab.turn(0.1)
-        keep_alive(lab, session)
-        lab.put()
-    assert [submit for submit in lab.heard(Submit) if submit.entries[0] == lost.entry]
+        harness.iterate(0.1)
+        keep_alive(harness, session)
+        harness.put()
+    assert [submit for submit in harness.heard(Submit) if submit.entries[0] == lost.entry]
 
 
 def test_replies_to_later_writes_do_not_postpone_the_recovery_of_a_lost_reply() -> None:
-    lab = Lab()
-    session = lab.open()
-    lost = lab.put()
+    harness = Harness()
+    session = harness.open()
+    lost = harness.put()
     for index in range(6, 21):
-        lab.turn(0.1)
-        keep_alive(lab, session)
-        later = lab.put()
-        stream = lab.heard(Submit)[-1].stream
+        harness.iterate(0.1)
+        keep_alive(harness, session)
+        later = harness.put()
+        stream = harness.heard(Submit)[-1].stream
         reply = later.sequence, (replies.OK, index, 1)
-        lab.hear(Taken(stream, later.sequence + 1, True), Replies(session, index, [reply]))
-    (attach,) = lab.heard(Attach)
+        harness.hear(Taken(stream, later.sequence + 1, True), Replies(session, index, [reply]))
+    (attach,) = harness.heard(Attach)
     assert attach.unanswered == [lost.sequence]
 
 
 def test_no_reply_is_requested_again_while_writes_are_answered_in_order() -> None:
-    lab = Lab()
-    session = lab.open()
-    pending = lab.put()
+    harness = Harness()
+    session = harness.open()
+    pending = harness.put()
     for index in range(6, 40):
-        lab.turn(0.1)
-        keep_alive(lab, session)
-        reply, pending = (pending.sequence, (replies.OK, index, 1)), lab.put()
-        stream = lab.heard(Submit)[-1].stream
-        lab.hear(Taken(stream, pending.sequence + 1, True), Replies(session, index, [reply]))
-    assert not lab.heard(Attach)
+        harness.iterate(0.1)
+        keep_alive(harness, session)
+        reply, pending = (pending.sequence, (replies.OK, index, 1)), harness.put()
+        stream = harness.heard(Submit)[-1].stream
+        harness.hear(Taken(stream, pending.sequence + 1, True), Replies(session, index, [reply]))
+    assert not harness.heard(Attach)
 
 
 def test_a_session_that_ended_takes_what_was_sent_in_it_along() -> None:
-    lab = Lab()
-    session = lab.open()
-    lab.put("sent")
-    lab.event(DOWN)
-    lab.put("unsent")
-    lab.hear(welcome(), address=B)
-    lab.hear(AttachResponse(session, 30, OVER, [], []), address=B)
-    assert [type(told) for told in lab.told] == [coord.OutcomeUnknown], "whether it happened is not known"
-    attach = lab.heard(Attach)[-1]
+    harness = Harness()
+    session = harness.open()
+    harness.put("sent")
+    harness.event(DOWN)
+    harness.put("unsent")
+    harness.hear(welcome(), address=B)
+    harness.hear(AttachResponse(session, 30, OVER, [], []), address=B)
+    assert [type(told) for told in harness.told] == [coord.OutcomeUnknown], "whether it happened is not known"
+    attach = harness.heard(Attach)[-1]
     assert attach.session != session, "it goes on in a session that is over"
-    lab.heard(Submit)
-    lab.hear(AttachResponse(attach.session, 30, OVER, [], []), address=B)
-    (submit,) = lab.heard(Submit)
+    harness.heard(Submit)
+    harness.hear(AttachResponse(attach.session, 30, OVER, [], []), address=B)
+    (submit,) = harness.heard(Submit)
     opening, put = map(command, submit.entries)
     assert (opening[1], put[1], put[4]) == (attach.session, attach.session, "unsent")
 
 
 def test_an_old_word_of_the_end_is_not_believed() -> None:
-    lab = Lab()
-    session = lab.open()
-    lab.hear(AttachResponse(session, 4, OVER, [], []))
-    assert lab.remote.session_open and lab.remote.numbering.session == session
+    harness = Harness()
+    session = harness.open()
+    harness.hear(AttachResponse(session, 4, OVER, [], []))
+    assert harness.remote.session_open and harness.remote.numbering.session == session
 
 
 def test_a_home_that_takes_no_more_is_left_in_peace_for_a_while() -> None:
-    lab = Lab()
-    lab.open()
-    lab.put()
-    (submit,) = lab.heard(Submit)
-    lab.hear(Busy("submit", submit.stream, "bytes"))
-    proposal = lab.put("later")
-    assert not lab.heard(Submit) and not proposal.sent, "it goes on sending"
+    harness = Harness()
+    harness.open()
+    harness.put()
+    (submit,) = harness.heard(Submit)
+    harness.hear(Busy("submit", submit.stream, "bytes"))
+    proposal = harness.put("later")
+    assert not harness.heard(Submit) and not proposal.sent, "it goes on sending"
     assert proposal.give_up(), "what was never sent has certainly not happened"
-    lab.turn(1.0)
-    assert lab.heard(Submit)
+    harness.iterate(1.0)
+    assert harness.heard(Submit)
 
 
 def test_a_conflict_is_told_with_the_entry_that_was_too_large_for_the_reply() -> None:
-    lab = Lab()
-    session = lab.open()
-    lab.put()
-    lab.hear(Replies(session, 8, [(1, (replies.CONFLICT, "k", (None, 7, 7, 1, 0, 0)))]))
-    assert not lab.told, "told without what was found"
-    (ask,) = [ask for ask in lab.heard(QueryRequest) if ask.name == "get"]
+    harness = Harness()
+    session = harness.open()
+    harness.put()
+    harness.hear(Replies(session, 8, [(1, (replies.CONFLICT, "k", (None, 7, 7, 1, 0, 0)))]))
+    assert not harness.told, "told without what was found"
+    (ask,) = [ask for ask in harness.heard(QueryRequest) if ask.name == "get"]
     assert (ask.arguments, ask.min_index) == (("k",), 8)
-    lab.hear(QueryResponse(ask.number, 9, OK, ("k", b"big", 7, 7, 1, 0, 0)))
-    assert lab.told == [(replies.CONFLICT, "k", (b"big", 7, 7, 1, 0, 0))]
+    harness.hear(QueryResponse(ask.number, 9, OK, ("k", b"big", 7, 7, 1, 0, 0)))
+    assert harness.told == [(replies.CONFLICT, "k", (b"big", 7, 7, 1, 0, 0))]
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -556,127 +558,127 @@ def test_a_conflict_is_told_with_the_entry_that_was_too_large_for_the_reply() ->
 
 
 def test_a_grant_is_told_with_its_news_before_the_reply() -> None:
-    lab = Lab()
-    session = lab.open()
-    request = lab.acquire()
-    lab.hear(
+    harness = Harness()
+    session = harness.open()
+    request = harness.acquire()
+    harness.hear(
         LockUpdate(session, 0, 8, [(request.id, HELD, 70, 0, False)]),
         Replies(session, 8, [(request.id, (replies.GRANTED, 70, 0))]),
     )
-    assert lab.told == [request] and (request.outcome, request.token) == (GRANTED, 70)
+    assert harness.told == [request] and (request.outcome, request.token) == (GRANTED, 70)
 
 
 def test_a_grant_whose_news_was_lost_is_looked_into_before_it_is_believed() -> None:
-    lab = Lab()
-    session = lab.open()
-    request = lab.acquire()
-    lab.heard(Attach)
-    lab.hear(Replies(session, 8, [(request.id, (replies.GRANTED, 70, 0))]))
-    assert not lab.told and lab.heard(Attach), "it relies on what may be gone again"
-    lab.hear(AttachResponse(session, 9, OPEN, [], [(request.id, HELD, 70, 0, False)]))
+    harness = Harness()
+    session = harness.open()
+    request = harness.acquire()
+    harness.heard(Attach)
+    harness.hear(Replies(session, 8, [(request.id, (replies.GRANTED, 70, 0))]))
+    assert not harness.told and harness.heard(Attach), "it relies on what may be gone again"
+    harness.hear(AttachResponse(session, 9, OPEN, [], [(request.id, HELD, 70, 0, False)]))
     assert request.outcome == GRANTED and request.token == 70
 
 
 def test_a_request_that_is_gone_by_the_time_its_reply_comes_is_asked_again() -> None:
-    lab = Lab()
-    session = lab.open()
-    request = lab.acquire()
-    lab.heard(Submit)
+    harness = Harness()
+    session = harness.open()
+    request = harness.acquire()
+    harness.heard(Submit)
     first = request.id
-    lab.hear(
+    harness.hear(
         LockUpdate(session, 0, 8, [(first, GONE, 0, 0, False)]),
         Replies(session, 8, [(first, (replies.GRANTED, 70, 0))]),
     )
-    assert not lab.told
-    lab.turn()
-    assert request.id != first and lab.heard(Submit), "it waits for what is gone, or believes that it holds it"
+    assert not harness.told
+    harness.iterate()
+    assert request.id != first and harness.heard(Submit), "it waits for what is gone, or believes that it holds it"
 
 
 def test_a_waiting_request_that_was_granted_while_it_moved_is_granted() -> None:
-    lab = Lab()
-    session = lab.open()
-    request = lab.acquire()
-    lab.hear(Replies(session, 8, [(request.id, (replies.WAITING,))]))
-    assert not lab.told
-    lab.event(DOWN)
-    lab.turn()
-    lab.hear(welcome(), address=B)
-    lab.hear(AttachResponse(session, 20, OPEN, [], [(request.id, HELD, 90, 0, False)]), address=B)
+    harness = Harness()
+    session = harness.open()
+    request = harness.acquire()
+    harness.hear(Replies(session, 8, [(request.id, (replies.WAITING,))]))
+    assert not harness.told
+    harness.event(DOWN)
+    harness.iterate()
+    harness.hear(welcome(), address=B)
+    harness.hear(AttachResponse(session, 20, OPEN, [], [(request.id, HELD, 90, 0, False)]), address=B)
     assert (request.outcome, request.token) == (GRANTED, 90)
 
 
 @pytest.mark.parametrize("missed", [True, False])
 def test_news_over_a_gap_is_not_taken_and_the_whole_is_asked_for(missed: bool) -> None:
-    lab = Lab()
-    session = lab.open()
-    request = lab.acquire()
-    lab.hear(Replies(session, 8, [(request.id, (replies.WAITING,))]))
-    lab.heard(Attach)
+    harness = Harness()
+    session = harness.open()
+    request = harness.acquire()
+    harness.hear(Replies(session, 8, [(request.id, (replies.WAITING,))]))
+    harness.heard(Attach)
     after = 7 if missed else 0
-    lab.hear(LockUpdate(session, after, 12, [(request.id, HELD, 70, 0, False)]))
-    assert bool(lab.heard(Attach)) == missed and bool(lab.told) != missed
+    harness.hear(LockUpdate(session, after, 12, [(request.id, HELD, 70, 0, False)]))
+    assert bool(harness.heard(Attach)) == missed and bool(harness.told) != missed
 
 
 def test_lost_news_is_noticed_by_the_next_renewal() -> None:
-    lab = Lab()
-    session = lab.open()
-    lab.turn(OPTIONS.keepalive)
-    (renew,) = lab.heard(Renew)
-    lab.heard(Attach)
-    lab.hear(Renewed(session, renew.number, True, 1, 44))
-    assert lab.heard(Attach), "nobody would ever tell it of that"
+    harness = Harness()
+    session = harness.open()
+    harness.iterate(OPTIONS.keepalive)
+    (renew,) = harness.heard(Renew)
+    harness.heard(Attach)
+    harness.hear(Renewed(session, renew.number, True, 1, 44))
+    assert harness.heard(Attach), "nobody would ever tell it of that"
 
 
 def test_a_hold_is_kept_over_a_change_of_home_and_lost_when_it_is_gone() -> None:
-    lab = Lab()
-    session = lab.open()
-    request = lab.acquire()
+    harness = Harness()
+    session = harness.open()
+    request = harness.acquire()
     row = (request.id, HELD, 70, 0, False)
-    lab.hear(LockUpdate(session, 0, 8, [row]), Replies(session, 8, [(request.id, (replies.GRANTED, 70, 0))]))
-    lab.event(DOWN)
-    lab.turn()
-    lab.hear(welcome(), address=B)
-    lab.hear(AttachResponse(session, 20, OPEN, [], [row]), address=B)
-    assert request.state == REQUEST_HELD and lab.told == [request], "it was lost on the way"
-    lab.hear(LockUpdate(session, 20, 25, [(request.id, GONE, 0, 0, False)]), address=B)
-    assert lab.told == [request, "gone"]
+    harness.hear(LockUpdate(session, 0, 8, [row]), Replies(session, 8, [(request.id, (replies.GRANTED, 70, 0))]))
+    harness.event(DOWN)
+    harness.iterate()
+    harness.hear(welcome(), address=B)
+    harness.hear(AttachResponse(session, 20, OPEN, [], [row]), address=B)
+    assert request.state == REQUEST_HELD and harness.told == [request], "it was lost on the way"
+    harness.hear(LockUpdate(session, 20, 25, [(request.id, GONE, 0, 0, False)]), address=B)
+    assert harness.told == [request, "gone"]
 
 
 def test_what_waits_since_is_not_gone_by_an_answer_that_comes_late() -> None:
-    lab = Lab()
-    session = lab.open()
-    request = lab.acquire()
+    harness = Harness()
+    session = harness.open()
+    request = harness.acquire()
     first = request.id
-    lab.hear(Replies(session, 8, [(first, (replies.WAITING,))]))
-    lab.hear(AttachResponse(session, 7, OPEN, [], []))
-    assert request.id == first and lab.remote.machine.locks.waiting(session, first), (
+    harness.hear(Replies(session, 8, [(first, (replies.WAITING,))]))
+    harness.hear(AttachResponse(session, 7, OPEN, [], []))
+    assert request.id == first and harness.remote.machine.locks.waiting(session, first), (
         "it asks twice, and leaves one behind"
     )
-    lab.hear(AttachResponse(session, 9, OPEN, [], []))
-    lab.turn()
+    harness.hear(AttachResponse(session, 9, OPEN, [], []))
+    harness.iterate()
     assert request.id != first, "it is gone, and nothing follows"
-    lab.hear(AttachResponse(session, 20, OPEN, [], []), Replies(session, 15, [(request.id, (replies.WAITING,))]))
-    lab.turn()
-    assert not lab.remote.machine.locks.waiting(session, request.id), (
+    harness.hear(AttachResponse(session, 20, OPEN, [], []), Replies(session, 15, [(request.id, (replies.WAITING,))]))
+    harness.iterate()
+    assert not harness.remote.machine.locks.waiting(session, request.id), (
         "a reply that comes late counts for more than it can"
     )
 
 
 def test_parts_of_an_answer_count_only_together() -> None:
-    lab = Lab()
-    session = lab.open()
-    one, other = lab.acquire("one"), lab.acquire("other")
+    harness = Harness()
+    session = harness.open()
+    one, other = harness.acquire("one"), harness.acquire("other")
     rows = [(each.id, WAITING, 0, 0, False) for each in (one, other)]
-    lab.hear(Replies(session, 8, [(each.id, (replies.WAITING,)) for each in (one, other)]))
-    lab.hear(AttachResponse(session, 9, OPEN, [], [rows[0]], 0, True))
-    lab.hear(AttachResponse(session, 10, OPEN, [], [rows[1]], 1, False))
-    assert lab.remote.machine.locks.waiting(session, other.id), "two answers were mixed"
-    lab.hear(
+    harness.hear(Replies(session, 8, [(each.id, (replies.WAITING,)) for each in (one, other)]))
+    harness.hear(AttachResponse(session, 9, OPEN, [], [rows[0]], 0, True))
+    harness.hear(AttachResponse(session, 10, OPEN, [], [rows[1]], 1, False))
+    assert harness.remote.machine.locks.waiting(session, other.id), "two answers were mixed"
+    harness.hear(
         AttachResponse(session, 11, OPEN, [], [rows[0]], 0, True),
         AttachResponse(session, 11, OPEN, [], [rows[1]], 1, False),
     )
-    assert all(lab.remote.machine.locks.waiting(session, each.id) for each in (one, other))
-    assert lab.remote.machine.updates_index == 11
+    assert all(harness.remote.machine.locks.waiting(session, each.id) for each in (one, other))
+    assert harness.remote.machine.updates_index == 11
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -684,42 +686,42 @@ def test_parts_of_an_answer_count_only_together() -> None:
 
 
 def test_the_lease_runs_from_the_sending_of_what_was_acknowledged() -> None:
-    lab = Lab()
-    session = lab.open()
-    lab.turn(OPTIONS.keepalive)
-    sent_at, (renew,) = lab.now, lab.heard(Renew)
-    lab.turn(0.15)
-    lab.hear(Renewed(session, renew.number, True, 1, 0))
-    assert lab.remote.lease.confirmed_at == sent_at, "it counts from the answer"
-    assert lab.remote.lease.state(lab.now) == VALID
-    assert lab.remote.lease.state(sent_at + OPTIONS.lease + 0.001) == SUSPENDED
+    harness = Harness()
+    session = harness.open()
+    harness.iterate(OPTIONS.keepalive)
+    sent_at, (renew,) = harness.now, harness.heard(Renew)
+    harness.iterate(0.15)
+    harness.hear(Renewed(session, renew.number, True, 1, 0))
+    assert harness.remote.lease.confirmed_at == sent_at, "it counts from the answer"
+    assert harness.remote.lease.state(harness.now) == VALID
+    assert harness.remote.lease.state(sent_at + OPTIONS.lease + 0.001) == SUSPENDED
 
 
 def test_a_hold_ends_with_the_lease_whatever_the_home_says() -> None:
-    lab = Lab()
-    session = lab.open()
-    request = lab.acquire()
-    lab.hear(
+    harness = Harness()
+    session = harness.open()
+    request = harness.acquire()
+    harness.hear(
         LockUpdate(session, 0, 8, [(request.id, HELD, 70, 0, False)]),
         Replies(session, 8, [(request.id, (replies.GRANTED, 70, 0))]),
     )
-    assert request.lease is not None and request.lease.is_valid(lab.now)
-    end = lab.now + 2 * OPTIONS.session_ttl
-    while lab.now < end:
-        lab.turn(0.1)
-        for ask in lab.heard(QueryRequest):
-            lab.hear(QueryResponse(ask.number, 8, OK, (0, 0)))
-    assert not request.lease.is_valid(lab.now), "nobody has acknowledged a renewal, and it holds on"
+    assert request.lease is not None and request.lease.is_valid(harness.now)
+    end = harness.now + 2 * OPTIONS.session_ttl
+    while harness.now < end:
+        harness.iterate(0.1)
+        for ask in harness.heard(QueryRequest):
+            harness.hear(QueryResponse(ask.number, 8, OK, (0, 0)))
+    assert not request.lease.is_valid(harness.now), "nobody has acknowledged a renewal, and it holds on"
 
 
 def test_a_leader_that_says_the_session_is_over_is_believed_at_once() -> None:
-    lab = Lab()
-    session = lab.open()
-    lab.turn(OPTIONS.keepalive)
-    (renew,) = lab.heard(Renew)
-    lab.heard(Attach)
-    lab.hear(Renewed(session, renew.number, False, 1, 0))
-    assert lab.remote.lease.ended and lab.heard(Attach)
+    harness = Harness()
+    session = harness.open()
+    harness.iterate(OPTIONS.keepalive)
+    (renew,) = harness.heard(Renew)
+    harness.heard(Attach)
+    harness.hear(Renewed(session, renew.number, False, 1, 0))
+    assert harness.remote.lease.ended and harness.heard(Attach)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -727,60 +729,62 @@ def test_a_leader_that_says_the_session_is_over_is_believed_at_once() -> None:
 
 
 def test_what_is_read_next_is_at_least_as_new_as_anything_seen() -> None:
-    lab = Lab()
-    session = lab.open()
-    lab.hear(LockUpdate(session, 0, 50, []))
-    asked = Query("get", ("k",), lab.told.append, min_index=lab.remote.seen.value)
-    lab.remote.queries.add(asked)
-    lab.turn()
-    (ask,) = [ask for ask in lab.heard(QueryRequest) if ask.name == "get"]
+    harness = Harness()
+    session = harness.open()
+    harness.hear(LockUpdate(session, 0, 50, []))
+    asked = Query("get", ("k",), harness.told.append, min_index=harness.remote.seen.value)
+    harness.remote.queries.add(asked)
+    harness.iterate()
+    (ask,) = [ask for ask in harness.heard(QueryRequest) if ask.name == "get"]
     assert ask.min_index == 50
-    lab.hear(QueryResponse(ask.number, 61, OK, None))
-    assert lab.remote.seen.value == 61 and [type(told) for told in lab.told] == [QueryResponse]
+    harness.hear(QueryResponse(ask.number, 61, OK, None))
+    assert harness.remote.seen.value == 61 and [type(told) for told in harness.told] == [QueryResponse]
 
 
 def test_an_unanswered_question_goes_to_the_next_home() -> None:
-    lab = Lab()
-    lab.open()
-    lab.remote.queries.add(Query("get", ("k",), lab.told.append))
-    lab.turn()
-    lab.event(DOWN)
-    lab.turn()
-    lab.hear(welcome(), address=B)
-    attach = lab.heard(Attach)[-1]
-    lab.said.clear()
-    lab.hear(AttachResponse(attach.session, 9, OPEN, [], []), address=B)
-    assert [address for address, message in lab.said if type(message) is QueryRequest and message.name == "get"] == [B]
+    harness = Harness()
+    harness.open()
+    harness.remote.queries.add(Query("get", ("k",), harness.told.append))
+    harness.iterate()
+    harness.event(DOWN)
+    harness.iterate()
+    harness.hear(welcome(), address=B)
+    attach = harness.heard(Attach)[-1]
+    harness.said.clear()
+    harness.hear(AttachResponse(attach.session, 9, OPEN, [], []), address=B)
+    assert [
+        address for address, message in harness.said if type(message) is QueryRequest and message.name == "get"
+    ] == [B]
 
 
 def test_it_knows_how_old_the_homes_copy_is() -> None:
-    lab = Lab()
-    lab.settle()
-    assert lab.remote.connection.age(lab.now) == float("inf")
-    (ask,) = lab.heard(QueryRequest)
-    asked_at = lab.now
-    lab.turn(0.03)
-    lab.hear(QueryResponse(ask.number, 1, OK, (0, 20_000_000)))
-    assert lab.remote.connection.age(lab.now) == pytest.approx(lab.now - asked_at + 0.02)
+    harness = Harness()
+    harness.settle()
+    assert harness.remote.connection.age(harness.now) == float("inf")
+    (ask,) = harness.heard(QueryRequest)
+    asked_at = harness.now
+    harness.iterate(0.03)
+    harness.hear(QueryResponse(ask.number, 1, OK, (0, 20_000_000)))
+    assert harness.remote.connection.age(harness.now) == pytest.approx(harness.now - asked_at + 0.02)
 
 
 def test_the_leader_is_what_the_home_says() -> None:
-    lab = Lab()
-    lab.settle()
-    lab.hear(LeaderUpdate("b", 9, MEMBERS))
-    assert lab.remote.connection.leader == "b"
+    harness = Harness()
+    harness.settle()
+    harness.hear(LeaderUpdate("b", 9, MEMBERS))
+    assert harness.remote.connection.leader == "b"
 
 
 def test_the_end_answers_everybody() -> None:
-    lab = Lab()
-    lab.open()
-    lab.put("sent")
-    request = lab.acquire()
-    lab.remote.queries.add(Query("get", ("k",), lab.told.append))
-    lab.event(DOWN)
-    lab.put("unsent")
+    harness = Harness()
+    harness.open()
+    harness.put("sent")
+    request = harness.acquire()
+    harness.remote.queries.add(Query("get", ("k",), harness.told.append))
+    harness.event(DOWN)
+    harness.put("unsent")
     error = coord.ClosedError("stopped")
-    lab.remote.end(error)
-    kinds = sorted(type(told).__name__ for told in lab.told)
+    harness.remote.end(error)
+    kinds = sorted(type(told).__name__ for told in harness.told)
     assert kinds == ["ClosedError", "ClosedError", "LockRequest", "OutcomeUnknown"]
-    assert request.outcome == "refused" and len(lab.remote.numbering) == 0
+    assert request.outcome == "refused" and len(harness.remote.numbering) == 0

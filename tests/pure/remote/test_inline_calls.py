@@ -27,7 +27,7 @@ from coord.wire.client_messages import (
     Submit,
 )
 from coord.wire.frame import HEADER_BYTES
-from remote.test_engine import A, Lab, command, member
+from remote.test_engine import A, Harness, command, member
 
 DONE = (replies.OK, 9, 1)
 
@@ -36,55 +36,55 @@ def from_home(message):
     return encode(member("a"), "me~00000001", message, recipient_incarnation=77, version=2)
 
 
-def begin(lab, maker=commands.put, arguments=("k", b"v")):
+def begin(harness, maker=commands.put, arguments=("k", b"v")):
     limits = {"most": 100, "max_bytes": 1 << 20, "timeout": 0.0, "expires_at": float("inf")}
-    return lab.remote.numbering.begin(maker, arguments, lab.told.append, **limits)
+    return harness.remote.numbering.begin(maker, arguments, harness.told.append, **limits)
 
 
-def send(lab, call):
-    assert inline_calls.address_for(lab.remote, call) == A
-    return decode_from_client(inline_calls.frame_of(lab.remote, call, lab.now), member("a")).message
+def send(harness, call):
+    assert inline_calls.address_for(harness.remote, call) == A
+    return decode_from_client(inline_calls.frame_of(harness.remote, call, harness.now), member("a")).message
 
 
 @pytest.fixture
-def lab():
-    made = Lab(version=2)
+def harness():
+    made = Harness(version=2)
     made.open()
     return made
 
 
-def test_a_write_is_over_without_a_turn(lab):
+def test_a_write_is_over_without_a_turn(harness):
     replied = []
-    lab.remote.replied = lambda *told: replied.append(told)
-    put = begin(lab)
-    assert send(lab, put) == InlineSubmit(put.session, put.entry)
+    harness.remote.replied = lambda *told: replied.append(told)
+    put = begin(harness)
+    assert send(harness, put) == InlineSubmit(put.session, put.entry)
     answer = from_home(Replies(put.session, 12, [(put.sequence + 1, (replies.OK, 8, 1)), (put.sequence, DONE)]))
-    assert inline_calls.answer_in(lab.remote, put, answer) == DONE
-    assert (lab.remote.unanswered, lab.remote.seen.value, replied) == (0, 12, [(put, DONE)])
-    assert command(send(lab, begin(lab)).entry)[3] == put.sequence, "the next one acknowledges the reply"
+    assert inline_calls.answer_in(harness.remote, put, answer) == DONE
+    assert (harness.remote.unanswered, harness.remote.seen.value, replied) == (0, 12, [(put, DONE)])
+    assert command(send(harness, begin(harness)).entry)[3] == put.sequence, "the next one acknowledges the reply"
 
 
-def test_a_question_is_over_without_a_turn(lab):
-    question = Query("get", ("k",), None, linearizable=True, min_index=5, expires_at=lab.now + 2)
-    asked = send(lab, question)
-    assert asked == InlineQueryRequest(asked.number, "get", ("k",), True, 5, 2000, lab.remote.numbering.session)
+def test_a_question_is_over_without_a_turn(harness):
+    query = Query("get", ("k",), None, linearizable=True, min_index=5, expires_at=harness.now + 2)
+    asked = send(harness, query)
+    assert asked == InlineQueryRequest(asked.number, "get", ("k",), True, 5, 2000, harness.remote.numbering.session)
     for other in (QueryResponse(asked.number + 1, 20, OK, None), QueryResponse(asked.number, 20, LATE, None)):
-        assert inline_calls.answer_in(lab.remote, question, from_home(other)) is None
+        assert inline_calls.answer_in(harness.remote, query, from_home(other)) is None
     answer = QueryResponse(asked.number, 12, OK, None)
-    assert inline_calls.answer_in(lab.remote, question, from_home(answer)) == answer
-    assert lab.remote.seen.value == 12
+    assert inline_calls.answer_in(harness.remote, query, from_home(answer)) == answer
+    assert harness.remote.seen.value == 12
 
 
-def test_a_write_overtakes_no_other(lab):
-    lab.put()
-    assert inline_calls.address_for(lab.remote, begin(lab)) is None
+def test_a_write_overtakes_no_other(harness):
+    harness.put()
+    assert inline_calls.address_for(harness.remote, begin(harness)) is None
 
 
 @pytest.mark.parametrize(
     ("maker", "arguments"), [(commands.close_session, ()), (commands.put, ("k", b"v" * INLINE_ENTRY_BYTES_MAX))]
 )
-def test_other_commands_go_the_general_way(lab, maker, arguments):
-    assert inline_calls.address_for(lab.remote, begin(lab, maker, arguments)) is None
+def test_other_commands_go_the_general_way(harness, maker, arguments):
+    assert inline_calls.address_for(harness.remote, begin(harness, maker, arguments)) is None
 
 
 @pytest.mark.parametrize(
@@ -101,29 +101,29 @@ def test_other_commands_go_the_general_way(lab, maker, arguments):
         (("revision", ()), True),
     ],
 )
-def test_no_call_runs_ahead_of_a_watch(lab, call, is_watched):
-    call = Query(*call, None) if isinstance(call[0], str) else begin(lab, *call)
-    subscriptions = lab.remote.subscriptions
+def test_no_call_runs_ahead_of_a_watch(harness, call, is_watched):
+    call = Query(*call, None) if isinstance(call[0], str) else begin(harness, *call)
+    subscriptions = harness.remote.subscriptions
     watch = subscriptions.watch("db/", BEGINNING, WatchSink(SimpleNamespace(has_callback=True), True, True, id, id))
-    assert inline_calls.address_for(lab.remote, call) == (None if is_watched else A)
+    assert inline_calls.address_for(harness.remote, call) == (None if is_watched else A)
     subscriptions.drop(watch.number)
-    assert inline_calls.address_for(lab.remote, call) == A
+    assert inline_calls.address_for(harness.remote, call) == A
 
 
-def test_the_longest_write_of_a_side_call_is_read_by_the_home(lab):
-    around = len(commands.put(lab.remote.numbering.session, 1, 0, "k", b"v" * 1000)) - 1000
-    put = begin(lab, arguments=("k", b"v" * (INLINE_ENTRY_BYTES_MAX - around - 4)))
-    assert len(send(lab, put).entry) == INLINE_ENTRY_BYTES_MAX
+def test_the_longest_write_of_a_side_call_is_read_by_the_home(harness):
+    around = len(commands.put(harness.remote.numbering.session, 1, 0, "k", b"v" * 1000)) - 1000
+    put = begin(harness, arguments=("k", b"v" * (INLINE_ENTRY_BYTES_MAX - around - 4)))
+    assert len(send(harness, put).entry) == INLINE_ENTRY_BYTES_MAX
 
 
 def test_none_before_the_version_is_in_force():
-    lab = Lab(version=1)
-    lab.open()
-    question = Query("get", ("k",), None)
-    assert inline_calls.address_for(lab.remote, question) is None
-    lab.version = 2
-    lab.hear(QueryResponse(1 << 40, 5, OK, None))
-    assert inline_calls.address_for(lab.remote, question) == A
+    harness = Harness(version=1)
+    harness.open()
+    query = Query("get", ("k",), None)
+    assert inline_calls.address_for(harness.remote, query) is None
+    harness.version = 2
+    harness.hear(QueryResponse(1 << 40, 5, OK, None))
+    assert inline_calls.address_for(harness.remote, query) == A
 
 
 @pytest.mark.parametrize(
@@ -140,65 +140,67 @@ def test_none_before_the_version_is_in_force():
     ],
     ids=["busy", "damaged", "other session", "other command", "session ended", "value to fetch"],
 )
-def test_after_anything_unusual_the_same_command_is_sent_again(lab, frame):
-    put = begin(lab)
-    sent = send(lab, put)
-    assert inline_calls.answer_in(lab.remote, put, frame(put)) is None
-    assert inline_calls.needs_sending(lab.remote, put)
-    lab.turn(proposals=[put])
-    assert [submit.entries for submit in lab.heard(Submit)] == [[sent.entry]]
-    lab.hear(Replies(put.session, 9, [(put.sequence, DONE)]))
-    assert lab.told == [DONE]
+def test_after_anything_unusual_the_same_command_is_sent_again(harness, frame):
+    put = begin(harness)
+    sent = send(harness, put)
+    assert inline_calls.answer_in(harness.remote, put, frame(put)) is None
+    assert inline_calls.needs_sending(harness.remote, put)
+    harness.iterate(proposals=[put])
+    assert [submit.entries for submit in harness.heard(Submit)] == [[sent.entry]]
+    harness.hear(Replies(put.session, 9, [(put.sequence, DONE)]))
+    assert harness.told == [DONE]
 
 
-def test_the_loop_leaves_a_side_call_to_its_caller(lab):
-    put = begin(lab)
-    send(lab, put)
+def test_the_loop_leaves_a_side_call_to_its_caller(harness):
+    put = begin(harness)
+    send(harness, put)
     both = Replies(put.session, 9, [(put.sequence, DONE)])
-    lab.hear(both)
-    assert inline_calls.answer_in(lab.remote, put, from_home(both)) == DONE
-    assert (lab.told, lab.remote.unanswered) == ([], 0)
+    harness.hear(both)
+    assert inline_calls.answer_in(harness.remote, put, from_home(both)) == DONE
+    assert (harness.told, harness.remote.unanswered) == ([], 0)
 
 
-def test_that_of_a_caller_who_stands_still_is_taken_over(lab):
-    put = begin(lab)
-    sent = send(lab, put)
-    lab.turn(0.3)
-    assert [submit.entries for submit in lab.heard(Submit)] == [[sent.entry]]
+def test_that_of_a_caller_who_stands_still_is_taken_over(harness):
+    put = begin(harness)
+    sent = send(harness, put)
+    harness.iterate(0.3)
+    assert [submit.entries for submit in harness.heard(Submit)] == [[sent.entry]]
     answer = Replies(put.session, 9, [(put.sequence, DONE)])
-    lab.hear(answer)
-    assert (lab.told, lab.remote.unanswered) == ([DONE], 0)
-    assert not inline_calls.needs_sending(lab.remote, put)
-    assert inline_calls.answer_in(lab.remote, put, from_home(answer)) == DONE
+    harness.hear(answer)
+    assert (harness.told, harness.remote.unanswered) == ([DONE], 0)
+    assert not inline_calls.needs_sending(harness.remote, put)
+    assert inline_calls.answer_in(harness.remote, put, from_home(answer)) == DONE
 
 
-def test_one_whose_session_has_ended_is_not_done_again_in_the_next(lab):
-    put = begin(lab)
-    send(lab, put)
-    lab.hear(AttachResponse(put.session, 20, OVER, [], []))
-    lab.hear(AttachResponse(lab.heard(Attach)[-1].session, 20, OVER, [], []))
-    lab.turn(proposals=[put])
-    assert [command(entry)[0] for submit in lab.heard(Submit) for entry in submit.entries] == [commands.OPEN_SESSION]
-    assert [type(told) for told in lab.told] == [coord.OutcomeUnknown]
+def test_one_whose_session_has_ended_is_not_done_again_in_the_next(harness):
+    put = begin(harness)
+    send(harness, put)
+    harness.hear(AttachResponse(put.session, 20, OVER, [], []))
+    harness.hear(AttachResponse(harness.heard(Attach)[-1].session, 20, OVER, [], []))
+    harness.iterate(proposals=[put])
+    assert [command(entry)[0] for submit in harness.heard(Submit) for entry in submit.entries] == [
+        commands.OPEN_SESSION
+    ]
+    assert [type(told) for told in harness.told] == [coord.OutcomeUnknown]
 
 
-def test_one_that_the_stop_overtakes_is_not_said_to_have_had_no_effect(lab):
-    put = begin(lab)
-    send(lab, put)
-    lab.remote.close_session()
-    lab.turn(proposals=[put])
-    lab.hear(Replies(put.session, 10, [(put.sequence + 1, (replies.OK, 10, 0))]))
-    lab.turn()
-    assert [type(told) for told in lab.told] == [coord.OutcomeUnknown]
+def test_one_that_the_stop_overtakes_is_not_said_to_have_had_no_effect(harness):
+    put = begin(harness)
+    send(harness, put)
+    harness.remote.close_session()
+    harness.iterate(proposals=[put])
+    harness.hear(Replies(put.session, 10, [(put.sequence + 1, (replies.OK, 10, 0))]))
+    harness.iterate()
+    assert [type(told) for told in harness.told] == [coord.OutcomeUnknown]
 
 
-def test_writes_that_end_meanwhile_are_acknowledged_after_it(lab):
-    put = begin(lab)
-    send(lab, put)
-    later, numbering = lab.put(), lab.remote.numbering
-    lab.hear(Replies(put.session, 10, [(later.sequence, DONE)]))
+def test_writes_that_end_meanwhile_are_acknowledged_after_it(harness):
+    put = begin(harness)
+    send(harness, put)
+    later, numbering = harness.put(), harness.remote.numbering
+    harness.hear(Replies(put.session, 10, [(later.sequence, DONE)]))
     assert not numbering.needs_advance
-    inline_calls.answer_in(lab.remote, put, from_home(Replies(put.session, 9, [(put.sequence, DONE)])))
+    inline_calls.answer_in(harness.remote, put, from_home(Replies(put.session, 9, [(put.sequence, DONE)])))
     assert numbering.needs_advance
     numbering.advance()
-    assert numbering.is_oldest(begin(lab))
+    assert numbering.is_oldest(begin(harness))

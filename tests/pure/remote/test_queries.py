@@ -9,7 +9,7 @@ from coord.remote.queries import WINDOW, Queries, Query
 from coord.wire.client_messages import LATE, OK, QueryResponse
 
 
-def question(done: Any, **arguments: Any) -> Query:
+def query(done: Any, **arguments: Any) -> Query:
     return Query("get", ("k",), done, **arguments)
 
 
@@ -18,7 +18,7 @@ def answer(number: int, status: str = OK) -> QueryResponse:
 
 
 def test_a_question_is_asked_until_it_is_answered_and_then_no_more() -> None:
-    asks, one = Queries(1.0, 100), question(None)
+    asks, one = Queries(1.0, 100), query(None)
     asks.add(one)
     assert asks.to_send(0.0) == [one] and asks.to_send(0.5) == []
     assert asks.deadline() == 1.0
@@ -31,20 +31,20 @@ def test_a_question_is_asked_until_it_is_answered_and_then_no_more() -> None:
 def test_only_so_many_are_on_their_way() -> None:
     asks = Queries(1.0, 10 * WINDOW)
     for _ in range(3 * WINDOW):
-        asks.add(question(None))
+        asks.add(query(None))
     sent = asks.to_send(0.0)
     assert len(sent) == WINDOW
     asks.answered(answer(sent[0].number), 0.1)
     assert len(asks.to_send(0.1)) == 1
     assert not asks.full
     for _ in range(7 * WINDOW + 1):
-        asks.add(question(None))
+        asks.add(query(None))
     assert asks.full
 
 
 def test_another_home_is_asked_everything_in_order() -> None:
     asks = Queries(1.0, 100)
-    made = [question(None) for _ in range(3)]
+    made = [query(None) for _ in range(3)]
     for each in made:
         asks.add(each)
     asks.to_send(0.0)
@@ -54,13 +54,13 @@ def test_another_home_is_asked_everything_in_order() -> None:
 
 def test_what_may_be_asked_once_only_is_not_repeated_and_its_fate_is_told() -> None:
     told: list[Any] = []
-    asks, one = Queries(1.0, 100), question(told.append, once=True)
+    asks, one = Queries(1.0, 100), query(told.append, once=True)
     asks.add(one)
     asks.to_send(0.0)
     assert asks.to_send(5.0) == [], "it was asked twice"
     asks.member_lost()
     assert [type(each) for each in told] == [coord.OutcomeUnknown]
-    unsent = question(told.append, once=True)
+    unsent = query(told.append, once=True)
     asks.add(unsent)
     asks.member_lost()
     assert asks.to_send(6.0) == [unsent], "it was never sent, so it may be"
@@ -68,7 +68,7 @@ def test_what_may_be_asked_once_only_is_not_repeated_and_its_fate_is_told() -> N
 
 def test_who_waits_no_more_is_forgotten() -> None:
     asks = Queries(1.0, 100)
-    left, late, waits = question(None), question(None, expires_at=3.0), question(None)
+    left, late, waits = query(None), query(None, expires_at=3.0), query(None)
     for each in (left, late, waits):
         asks.add(each)
     asks.to_send(0.0)
@@ -80,7 +80,7 @@ def test_who_waits_no_more_is_forgotten() -> None:
 
 
 def test_what_the_home_had_no_time_or_room_for_is_asked_again_later() -> None:
-    asks, one = Queries(1.0, 100), question(None, expires_at=10.0)
+    asks, one = Queries(1.0, 100), query(None, expires_at=10.0)
     asks.add(one)
     asks.to_send(0.0)
     assert asks.answered(answer(one.number, LATE), 0.2) is None and asks.to_send(0.2) == [one]
@@ -92,11 +92,11 @@ def test_what_the_home_had_no_time_or_room_for_is_asked_again_later() -> None:
 
 def test_after_the_end_each_is_answered_at_once() -> None:
     told: list[Any] = []
-    asks, one = Queries(1.0, 100), question(told.append)
+    asks, one = Queries(1.0, 100), query(told.append)
     asks.add(one)
     error = coord.ClosedError("stopped")
     assert asks.end(error) == [one]
-    asks.add(question(told.append))
+    asks.add(query(told.append))
     assert told == [error] and len(asks) == 0
 
 

@@ -33,7 +33,7 @@ def gone(key: str, revision: int) -> KeyRow:
     return key, None, revision, 0, 0, 0, 0
 
 
-class Lab:
+class Harness:
     """One client's streams, and all they say."""
 
     def __init__(self) -> None:
@@ -77,155 +77,155 @@ def told(watch: Watch) -> list[tuple[str, str, int]]:
 
 
 def test_first_all_there_is_then_what_changes() -> None:
-    lab = Lab()
-    watch = lab.watch()
-    assert lab.said == [WatchRequest(1, "", BEGINNING)], "the home was not told of the watch"
-    lab.tell(BEGINNING, (9, "b", True), row("a", 7), row("b", 3))
-    assert not lab.results, "it is ready before all there is has come"
-    lab.tell((9, "b", True), (9, "", False), row("c", 5))
-    assert lab.results == [None], "it was not told to be ready, once"
+    harness = Harness()
+    watch = harness.watch()
+    assert harness.said == [WatchRequest(1, "", BEGINNING)], "the home was not told of the watch"
+    harness.tell(BEGINNING, (9, "b", True), row("a", 7), row("b", 3))
+    assert not harness.results, "it is ready before all there is has come"
+    harness.tell((9, "b", True), (9, "", False), row("c", 5))
+    assert harness.results == [None], "it was not told to be ready, once"
     assert told(watch) == [("put", "b", 3), ("put", "c", 5), ("put", "a", 7)], "not by revision"
-    lab.tell((9, "", False), (11, "", False), row("a", 10), gone("b", 11))
+    harness.tell((9, "", False), (11, "", False), row("a", 10), gone("b", 11))
     assert told(watch) == [("put", "a", 10), ("delete", "b", 11)]
-    assert (lab.last(), lab.noted) == (WatchAck(1, (11, "", False)), 11), (
+    assert (harness.last(), harness.noted) == (WatchAck(1, (11, "", False)), 11), (
         "the home does not know how far it was taken in"
     )
 
 
 def test_nothing_is_taken_twice_or_over_a_gap() -> None:
-    lab = Lab()
-    watch = lab.watch()
-    lab.tell(BEGINNING, (4, "", False), row("a", 4))
-    lab.tell((4, "", False), (6, "", False), row("a", 6))
+    harness = Harness()
+    watch = harness.watch()
+    harness.tell(BEGINNING, (4, "", False), row("a", 4))
+    harness.tell((4, "", False), (6, "", False), row("a", 6))
     assert told(watch) == [("put", "a", 6)], "the newest of a key, as it conflates"
     for after, upto in (((4, "", False), (6, "", False)), ((8, "", False), (9, "", False))):
-        lab.tell(after, upto, row("a", upto[0]))
-        assert lab.last() == WatchAck(1, (6, "", False)), "the home was not told where to go on"
-    lab.tell(BEGINNING, (6, "", False), row("a", 6))
+        harness.tell(after, upto, row("a", upto[0]))
+        assert harness.last() == WatchAck(1, (6, "", False)), "the home was not told where to go on"
+    harness.tell(BEGINNING, (6, "", False), row("a", 6))
     assert told(watch) == [], "what it had seen already was told again"
 
 
 def test_a_resume_that_history_does_not_cover_is_told_as_the_difference() -> None:
-    lab = Lab()
-    watch = lab.watch()
-    lab.tell(BEGINNING, (5, "", False), row("kept", 1), row("changed", 2), row("gone", 3))
+    harness = Harness()
+    watch = harness.watch()
+    harness.tell(BEGINNING, (5, "", False), row("kept", 1), row("changed", 2), row("gone", 3))
     told(watch)
-    lab.subscriptions.member_lost()
-    lab.subscriptions.to_send(lab.now)
-    assert lab.last() == WatchRequest(1, "", (5, "", False)), "it does not go on from where it was"
-    lab.tell((30, "", True), (30, "kept", True), row("changed", 20), row("kept", 1))
+    harness.subscriptions.member_lost()
+    harness.subscriptions.to_send(harness.now)
+    assert harness.last() == WatchRequest(1, "", (5, "", False)), "it does not go on from where it was"
+    harness.tell((30, "", True), (30, "kept", True), row("changed", 20), row("kept", 1))
     assert told(watch) == [], "it told of a part of all there is"
-    lab.tell((30, "kept", True), (30, "", False), row("new", 25))
+    harness.tell((30, "kept", True), (30, "", False), row("new", 25))
     assert told(watch) == [("put", "changed", 20), ("put", "new", 25), ("delete", "gone", 30)]
 
 
 @pytest.mark.parametrize("why", ["it wants every change", "it began in the past"])
 def test_who_cannot_be_told_a_difference_is_told_so(why: str) -> None:
-    lab = Lab()
+    harness = Harness()
     if why == "it wants every change":
-        watch = lab.watch(conflate=False)
-        lab.tell(BEGINNING, (5, "", False), row("a", 5))
+        watch = harness.watch(conflate=False)
+        harness.tell(BEGINNING, (5, "", False), row("a", 5))
     else:
-        watch = lab.watch(place=(4, "", False))
-        lab.tell((4, "", False), (5, "", False), row("a", 5))
-    assert lab.results == [None] and told(watch) == [("put", "a", 5)]
-    lab.tell((30, "", True), (30, "", False), row("b", 25))
+        watch = harness.watch(place=(4, "", False))
+        harness.tell((4, "", False), (5, "", False), row("a", 5))
+    assert harness.results == [None] and told(watch) == [("put", "a", 5)]
+    harness.tell((30, "", True), (30, "", False), row("b", 25))
     with pytest.raises(coord.Compacted) as caught:
         next(watch)
     assert caught.value.revision == 30, "it does not say from where to go on"
-    assert (lab.last(), len(lab.subscriptions)) == (Unwatch(1), 0), "the home goes on telling"
+    assert (harness.last(), len(harness.subscriptions)) == (Unwatch(1), 0), "the home goes on telling"
 
 
 def test_a_watch_of_a_past_that_is_forgotten_never_begins() -> None:
-    lab = Lab()
-    watch = lab.watch(place=(4, "", False))
-    lab.tell((30, "", True), (30, "", False), row("b", 25))
-    assert [type(result) for result in lab.results] == [coord.Compacted] and told(watch) == []
+    harness = Harness()
+    watch = harness.watch(place=(4, "", False))
+    harness.tell((30, "", True), (30, "", False), row("b", 25))
+    assert [type(result) for result in harness.results] == [coord.Compacted] and told(watch) == []
 
 
 def test_without_the_initial_state_the_keys_are_known_all_the_same() -> None:
-    lab = Lab()
-    watch = lab.watch(initial=False)
-    lab.tell(BEGINNING, (5, "", False), row("a", 5))
-    assert lab.results == [None] and told(watch) == [], "it was told what it did not ask for"
-    lab.tell((9, "", True), (9, "", False))
+    harness = Harness()
+    watch = harness.watch(initial=False)
+    harness.tell(BEGINNING, (5, "", False), row("a", 5))
+    assert harness.results == [None] and told(watch) == [], "it was told what it did not ask for"
+    harness.tell((9, "", True), (9, "", False))
     assert told(watch) == [("delete", "a", 9)]
 
 
 def test_a_copy_shows_whole_revisions_only() -> None:
-    lab = Lab()
+    harness = Harness()
     changes: list[int] = []
     mirror = KeyMirror(lambda: changes.append(mirror.copy.revision), lambda error: None)
-    lab.subscriptions.watch("p/", BEGINNING, mirror)
+    harness.subscriptions.watch("p/", BEGINNING, mirror)
     assert mirror.store is None and not mirror.includes(0), "it is there before it was told anything"
-    lab.tell(BEGINNING, (3, "", False), row("p/a", 2), row("p/b", 3))
+    harness.tell(BEGINNING, (3, "", False), row("p/a", 2), row("p/b", 3))
     assert mirror.store is not None and mirror.store.range()[0] == 3 and changes == [3]
-    lab.tell((3, "", False), (7, "p/a", False), row("p/a", 7))
+    harness.tell((3, "", False), (7, "p/a", False), row("p/a", 7))
     assert [record.revision for _, record in mirror.copy.range()[1]] == [2, 3], "half of a transaction shows"
     assert mirror.includes(3) and not mirror.includes(7)
-    lab.tell((7, "p/a", False), (7, "", False), gone("p/b", 7))
+    harness.tell((7, "p/a", False), (7, "", False), gone("p/b", 7))
     assert [key for key, _ in mirror.copy.range()[1]] == ["p/a"] and mirror.includes(7)
-    lab.tell((7, "", False), (12, "", False))
+    harness.tell((7, "", False), (12, "", False))
     assert mirror.includes(12) and mirror.copy.revision == 7, "it does not know that nothing has changed"
 
 
 def test_a_lost_question_is_asked_again_and_an_answered_one_is_not() -> None:
-    lab = Lab()
-    lab.watch()
-    lab.subscriptions.to_send(RETRY / 2)
-    assert len(lab.said) == 1, "too soon"
-    assert lab.subscriptions.deadline() == RETRY
-    lab.subscriptions.to_send(RETRY)
-    assert lab.said == [WatchRequest(1, "", BEGINNING)] * 2
-    lab.tell(BEGINNING, (1, "", False))
-    assert lab.subscriptions.deadline() == float("inf"), "it would be asked again for ever"
+    harness = Harness()
+    harness.watch()
+    harness.subscriptions.to_send(RETRY / 2)
+    assert len(harness.said) == 1, "too soon"
+    assert harness.subscriptions.deadline() == RETRY
+    harness.subscriptions.to_send(RETRY)
+    assert harness.said == [WatchRequest(1, "", BEGINNING)] * 2
+    harness.tell(BEGINNING, (1, "", False))
+    assert harness.subscriptions.deadline() == float("inf"), "it would be asked again for ever"
 
 
 def test_a_watch_that_nobody_holds_is_ended() -> None:
-    lab = Lab()
-    watch = lab.watch()
-    lab.tell(BEGINNING, (1, "", False))
+    harness = Harness()
+    watch = harness.watch()
+    harness.tell(BEGINNING, (1, "", False))
     watch.close()
-    lab.tell((1, "", False), (2, "", False), row("a", 2))
-    assert (lab.last(), len(lab.subscriptions)) == (Unwatch(1), 0)
-    lab.tell((1, "", False), (2, "", False), row("a", 2), number=99)
-    assert lab.last() == Unwatch(99), "the home tells what nobody knows of"
+    harness.tell((1, "", False), (2, "", False), row("a", 2))
+    assert (harness.last(), len(harness.subscriptions)) == (Unwatch(1), 0)
+    harness.tell((1, "", False), (2, "", False), row("a", 2), number=99)
+    assert harness.last() == Unwatch(99), "the home tells what nobody knows of"
 
 
 def test_too_many_watches_are_refused_to_whoever_begins_one() -> None:
-    lab = Lab()
-    lab.watch()
-    lab.subscriptions.shed(Busy("watch", 1, "watches"), lab.now)
-    assert [type(result) for result in lab.results] == [coord.QueueFull]
-    assert len(lab.subscriptions) == 0
+    harness = Harness()
+    harness.watch()
+    harness.subscriptions.shed(Busy("watch", 1, "watches"), harness.now)
+    assert [type(result) for result in harness.results] == [coord.QueueFull]
+    assert len(harness.subscriptions) == 0
 
 
 def test_the_end_tells_everybody_and_those_who_come_later() -> None:
-    lab = Lab()
-    watch = lab.watch()
-    lab.tell(BEGINNING, (1, "", False))
+    harness = Harness()
+    watch = harness.watch()
+    harness.tell(BEGINNING, (1, "", False))
     ended: list[coord.CoordError] = []
-    lab.subscriptions.observe("election:x", lambda sighting: None, ended.append)
+    harness.subscriptions.observe("election:x", lambda sighting: None, ended.append)
     error = coord.ClosedError("stopped")
-    lab.subscriptions.end(error)
+    harness.subscriptions.end(error)
     with pytest.raises(coord.ClosedError):
         next(watch)
-    lab.subscriptions.observe("election:x", lambda sighting: None, ended.append)
-    assert ended == [error, error] and len(lab.subscriptions) == 0
+    harness.subscriptions.observe("election:x", lambda sighting: None, ended.append)
+    assert ended == [error, error] and len(harness.subscriptions) == 0
 
 
 def test_who_leads_is_told_in_order() -> None:
-    lab = Lab()
+    harness = Harness()
     seen: list[Any] = []
-    end = lab.subscriptions.observe("election:x", seen.append, lambda error: None)
-    lab.subscriptions.to_send(lab.now)
-    assert lab.last() == Observe(1, "election:x")
+    end = harness.subscriptions.observe("election:x", seen.append, lambda error: None)
+    harness.subscriptions.to_send(harness.now)
+    assert harness.last() == Observe(1, "election:x")
     for index, holder in ((5, None), (7, ("b~0a0b0c0d", 4, b"", 2_000_000_000)), (6, None)):
-        lab.subscriptions.on_holder_update(
+        harness.subscriptions.on_holder_update(
             HolderUpdate(1, index, holder), lambda function, *arguments: function(*arguments)
         )
     assert seen[0] is None and len(seen) == 2, "an old sighting came after a newer one"
     assert (seen[1].name, seen[1].token, seen[1].since) == ("b", 4, 2.0), "the owner is not shown as users know it"
     end()
     end()
-    assert lab.last() == Unwatch(1) and len(lab.subscriptions) == 0
+    assert harness.last() == Unwatch(1) and len(harness.subscriptions) == 0

@@ -19,10 +19,10 @@ from support.checkout import ROOT
 
 #: Every module by its importable name. The links coord/transports and coord/metrics are not followed.
 SOURCES: dict[str, Path] = {}
-for _folder, _package in (("coord", "coord"), ("transports", "coord.transports"), ("metrics", "coord.metrics")):
-    for _path in sorted((ROOT / _folder).rglob("*.py")):
-        _inside = _path.relative_to(ROOT / _folder)
-        if not any((ROOT / _folder / parent).is_symlink() for parent in _inside.parents):
+for _directory, _package in (("coord", "coord"), ("transports", "coord.transports"), ("metrics", "coord.metrics")):
+    for _path in sorted((ROOT / _directory).rglob("*.py")):
+        _inside = _path.relative_to(ROOT / _directory)
+        if not any((ROOT / _directory / parent).is_symlink() for parent in _inside.parents):
             _parts = [part for part in _inside.with_suffix("").parts if part != "__init__"]
             SOURCES[".".join([_package, *_parts])] = _path
 TESTS = {str(path.relative_to(ROOT)): path for path in sorted((ROOT / "tests").rglob("*.py"))}

@@ -26,8 +26,8 @@ ENOUGH = snapshots._LAST_ENTRIES
 
 
 @pytest.fixture(autouse=True)
-def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However busy the machine is."""
+def no_snapshot_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the final snapshot finish, however busy the machine is."""
     monkeypatch.setattr(snapshots, "_LAST_SECONDS", 1e9)
 
 
@@ -35,7 +35,7 @@ def stop(
     storage: Any,
     entries: int = ENOUGH,
     keys: int = 10,
-    patience: float = 1e9,
+    timeout: float = 1e9,
     earlier: int = 0,
     size: int = 9,
     history: int = 0,
@@ -57,7 +57,7 @@ def stop(
         "a", Options(history_revisions=history), storage, machine, Counters(), lambda task: None, lambda meta: None
     )
     kept.attach(core)
-    kept.close(patience)
+    kept.close(timeout)
     return machine
 
 
@@ -82,8 +82,8 @@ def test_the_next_start_has_nothing_to_apply() -> None:
         {"entries": ENOUGH - 1},
         {"earlier": 1},
         {"keys": ENOUGH, "size": 200},
-        {"patience": 0.0},
-        {"patience": -3.0},
+        {"timeout": 0.0},
+        {"timeout": -3.0},
         {"history": ENOUGH + 1},
     ],
     ids=str,
@@ -113,7 +113,7 @@ def test_not_if_it_takes_too_long(monkeypatch: pytest.MonkeyPatch) -> None:
     disk, storage = fresh_storage()
     times = iter([0.0, 0.0, 1.0])
     monkeypatch.setattr(snapshots, "time", SimpleNamespace(monotonic=lambda: next(times)))
-    stop(storage, patience=1.8)
+    stop(storage, timeout=1.8)
     assert found(disk)[0] is None
 
 

@@ -236,9 +236,9 @@ def test_whose_frame_it_is(sender: Identity, receiver: Identity, reason: str) ->
 
 
 def test_only_a_hello_may_leave_the_group_open() -> None:
-    stranger = CLIENT._replace(fingerprint=0, group_number=0)
-    assert decode_from_client(from_client(Hello(1, "client"), stranger, ""), HOME).sender == stranger
-    assert decode_from_member(from_home(Busy("frame", 0, "hello")), stranger).sender == HOME
+    unknown_peer = CLIENT._replace(fingerprint=0, group_number=0)
+    assert decode_from_client(from_client(Hello(1, "client"), unknown_peer, ""), HOME).sender == unknown_peer
+    assert decode_from_member(from_home(Busy("frame", 0, "hello")), unknown_peer).sender == HOME
     for other in (HOME._replace(incarnation=9), HOME._replace(name="b")):
         meant = encode(CLIENT, "a", Bye(), recipient_incarnation=HOME.incarnation)
         assert refused(decode_from_client, meant, other) == "recipient"

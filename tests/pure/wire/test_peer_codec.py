@@ -162,7 +162,7 @@ def refused(frame: bytes, receiver: Identity = B) -> str:
     return caught.value.reason
 
 
-def judged(frame: bytes) -> PeerEnvelope | str:
+def decode_or_reject(frame: bytes) -> PeerEnvelope | str:
     """What is in `frame`, or why it is refused; any other exception passes through."""
     try:
         return decode(frame, B)
@@ -448,14 +448,14 @@ def test_pitfall_48_a_frame_of_another_cluster_is_dropped_before_its_body_is_rea
 
 def test_another_group_may_only_answer_who_spoke_to_it() -> None:
     """Nobody else knows its incarnation. Such an answer is not answered itself; all else may be."""
-    stranger = A._replace(fingerprint=1)
-    answer = encode(stranger, "b", Unknown(5, "who?"), recipient_incarnation=B.incarnation)
-    assert decode(answer, B) == PeerEnvelope(stranger, Unknown(5, "who?"))
-    assert names_incarnation(answer) and not names_incarnation(encode(stranger, "b", Unknown(5, "who?")))
+    unknown_peer = A._replace(fingerprint=1)
+    answer = encode(unknown_peer, "b", Unknown(5, "who?"), recipient_incarnation=B.incarnation)
+    assert decode(answer, B) == PeerEnvelope(unknown_peer, Unknown(5, "who?"))
+    assert names_incarnation(answer) and not names_incarnation(encode(unknown_peer, "b", Unknown(5, "who?")))
     for frame, told in (
-        (encode(stranger, "b", Unknown(5, "who?")), None),
-        (encode(stranger, "b", Unknown(5, "who?"), recipient_incarnation=1), None),
-        (encode(stranger, "b", SAMPLES["heartbeat"], recipient_incarnation=B.incarnation), stranger),
+        (encode(unknown_peer, "b", Unknown(5, "who?")), None),
+        (encode(unknown_peer, "b", Unknown(5, "who?"), recipient_incarnation=1), None),
+        (encode(unknown_peer, "b", SAMPLES["heartbeat"], recipient_incarnation=B.incarnation), unknown_peer),
     ):
         with pytest.raises(BadFrame, match="cluster") as caught:
             decode(frame, B)
@@ -535,7 +535,7 @@ def test_wrong_bytes_under_a_right_checksum_never_raise_anything_else(name: str)
 
 def believed_or_refused(frame: bytes) -> None:
     """Either a BadFrame, or a message that is encoded to the same bytes again: nothing was ignored."""
-    envelope = judged(frame)
+    envelope = decode_or_reject(frame)
     if isinstance(envelope, str):
         return
     (meant,) = struct.unpack_from("<Q", frame, 44)
@@ -651,4 +651,4 @@ def hostile() -> Iterator[tuple[str, bytes]]:
 @pytest.mark.parametrize(("name", "frame"), list(hostile()), ids=lambda value: value if isinstance(value, str) else "")
 def test_the_work_for_a_hostile_frame_is_bounded(name: str, frame: bytes) -> None:
     """A few lines for each byte at most. Well-formed ones take most."""
-    assert events(lambda: judged(frame)) < 2 * len(frame)
+    assert events(lambda: decode_or_reject(frame)) < 2 * len(frame)

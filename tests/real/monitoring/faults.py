@@ -79,7 +79,7 @@ def fill_disk(group: LoadedGroup) -> None:
 
 def starve_loop(group: LoadedGroup) -> None:
     """Make a follower's application hold the GIL repeatedly, for 0.5 s each time."""
-    group.followers()[0].call("toil", threads=0, call=0.5, pause=0.2)
+    group.followers()[0].call("begin_load", threads=0, call=0.5, pause=0.2)
 
 
 def lose_lock(group: LoadedGroup) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from support.checkout import ROOT, TESTS
-from support.retries import JUDGES, TESTS_MAX
+from support.retries import CHECKERS, TESTS_MAX
 
 pytest_plugins = ("pytester",)
 
@@ -144,4 +144,4 @@ def test_a_crashed_worker_is_not_retried(suite: Suite) -> None:
 def test_every_listed_checker_exists() -> None:
     """A checker that is renamed but not listed again would have its safety violations retried."""
     files = {"/".join(path.parts[-2:]) for directory in (TESTS, ROOT / "coord") for path in directory.rglob("*.py")}
-    assert not JUDGES - files
+    assert not CHECKERS - files

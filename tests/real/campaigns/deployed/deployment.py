@@ -151,7 +151,7 @@ class Deployment:
         def missing(statuses: Statuses) -> list[str]:
             if promptly:
                 progress.require_prompt_writes(before, statuses, since)
-            return progress.stalled(statuses, since) + progress.away_from_home(statuses, MEMBERS)
+            return progress.stalled(statuses, since) + progress.attached_elsewhere(statuses, MEMBERS)
 
         written = max(status["written"] for status in self._wait(missing).values())
         self._wait(lambda statuses: progress.watches_behind(statuses, written))

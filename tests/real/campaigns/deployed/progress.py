@@ -43,7 +43,7 @@ def watches_behind(statuses: Statuses, revision: int) -> list[str]:
     return [f"watch in {slot}" for slot, status in statuses.items() if status.get("watched", 0) < revision]
 
 
-def away_from_home(statuses: Statuses, members: str) -> list[str]:
+def attached_elsewhere(statuses: Statuses, members: str) -> list[str]:
     """List the workers that are not attached to their host's member. Other members would hide that it is down."""
     return [
         f"{slot} is attached to {status.get('home')}"

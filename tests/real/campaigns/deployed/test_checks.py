@@ -112,7 +112,7 @@ def test_a_worker_without_progress_is_listed() -> None:
     statuses["x1"]["watched"] = 4
     assert progress.stalled(statuses, since=10) == [f"{STEADY} in b1"]
     assert progress.watches_behind(statuses, 5) == ["watch in x1"]
-    assert progress.away_from_home(statuses, "abc") == ["b1 is attached to a"]
+    assert progress.attached_elsewhere(statuses, "abc") == ["b1 is attached to a"]
     assert len(progress.stalled({"a1": {}}, since=10)) == len(ACTIVITIES)
 
 

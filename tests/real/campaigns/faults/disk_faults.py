@@ -9,7 +9,7 @@ from typing import Any
 
 import coord
 from campaigns.faults.disk import SmallDisk, flip_byte, written_bytes
-from campaigns.faults.harness import QUICK, SMALL, Lab, refused_start
+from campaigns.faults.harness import QUICK, SMALL, Harness, refused_start
 from campaigns.faults.scenarios import scenario
 from support.safety import never
 
@@ -20,275 +20,275 @@ UNCUT: dict[str, Any] = {**THREAD, "snapshot_entries": 10_000}
 INLINE: dict[str, Any] = {**SMALL, "fsync": "inline"}
 
 
-def _role(lab: Lab, which: str) -> str:
-    leader = lab.leads()
-    return leader if which == "leader" else lab.others(leader)[0]
+def _role(harness: Harness, which: str) -> str:
+    leader = harness.leads()
+    return leader if which == "leader" else harness.others(leader)[0]
 
 
-def _failed(lab: Lab, name: str) -> None:
+def _failed(harness: Harness, name: str) -> None:
     """Until the member has stopped itself over its disk; its process lives and says so."""
-    lab.out.add(name)
-    lab.until(lambda: lab[name].call("figures")["failure"] == "StorageError", f"{name} stops itself")
+    harness.out.add(name)
+    harness.until(lambda: harness[name].call("measurements")["failure"] == "StorageError", f"{name} stops itself")
     try:
-        lab[name].call("put", key="k/refused", value=f"refused by {name}", timeout=1.0)
+        harness[name].call("put", key="k/refused", value=f"refused by {name}", timeout=1.0)
     except coord.StorageError:
         return
     raise AssertionError(f"{name} has stopped itself, and takes a write")
 
 
-def _fail(lab: Lab, name: str, mode: str) -> None:
+def _fail(harness: Harness, name: str, mode: str) -> None:
     """The member's disk fails; the others go on; with a disk that is well it comes back."""
-    with lab.fault():
-        lab[name].call("disk", mode=mode)
-        _failed(lab, name)
-        lab.progress(lab.others(name))
-        lab.check_syncs(name)
-        lab[name].kill()
-    lab.again(name)
+    with harness.fault():
+        harness[name].call("disk", mode=mode)
+        _failed(harness, name)
+        harness.progress(harness.others(name))
+        harness.check_syncs(name)
+        harness[name].kill()
+    harness.again(name)
 
 
 @scenario("fsync of the leader fails: EIO", options=THREAD)
-def leader_eio(lab: Lab) -> None:
-    _fail(lab, _role(lab, "leader"), "rotten")
+def leader_eio(harness: Harness) -> None:
+    _fail(harness, _role(harness, "leader"), "rotten")
 
 
 @scenario("fsync of the leader fails inline: EIO", options=INLINE)
-def leader_eio_inline(lab: Lab) -> None:
-    _fail(lab, _role(lab, "leader"), "rotten")
+def leader_eio_inline(harness: Harness) -> None:
+    _fail(harness, _role(harness, "leader"), "rotten")
 
 
 @scenario("fsync of a follower fails: EIO", options=THREAD)
-def follower_eio(lab: Lab) -> None:
-    _fail(lab, _role(lab, "follower"), "rotten")
+def follower_eio(harness: Harness) -> None:
+    _fail(harness, _role(harness, "follower"), "rotten")
 
 
 @scenario("write of the leader fails: ENOSPC", options=THREAD)
-def leader_enospc(lab: Lab) -> None:
-    _fail(lab, _role(lab, "leader"), "full")
+def leader_enospc(harness: Harness) -> None:
+    _fail(harness, _role(harness, "leader"), "full")
 
 
 @scenario("write of a follower fails half way: EIO", options=INLINE)
-def follower_torn(lab: Lab) -> None:
-    _fail(lab, _role(lab, "follower"), "torn")
+def follower_torn(harness: Harness) -> None:
+    _fail(harness, _role(harness, "follower"), "torn")
 
 
 @scenario("fsync of all fails: EIO", options=THREAD)
-def all_eio(lab: Lab) -> None:
-    with lab.fault():
-        for name in lab.names:
-            lab[name].call("disk", mode="rotten")
-        for name in lab.names:
-            _failed(lab, name)
-        lab.kill(*lab.names)
-    lab.again(*lab.names)
+def all_eio(harness: Harness) -> None:
+    with harness.fault():
+        for name in harness.names:
+            harness[name].call("disk", mode="rotten")
+        for name in harness.names:
+            _failed(harness, name)
+        harness.kill(*harness.names)
+    harness.again(*harness.names)
 
 
 @scenario("fsync of the leader by the system fails: EIO, by strace", options=UNCUT)
-def leader_strace(lab: Lab) -> None:
+def leader_strace(harness: Harness) -> None:
     """As above with nothing of ours in between."""
     if shutil.which("strace") is None:
-        lab.notes.append("strace is not installed: not done")
-        with lab.fault():
-            lab.hold(0.1)
+        harness.notes.append("strace is not installed: not done")
+        with harness.fault():
+            harness.hold(0.1)
         return
-    leader = lab.leads()
+    leader = harness.leads()
     inject = "inject=fdatasync:error=EIO:when=60+"
-    plain = lab[leader].prefix
-    lab.kill(leader)
+    plain = harness[leader].prefix
+    harness.kill(leader)
     # -D: the tracer is the child, so that the process started is the member.
-    lab[leader].prefix = [*plain, "strace", "-D", "-f", "-qq", "-o", "/dev/null", "-e", inject]
-    with lab.fault():
-        lab.again(leader)
-        _failed(lab, leader)
-        lab.progress(lab.others(leader))
-        lab[leader].kill()
-    lab[leader].prefix = plain
-    lab.again(leader)
+    harness[leader].prefix = [*plain, "strace", "-D", "-f", "-qq", "-o", "/dev/null", "-e", inject]
+    with harness.fault():
+        harness.again(leader)
+        _failed(harness, leader)
+        harness.progress(harness.others(leader))
+        harness[leader].kill()
+    harness[leader].prefix = plain
+    harness.again(leader)
 
 
-def _slow(lab: Lab, names: str, seconds: float, hold: float, go_on: str) -> None:
-    with lab.fault():
+def _slow(harness: Harness, names: str, seconds: float, hold: float, go_on: str) -> None:
+    with harness.fault():
         for name in names:
-            lab[name].call("disk", mode="slow", seconds=seconds)
-        lab.progress(go_on)
-        lab.hold(hold)
+            harness[name].call("disk", mode="slow", seconds=seconds)
+        harness.progress(go_on)
+        harness.hold(hold)
         for name in names:
-            lab[name].call("disk", mode="well")
+            harness[name].call("disk", mode="well")
 
 
 @scenario("fsync of the leader takes 1 s", options=UNCUT)
-def slow_leader(lab: Lab) -> None:
-    leader = lab.leads()
-    _slow(lab, leader, 1.0, 2.0, lab.others(leader))
+def slow_leader(harness: Harness) -> None:
+    leader = harness.leads()
+    _slow(harness, leader, 1.0, 2.0, harness.others(leader))
 
 
 @scenario("fsync of the leader takes 1 s, inline", options=INLINE)
-def slow_leader_inline(lab: Lab) -> None:
-    leader = lab.leads()
-    _slow(lab, leader, 1.0, 3.0, lab.others(leader))
+def slow_leader_inline(harness: Harness) -> None:
+    leader = harness.leads()
+    _slow(harness, leader, 1.0, 3.0, harness.others(leader))
 
 
 @scenario("fsync of a follower takes 1 s", options=THREAD)
-def slow_follower(lab: Lab) -> None:
-    follower = _role(lab, "follower")
-    _slow(lab, follower, 1.0, 3.0, lab.others(follower))
+def slow_follower(harness: Harness) -> None:
+    follower = _role(harness, "follower")
+    _slow(harness, follower, 1.0, 3.0, harness.others(follower))
 
 
 @scenario("fsync of all takes 1 s", options=THREAD)
-def all_slow(lab: Lab) -> None:
-    _slow(lab, lab.names, 1.0, 5.0, "")
+def all_slow(harness: Harness) -> None:
+    _slow(harness, harness.names, 1.0, 5.0, "")
 
 
 @scenario("fsync of the leader hangs for 5 s", options=THREAD)
-def hanging_leader(lab: Lab) -> None:
-    _hang(lab, _role(lab, "leader"))
+def hanging_leader(harness: Harness) -> None:
+    _hang(harness, _role(harness, "leader"))
 
 
 @scenario("fsync of the leader hangs for 5 s, inline", options=INLINE)
-def hanging_leader_inline(lab: Lab) -> None:
-    _hang(lab, _role(lab, "leader"))
+def hanging_leader_inline(harness: Harness) -> None:
+    _hang(harness, _role(harness, "leader"))
 
 
 @scenario("fsync of a follower hangs for 5 s", options=THREAD)
-def hanging_follower(lab: Lab) -> None:
-    _hang(lab, _role(lab, "follower"))
+def hanging_follower(harness: Harness) -> None:
+    _hang(harness, _role(harness, "follower"))
 
 
-def _hang(lab: Lab, name: str) -> None:
-    with lab.fault():
+def _hang(harness: Harness, name: str) -> None:
+    with harness.fault():
         # Its background thread may hang with it, and then it answers nothing.
-        lab.out.add(name)
-        lab[name].call("disk", mode="hanging")
-        lab.progress(lab.others(name))
-        lab.hold(5.0)
-        lab[name].call("disk", mode="well")
-        lab.out.discard(name)
+        harness.out.add(name)
+        harness[name].call("disk", mode="hanging")
+        harness.progress(harness.others(name))
+        harness.hold(5.0)
+        harness[name].call("disk", mode="well")
+        harness.out.discard(name)
 
 
 @scenario("fsync of the leader hangs for ever, and the process is killed", options=THREAD)
-def hanging_and_killed(lab: Lab) -> None:
-    leader = lab.leads()
-    with lab.fault():
-        lab.out.add(leader)
-        lab[leader].call("disk", mode="hanging")
-        lab.progress(lab.others(leader))
-        lab[leader].kill()
-    lab.again(leader)
+def hanging_and_killed(harness: Harness) -> None:
+    leader = harness.leads()
+    with harness.fault():
+        harness.out.add(leader)
+        harness[leader].call("disk", mode="hanging")
+        harness.progress(harness.others(leader))
+        harness[leader].kill()
+    harness.again(leader)
 
 
 @scenario("where the leader's log messages go is blocked for 8 s", options=QUICK)
-def blocked_log(lab: Lab) -> None:
+def blocked_log(harness: Harness) -> None:
     """A member that has something to say goes on all the same."""
-    leader = lab.leads()
-    others = lab.others(leader)
-    with lab.fault():
-        lab[leader].call("block_logs", seconds=8.0)
+    leader = harness.leads()
+    others = harness.others(leader)
+    with harness.fault():
+        harness[leader].call("block_logs", seconds=8.0)
         # A change of leader is worth a message.
-        lab[leader].ask("transfer", to=others[0], timeout=10.0)
-        lab.leader_among(others)
-        lab.progress(others)
+        harness[leader].ask("transfer", to=others[0], timeout=10.0)
+        harness.leader_among(others)
+        harness.progress(others)
         try:
-            lab[leader].ask("entry", key="k/0/0", linearizable=True, timeout=20.0).result(3.0)
+            harness[leader].ask("entry", key="k/0/0", linearizable=True, timeout=20.0).result(3.0)
         except FutureTimeout as error:
             raise AssertionError(f"{leader} stands still for as long as nobody takes its log messages") from error
 
 
 @scenario("data directory of a stopped member put back from an older copy", options=QUICK)
-def old_copy(lab: Lab) -> None:
+def old_copy(harness: Harness) -> None:
     """It has forgotten what it acknowledged. It must not be believed, or be brought up to date; nothing may be lost."""
-    follower = _role(lab, "follower")
-    member, copy = lab[follower], lab.directory / "copy"
-    lab.kill(follower)
+    follower = _role(harness, "follower")
+    member, copy = harness[follower], harness.directory / "copy"
+    harness.kill(follower)
     member.copy_data(copy)
-    lab.again(follower)
-    lab.progress(lab.names)
-    with lab.fault():
-        lab.kill(follower)
+    harness.again(follower)
+    harness.progress(harness.names)
+    with harness.fault():
+        harness.kill(follower)
         shutil.rmtree(member.data_dir)
         shutil.copytree(copy, member.data_dir)
-        lab.progress(lab.others(follower))
-    lab.again(follower)
+        harness.progress(harness.others(follower))
+    harness.again(follower)
 
 
 @contextlib.contextmanager
-def _small_disk(lab: Lab, name: str) -> Any:
+def _small_disk(harness: Harness, name: str) -> Any:
     """Start the member anew, from nothing but a copy of its files, on a small disk of its own."""
-    member = lab[name]
+    member = harness[name]
     try:
-        disk = SmallDisk(lab.directory / f"disk-{name}", "4m")
+        disk = SmallDisk(harness.directory / f"disk-{name}", "4m")
     except (OSError, PermissionError) as error:
-        lab.notes.append(f"no small disk here: {error}; not done")
-        with lab.fault():
-            lab.hold(0.1)
+        harness.notes.append(f"no small disk here: {error}; not done")
+        with harness.fault():
+            harness.hold(0.1)
         yield None
         return
-    lab.cleanup.callback(disk.close)
+    harness.cleanup.callback(disk.close)
     member.kill()
     member.copy_data(disk.path / "data")
     member.data_dir = disk.path / "data"
-    member.settings["data_dir"] = str(lab.directory / f"disk-{name}" / "data")
+    member.settings["data_dir"] = str(harness.directory / f"disk-{name}" / "data")
     member.prefix = [*disk.prefix, *member.prefix]
-    lab.again(name)
-    lab.progress(name)
+    harness.again(name)
+    harness.progress(name)
     yield disk
 
 
-def _fill(lab: Lab, which: str) -> None:
+def _fill(harness: Harness, which: str) -> None:
     # Only a follower can be moved; then leadership goes where it is wanted.
-    name = _role(lab, "follower")
-    with _small_disk(lab, name) as disk:
+    name = _role(harness, "follower")
+    with _small_disk(harness, name) as disk:
         if disk is None:
             return
         if which == "leader":
-            lab[lab.leads()].call("transfer", to=name, timeout=10.0)
-            assert lab.leads() == name, "leadership did not go where it was sent"
-        with lab.fault():
+            harness[harness.leads()].call("transfer", to=name, timeout=10.0)
+            assert harness.leads() == name, "leadership did not go where it was sent"
+        with harness.fault():
             disk.fill()
-            log = lab[name].log
-            lab.until(lambda: "no room for the log" in log.read_text(errors="replace"), f"{name} has no room left")
+            log = harness[name].log
+            harness.until(lambda: "no room for the log" in log.read_text(errors="replace"), f"{name} has no room left")
             if which == "leader":
-                lab.until(lambda: lab.leads() != name, f"{name} leads on with a full disk")
-            lab.progress(lab.others(name))
+                harness.until(lambda: harness.leads() != name, f"{name} leads on with a full disk")
+            harness.progress(harness.others(name))
             disk.empty()
         # It goes on by itself, in the same process.
-        lab.until(lambda: "the log is writable again" in log.read_text(errors="replace"), f"{name} does not go on")
-        lab.progress(name)
+        harness.until(lambda: "the log is writable again" in log.read_text(errors="replace"), f"{name} does not go on")
+        harness.progress(name)
 
 
 @scenario("disk of the leader is full, then has room again", options=THREAD, value_bytes=2000)
-def leader_full(lab: Lab) -> None:
-    _fill(lab, "leader")
+def leader_full(harness: Harness) -> None:
+    _fill(harness, "leader")
 
 
 @scenario("disk of a follower is full, then has room again", options=THREAD, value_bytes=2000)
-def follower_full(lab: Lab) -> None:
-    _fill(lab, "follower")
+def follower_full(harness: Harness) -> None:
+    _fill(harness, "follower")
 
 
 @scenario("one byte of a stopped member's log is not what it was", options=QUICK)
-def rot(lab: Lab) -> None:
-    follower = _role(lab, "follower")
-    with lab.fault():
-        lab.kill(follower)
+def rot(harness: Harness) -> None:
+    follower = _role(harness, "follower")
+    with harness.fault():
+        harness.kill(follower)
         # The fullest file: the next one is only prepared, and in one just begun the last record might be hit, which is
         # taken for an unfinished write.
-        log = max(lab[follower].data_dir.glob("wal-*[0-9]"), key=written_bytes)
+        log = max(harness[follower].data_dir.glob("wal-*[0-9]"), key=written_bytes)
         place = written_bytes(log) // 3
         flip_byte(log, place)
         before = log.read_bytes()
         # By `start` itself, in a group as in a group of one.
-        why = refused_start(lab[follower], coord.StorageError)
+        why = refused_start(harness[follower], coord.StorageError)
         assert "damaged" in why, why
         never(log.read_bytes() != before, "a damaged log was changed")
-        lab.progress(lab.others(follower))
+        harness.progress(harness.others(follower))
         flip_byte(log, place)
     # Restored, it is what it was.
-    lab.again(follower)
+    harness.again(follower)
 
 
-def _refused_sooner_or_later(lab: Lab, name: str) -> str:
+def _refused_sooner_or_later(harness: Harness, name: str) -> str:
     """Start a member that must be refused, at its start or at its first use; the text of why."""
-    member = lab[name]
+    member = harness[name]
     try:
         member.start()
         member.call("put", key="k/refused", value=f"refused by {name}", timeout=1.0)
@@ -300,12 +300,12 @@ def _refused_sooner_or_later(lab: Lab, name: str) -> str:
 
 
 @scenario("the log of a stopped member is gone")
-def lost_log(lab: Lab) -> None:
-    follower = _role(lab, "follower")
-    with lab.fault():
-        lab.kill(follower)
-        for log in lab[follower].data_dir.glob("wal-*"):
+def lost_log(harness: Harness) -> None:
+    follower = _role(harness, "follower")
+    with harness.fault():
+        harness.kill(follower)
+        for log in harness[follower].data_dir.glob("wal-*"):
             log.unlink()
-        why = _refused_sooner_or_later(lab, follower)
+        why = _refused_sooner_or_later(harness, follower)
         assert "the log is gone" in why, why
-        lab.progress(lab.others(follower))
+        harness.progress(harness.others(follower))

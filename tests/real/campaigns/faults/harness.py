@@ -39,6 +39,7 @@ class FaultMember(MemberProcess):
         self.directory = directory
         self.script = Path(__file__).with_name("member.py")
         self.prefix = network.prefix(name)
+        self.forked = True
         self.journal = directory / f"{name}.journal"
         self.settings.update(
             bind=network.bind(name),
@@ -56,7 +57,7 @@ class FaultMember(MemberProcess):
         super().launch()
 
 
-class Lab(Group):
+class Harness(Group):
     """A group under test. Use it in a `with` statement: at its end nothing is left, whatever happened."""
 
     def __init__(self, directory: Path, network: str, names: str = "abc", **options: Any) -> None:
@@ -76,7 +77,7 @@ class Lab(Group):
         self.alone: list[Alone] = []
         self.cleanup = contextlib.ExitStack()
 
-    def __enter__(self) -> Lab:
+    def __enter__(self) -> Harness:
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -158,10 +159,10 @@ class Lab(Group):
 
     @contextlib.contextmanager
     def fault(self) -> Iterator[None]:
-        """The time in which the fault is there. Its end is asked for, not waited for: the network is mended."""
+        """The time in which the fault is there. Its end is asked for, not waited for: the network is healed."""
         self.fault_began = clock()
         yield
-        self.network.mend()
+        self.network.heal()
         self.fault_ended = clock()
 
     def hold_alone(self, name: str, seconds: float) -> None:
@@ -208,12 +209,12 @@ class Lab(Group):
 
     def check_syncs(self, name: str) -> None:
         """What the system has dropped after a failed sync, another sync would not bring back."""
-        never(self[name].call("disk_figures")["syncs_after_failure"], f"{name} synced again after a failed sync")
+        never(self[name].call("disk_measurements")["syncs_after_failure"], f"{name} synced again after a failed sync")
 
 
 @dataclass(slots=True)
 class Measured:
-    """The figures of one run."""
+    """The measurements of one run."""
 
     leader_changes: int = 0
     terms: int = 0

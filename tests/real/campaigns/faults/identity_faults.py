@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 import coord
-from campaigns.faults.harness import QUICK, FaultMember, Lab, refused_start
+from campaigns.faults.harness import QUICK, FaultMember, Harness, refused_start
 from campaigns.faults.scenarios import scenario
 from support.safety import never
 
@@ -15,81 +15,83 @@ from support.safety import never
 ALONE_SECONDS = 1.5
 
 
-def _never_votes(lab: Lab, stranger: str) -> None:
-    """With one real member alone, the stranger makes no majority: nothing is written until another real one is back."""
-    first, second = list(lab.others(stranger))
-    lab.kill(second)
-    lab.hold_alone(first, ALONE_SECONDS)
-    lab.until(lambda: lab[first].call("status")["role"] != "leader", f"{first}, alone with {stranger}, leads no more")
-    lab.again(second)
-    lab.progress(first + second)
+def _never_votes(harness: Harness, unknown_peer: str) -> None:
+    """The unknown peer and one real member are not a majority: writes resume only when a second real member is back."""
+    first, second = list(harness.others(unknown_peer))
+    harness.kill(second)
+    harness.hold_alone(first, ALONE_SECONDS)
+    harness.until(
+        lambda: harness[first].call("status")["role"] != "leader", f"{first}, alone with {unknown_peer}, leads no more"
+    )
+    harness.again(second)
+    harness.progress(first + second)
 
 
 @scenario("data directory of one member wiped: refused, never votes")
-def wiped(lab: Lab) -> None:
-    name = lab.others(lab.leads())[0]
-    with lab.fault():
-        lab.kill(name)
-        shutil.rmtree(lab[name].data_dir)
-        lab.out.add(name)
-        lab[name].start()
-        lab.until(lambda: lab[name].call("figures")["refusal"], f"{name} hears that it is refused")
-        _never_votes(lab, name)
+def wiped(harness: Harness) -> None:
+    name = harness.others(harness.leads())[0]
+    with harness.fault():
+        harness.kill(name)
+        shutil.rmtree(harness[name].data_dir)
+        harness.out.add(name)
+        harness[name].start()
+        harness.until(lambda: harness[name].call("measurements")["refusal"], f"{name} hears that it is refused")
+        _never_votes(harness, name)
         with pytest.raises(coord.IdentityError, match="refused by its group"):
-            lab[name].call("put", key="k/wiped", value="by the wiped one", timeout=1.0)
-        never(lab[name].call("status")["applied_index"], f"{name} lost its data, and took part")
+            harness[name].call("put", key="k/wiped", value="by the wiped one", timeout=1.0)
+        never(harness[name].call("status")["applied_index"], f"{name} lost its data, and took part")
 
 
 @scenario("data directories of all but one wiped: nothing is written, nothing is lost")
-def mostly_wiped(lab: Lab) -> None:
-    left = lab.leads()
-    others = lab.others(left)
-    with lab.fault():
-        lab.kill(*lab.names)
-        kept = {name: lab.directory / f"kept-{name}" for name in others}
+def mostly_wiped(harness: Harness) -> None:
+    left = harness.leads()
+    others = harness.others(left)
+    with harness.fault():
+        harness.kill(*harness.names)
+        kept = {name: harness.directory / f"kept-{name}" for name in others}
         for name, place in kept.items():
-            shutil.move(lab[name].data_dir, place)
-        lab.start(*lab.names)
-        lab[left].call("begin_clients", **lab.clients)
-        lab.hold_alone(left, 3.0)
+            shutil.move(harness[name].data_dir, place)
+        harness.start(*harness.names)
+        harness[left].call("begin_clients", **harness.clients)
+        harness.hold_alone(left, 3.0)
         # Their own directories again.
-        lab.kill(*others)
+        harness.kill(*others)
         for name, place in kept.items():
-            shutil.rmtree(lab[name].data_dir)
-            shutil.move(place, lab[name].data_dir)
-    lab.again(*others)
+            shutil.rmtree(harness[name].data_dir)
+            shutil.move(place, harness[name].data_dir)
+    harness.again(*others)
 
 
 @scenario("a member of another group, on this one's directory and on its own")
-def wrong_group(lab: Lab) -> None:
-    name = lab.others(lab.leads())[0]
-    member = lab[name]
-    with lab.fault():
-        lab.kill(name)
+def wrong_group(harness: Harness) -> None:
+    name = harness.others(harness.leads())[0]
+    member = harness[name]
+    with harness.fault():
+        harness.kill(name)
         member.settings["group"] = "another"
         why = refused_start(member, coord.IdentityError)
         assert "belongs to group 'faults', not 'another'" in why, why
         own = member.settings["data_dir"]
-        member.settings["data_dir"] = str(lab.directory / "another")
-        lab.out.add(name)
+        member.settings["data_dir"] = str(harness.directory / "another")
+        harness.out.add(name)
         member.start()
-        _never_votes(lab, name)
+        _never_votes(harness, name)
         status = member.call("status")
         never(status["leader"] or status["applied_index"], f"{name} took part: {status}")
-        dropped = lab[lab.others(name)[0]].call("figures")["dropped"]
+        dropped = harness[harness.others(name)[0]].call("measurements")["dropped"]
         assert dropped["cluster"] > 0, f"frames of another group were not counted: {dropped}"
         member.kill()
         member.settings.update(group="faults", data_dir=own)
-    lab.again(name)
+    harness.again(name)
 
 
 @scenario("two processes on one data directory", options=QUICK)
-def two_on_one(lab: Lab) -> None:
-    name = lab.leads()
-    second = FaultMember(name, lab.network, lab.directory, QUICK)
+def two_on_one(harness: Harness) -> None:
+    name = harness.leads()
+    second = FaultMember(name, harness.network, harness.directory, QUICK)
     second.starts = 100
     second.settings["bind"] = "tcp://127.0.0.1:0"
-    with lab.fault():
+    with harness.fault():
         why = refused_start(second, coord.IdentityError)
-        assert "in use by another process" in why and str(lab[name].pid) in why, why
-        lab.progress(lab.names)
+        assert "in use by another process" in why and str(harness[name].pid) in why, why
+        harness.progress(harness.names)

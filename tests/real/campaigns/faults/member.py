@@ -93,10 +93,10 @@ class FaultyServed(Served):
     def disk(self, mode: str, seconds: float = 0.0) -> None:
         self._disk.be(mode, seconds)
 
-    def disk_figures(self) -> dict[str, int]:
+    def disk_measurements(self) -> dict[str, int]:
         return {"faults": self._disk.faults, "syncs_after_failure": self._disk.syncs_after_failure}
 
-    def figures(self) -> dict[str, Any]:
+    def measurements(self) -> dict[str, Any]:
         """What the member has counted; answers whatever has become of it."""
         replica = self._node._caller.running_loop().engine
         counters = replica.counters

@@ -54,7 +54,7 @@ class Network:
         self._change(sorted(wanted - self._cut), sorted(self._cut - wanted))
         self._cut = wanted
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         self.cut(())
 
     def isolate(self, *names: str) -> None:
@@ -81,14 +81,14 @@ class Network:
     def close(self) -> None:
         """Idempotent."""
 
-    def _change(self, to_cut: list[Way], to_mend: list[Way]) -> None:
+    def _change(self, to_cut: list[Way], to_heal: list[Way]) -> None:
         raise NotImplementedError("a plain network cannot be cut")
 
 
 class Plain(Network):
     """Loopback as it is."""
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """Never cut."""
 
 
@@ -119,8 +119,8 @@ class Proxies(Network):
             self._links[way].conditions.reset = True
         self._changed()
 
-    def mend(self) -> None:
-        super().mend()
+    def heal(self) -> None:
+        super().heal()
         self.weather()
 
     def close(self) -> None:
@@ -128,10 +128,10 @@ class Proxies(Network):
             proxy, self._proxy = self._proxy, None
             proxy.close()
 
-    def _change(self, to_cut: list[Way], to_mend: list[Way]) -> None:
+    def _change(self, to_cut: list[Way], to_heal: list[Way]) -> None:
         for way in to_cut:
             self._links[way].conditions.cut = True
-        for way in to_mend:
+        for way in to_heal:
             self._links[way].conditions.cut = False
         self._changed()
 
@@ -189,8 +189,8 @@ class Namespaces(Network):
         counters = dict(zip(names.split(), values.split(), strict=True))
         return int(counters["InReceives"]) - int(counters["ForwDatagrams"])
 
-    def mend(self) -> None:
-        super().mend()
+    def heal(self) -> None:
+        super().heal()
         for name in self.names:
             # There may be none.
             self._run("router", ["tc", "qdisc", "del", "dev", f"to-{name}", "root"], check=False)
@@ -229,10 +229,10 @@ class Namespaces(Network):
             up = [f"address add {self._host(name)}/24 dev wire", "link set dev wire up", "link set dev lo up"]
             self._batch(name, [*up, f"route add default via {self._host(name, 1)}"])
 
-    def _change(self, to_cut: list[Way], to_mend: list[Way]) -> None:
+    def _change(self, to_cut: list[Way], to_heal: list[Way]) -> None:
         self._batch(
             "router",
-            [f"rule add {self._rule(way)}" for way in to_cut] + [f"rule del {self._rule(way)}" for way in to_mend],
+            [f"rule add {self._rule(way)}" for way in to_cut] + [f"rule del {self._rule(way)}" for way in to_heal],
         )
 
     def _rule(self, way: Way) -> str:

@@ -1,7 +1,7 @@
 """A TCP proxy between members that is told to be a bad network: it stalls, delays, is slow, or cuts connections.
 
 One thread serves all links. A link is one member's way to another, and all its connections; what is sent back on them
-takes the same way. TCP neither loses nor doubles bytes, so a link that is cut holds them until it is mended, and says
+takes the same way. TCP neither loses nor doubles bytes, so a link that is cut holds them until it is healed, and says
 nothing meanwhile: the ends see a connection that stands and a peer that is silent.
 """
 
@@ -146,12 +146,12 @@ class Proxy:
                 with self._looked:
                     self._looks += 1
                     self._looked.notify_all()
-                self._turn()
+                self._iterate()
         finally:
             for link in self._links:
                 link.close()
 
-    def _turn(self) -> None:
+    def _iterate(self) -> None:
         now = time.monotonic()
         readers: dict[socket.socket, Callable[[], None]] = {self._far: self._drain}
         writers: dict[socket.socket, Callable[[], None]] = {}

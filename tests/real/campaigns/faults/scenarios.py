@@ -1,7 +1,7 @@
 """What a scenario is, how one is run, and the row it makes in the table.
 
 A scenario is a function that does something bad to a group under load, and says what must go on meanwhile. Before it
-the group works; after it the network is mended, all members that may serve must serve again, and the whole history is
+the group works; after it the network is healed, all members that may serve must serve again, and the whole history is
 judged.
 """
 
@@ -15,7 +15,7 @@ from typing import Any
 
 from campaigns.faults import checker, second_opinion
 from campaigns.faults.checker import Alone
-from campaigns.faults.harness import QUICK, Lab, Measured, measure
+from campaigns.faults.harness import QUICK, Harness, Measured, measure
 from campaigns.faults.network import namespaces_allowed
 from campaigns.faults.record import CONFLICT, OK, REFUSED, UNKNOWN, Recorded
 from coord.system.clock import clock
@@ -31,7 +31,7 @@ class Scenario:
     """One fault."""
 
     name: str
-    act: Callable[[Lab], None]
+    act: Callable[[Harness], None]
     members: str = "abc"
     #: "plain"; "cut": whatever can cut; "proxies" or "namespaces": that.
     network: str = "plain"
@@ -86,10 +86,10 @@ def scenario(
     options: dict[str, Any] = QUICK,
     quick: bool = False,
     **clients: Any,
-) -> Callable[[Callable[[Lab], None]], Callable[[Lab], None]]:
+) -> Callable[[Callable[[Harness], None]], Callable[[Harness], None]]:
     """Register the function as a scenario."""
 
-    def register(act: Callable[[Lab], None]) -> Callable[[Lab], None]:
+    def register(act: Callable[[Harness], None]) -> Callable[[Harness], None]:
         assert name not in _SCENARIOS, f"two scenarios are called {name!r}"
         _SCENARIOS[name] = Scenario(name, act, members, network, options, clients, quick)
         return act
@@ -125,21 +125,21 @@ def run(one: Scenario, directory: Path) -> Row:
     began = time.monotonic()
     network = network_for(one.network)
     assert network, "not permitted here"
-    with Lab(directory, network, one.members, **one.options) as lab:
-        lab.clients.update(one.clients)
-        lab.begin(*one.members)
-        lab.progress(one.members)
-        lab.hold(CALM_SECONDS)
-        lab.fault_began = clock()
-        one.act(lab)
-        lab.network.mend()
-        serving = "".join(member.name for member in lab.alive)
-        lab.progress(serving)
-        lab.hold(CALM_SECONDS)
-        recorded, everything = lab.finish()
-    checked = check(recorded, everything, lab.alone)
-    measured = measure(recorded, lab.fault_began, lab.fault_ended or clock())
-    return Row(one, network, time.monotonic() - began, measured, checked, lab.notes)
+    with Harness(directory, network, one.members, **one.options) as harness:
+        harness.clients.update(one.clients)
+        harness.begin(*one.members)
+        harness.progress(one.members)
+        harness.hold(CALM_SECONDS)
+        harness.fault_began = clock()
+        one.act(harness)
+        harness.network.heal()
+        serving = "".join(member.name for member in harness.alive)
+        harness.progress(serving)
+        harness.hold(CALM_SECONDS)
+        recorded, everything = harness.finish()
+    checked = check(recorded, everything, harness.alone)
+    measured = measure(recorded, harness.fault_began, harness.fault_ended or clock())
+    return Row(one, network, time.monotonic() - began, measured, checked, harness.notes)
 
 
 def check(recorded: Recorded, everything: list[dict[str, list[Any]]], alone: Iterable[Alone] = ()) -> dict[str, int]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from campaigns.faults.disk_faults import UNCUT, leader_eio, rot, slow_leader
-from campaigns.faults.harness import SMALL, Lab
+from campaigns.faults.harness import SMALL, Harness
 from campaigns.faults.identity_faults import two_on_one, wiped
 from campaigns.faults.network_faults import (
     FIVE,
@@ -20,29 +20,29 @@ from campaigns.faults.process_faults import kill_all, kill_the_leader, pause_the
 from campaigns.faults.scenarios import scenario
 
 
-def _one_after_the_other(lab: Lab, *acts: Callable[[Lab], None]) -> None:
+def _one_after_the_other(harness: Harness, *acts: Callable[[Harness], None]) -> None:
     for act in acts:
-        act(lab)
-        lab.network.mend()
-        lab.progress("".join(member.name for member in lab.alive), 3)
+        act(harness)
+        harness.network.heal()
+        harness.progress("".join(member.name for member in harness.alive), 3)
 
 
 @scenario("series: processes and disks", quick=True, options={**SMALL, "fsync": "thread"})
-def processes_and_disks(lab: Lab) -> None:
+def processes_and_disks(harness: Harness) -> None:
     # Who was wiped stays away.
-    _one_after_the_other(lab, pause_until_snapshot, kill_the_leader, leader_eio, kill_all, power_cut, wiped)
+    _one_after_the_other(harness, pause_until_snapshot, kill_the_leader, leader_eio, kill_all, power_cut, wiped)
 
 
 @scenario("series: slow, damaged, taken", quick=True, options=UNCUT, readers=4)
-def slow_damaged_taken(lab: Lab) -> None:
-    _one_after_the_other(lab, slow_leader, pause_the_leader, two_on_one, rot)
+def slow_damaged_taken(harness: Harness) -> None:
+    _one_after_the_other(harness, slow_leader, pause_the_leader, two_on_one, rot)
 
 
 @scenario("series: bad networks, through proxies", quick=True, network="proxies", readers=4)
-def bad_networks(lab: Lab) -> None:
-    _one_after_the_other(lab, isolate_the_leader, deaf_leader, chain, delay_beyond)
+def bad_networks(harness: Harness) -> None:
+    _one_after_the_other(harness, isolate_the_leader, deaf_leader, chain, delay_beyond)
 
 
 @scenario("series: halves and less", quick=True, network="cut", **FIVE)
-def halves_and_less(lab: Lab) -> None:
-    _one_after_the_other(lab, halves, quorum_loss)
+def halves_and_less(harness: Harness) -> None:
+    _one_after_the_other(harness, halves, quorum_loss)

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from campaigns.faults import checker, second_opinion
-from campaigns.faults.harness import QUICK, Lab
+from campaigns.faults.harness import QUICK, Harness
 from campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios
 
 ALL = os.environ.get("COORD_FAULTS") == "all"
@@ -28,17 +28,17 @@ def test_fault(one: Scenario, tmp_path: Path) -> None:
 
 def test_a_member_that_lies_is_found_out(tmp_path: Path) -> None:
     """Members that answer linearizable reads from their own copies: so the judge and the clients do bite."""
-    with Lab(tmp_path, network_for("cut"), **QUICK) as lab:
-        for member in lab.members.values():
+    with Harness(tmp_path, network_for("cut"), **QUICK) as harness:
+        for member in harness.members.values():
             member.settings.update(lies=True)
-        lab.begin(*lab.names)
-        lab.progress(lab.names)
-        leader = lab.leads()
-        with lab.fault():
-            lab.network.isolate(leader)
-            lab.progress(lab.others(leader))
-        lab.progress(lab.names)
-        recorded, everything = lab.finish()
+        harness.begin(*harness.names)
+        harness.progress(harness.names)
+        leader = harness.leads()
+        with harness.fault():
+            harness.network.isolate(leader)
+            harness.progress(harness.others(leader))
+        harness.progress(harness.names)
+        recorded, everything = harness.finish()
     # What it does not lie about is as it should be.
     assert checker.check_end(recorded, everything)
     assert checker.check_local_reads(recorded, checker.build_log(recorded))

@@ -180,7 +180,7 @@ def test_the_shapes_of_cuts() -> None:
         assert cut_ways(network) == {("a", "c"), ("c", "a")}
         network.split("ab", "c")
         assert cut_ways(network) == {("a", "c"), ("c", "a"), ("b", "c"), ("c", "b")}
-        network.mend()
+        network.heal()
         assert cut_ways(network) == set()
     finally:
         network.close()

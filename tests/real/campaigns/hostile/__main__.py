@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 from campaigns.hostile.attacks import ATTACKS
-from campaigns.hostile.campaign import HEAD, Besieged
+from campaigns.hostile.campaign import HEAD, AttackedGroup
 from campaigns.locks.measurements import table
 
 #: In memory, where there is such a place: how long a disk takes is no part of what is measured.
@@ -25,7 +25,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=10.0, help="of each attack, and of the peace before it; 10")
     options = parser.parse_args()
     outcomes = []
-    with tempfile.TemporaryDirectory(prefix="coord-hostile-", dir=PLACE) as place, Besieged(Path(place)) as group:
+    with tempfile.TemporaryDirectory(prefix="coord-hostile-", dir=PLACE) as place, AttackedGroup(Path(place)) as group:
         for attack in ATTACKS:
             if all(word in attack for word in options.words):
                 print(f"... {attack}", flush=True)

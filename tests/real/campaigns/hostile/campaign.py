@@ -69,11 +69,11 @@ class Outcome:
         ]
 
 
-class Besieged(Group):
+class AttackedGroup(Group):
     """Members a, b and c with keys, and a client at each that writes. Use it in a `with` statement."""
 
     def __init__(self, directory: Path, **options: Any) -> None:
-        super().__init__(directory, **options)
+        super().__init__(directory, forked=True, **options)
         self._directory = directory
         self._public = {name: generate(str(directory / f"{name}.key")) for name in (*self.members, "honest", "evil")}
         lines = [f"member {name} {self._public[name]}" for name in self.members]
@@ -87,13 +87,14 @@ class Besieged(Group):
     def _keys(self, name: str) -> list[str]:
         return [str(self._directory / f"{name}.key"), str(self._directory / "allowed")]
 
-    def __enter__(self) -> Besieged:
+    def __enter__(self) -> AttackedGroup:
         try:
             super().__enter__()
             self.leader()
             for name, address in self.peers.items():
                 client = MemberProcess(f"honest-{name}", {f"honest-{name}": ""}, self._directory, {})
                 client.script = PROCESS
+                client.forked = True
                 client.settings = {
                     "name": client.name,
                     "address": address,
@@ -125,12 +126,12 @@ class Besieged(Group):
         assert not errors, f"writes failed before anything was done: {errors}"
         for member in self.alive:
             member.call("begin")
-        before = {member.name: member.call("figures") for member in self.alive}
+        before = {member.name: member.call("measurements") for member in self.alive}
 
         def refused() -> Counter[str]:
             found: Counter[str] = Counter()
             for member in self.alive:
-                found.update(member.call("figures")["refused"])
+                found.update(member.call("measurements")["refused"])
                 found.subtract(before[member.name]["refused"])
             return +found
 
@@ -140,7 +141,7 @@ class Besieged(Group):
         while not wanted <= refused().keys() and time.monotonic() < deadline:
             time.sleep(0.05)
         took, errors = self._writes()
-        after = {member.name: member.call("figures") for member in self.alive}
+        after = {member.name: member.call("measurements") for member in self.alive}
         return Outcome(
             ", ".join(attacks),
             sent,

@@ -25,10 +25,10 @@ class HostileServed(Served):
     """A member under attack."""
 
     def begin(self) -> None:
-        """From now on `figures` tells the most memory there was."""
+        """From now on `measurements` tells the most memory there was."""
         Path("/proc/self/clear_refs").write_text(_FORGET_PEAK, encoding="ascii")
 
-    def figures(self) -> dict[str, Any]:
+    def measurements(self) -> dict[str, Any]:
         status = Path("/proc/self/status").read_text(encoding="ascii")
         sizes = dict(line.split(":", 1) for line in status.splitlines())
         counters = self._node._caller.running_loop().engine.counters

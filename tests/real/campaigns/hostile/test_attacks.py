@@ -10,14 +10,14 @@ from collections.abc import Iterator
 import pytest
 
 from campaigns.hostile.attacks import ATTACKS
-from campaigns.hostile.campaign import GROWTH_MAX, Besieged
+from campaigns.hostile.campaign import GROWTH_MAX, AttackedGroup
 
 #: For which the attacks go on at most, until each has been refused.
 SECONDS = 180.0
 #: Only an attack may depose a leader here, and no busy machine.
-PATIENT = {"election_timeout": (3.0, 5.0), "session_ttl": 20.0}
+LONG_TIMEOUTS = {"election_timeout": (3.0, 5.0), "session_ttl": 20.0}
 #: By who knows no key, and by who has one; what each must have been counted as.
-STRANGERS = {
+UNKNOWN_PEERS = {
     "connection flood": "T handshake",
     "slow handshake": "T handshake",
     "garbage on the port": "T handshake",
@@ -34,24 +34,24 @@ CLIENTS = {
 
 
 @pytest.fixture(scope="module")
-def besieged(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Besieged]:
-    with Besieged(tmp_path_factory.mktemp("hostile"), **PATIENT) as group:
+def attacked_group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AttackedGroup]:
+    with AttackedGroup(tmp_path_factory.mktemp("hostile"), **LONG_TIMEOUTS) as group:
         yield group
 
 
 def test_all_attacks_are_here() -> None:
-    assert {**STRANGERS, **CLIENTS}.keys() == ATTACKS.keys()
+    assert {**UNKNOWN_PEERS, **CLIENTS}.keys() == ATTACKS.keys()
 
 
-@pytest.mark.parametrize("attacks", [STRANGERS, CLIENTS], ids=["strangers", "clients"])
-def test_a_group_under_attack(besieged: Besieged, attacks: dict[str, str]) -> None:
-    leader = besieged.leader()
-    outcome = besieged.attacked(attacks, SECONDS, 0.0, attacks.values())
+@pytest.mark.parametrize("attacks", [UNKNOWN_PEERS, CLIENTS], ids=["strangers", "clients"])
+def test_a_group_under_attack(attacked_group: AttackedGroup, attacks: dict[str, str]) -> None:
+    leader = attacked_group.leader()
+    outcome = attacked_group.attacked(attacks, SECONDS, 0.0, attacks.values())
     print(outcome.cells())
-    assert besieged.leader() is leader
+    assert attacked_group.leader() is leader
     assert outcome.leader_changes == 0
     assert outcome.errors == []
     assert outcome.growth < len(attacks) * GROWTH_MAX, "all of them at once"
     assert {reason for reason in attacks.values() if not outcome.refused[reason]} == set()
-    for member in besieged.alive:
+    for member in attacked_group.alive:
         assert member.call("put", key="after", value=member.name) > 0

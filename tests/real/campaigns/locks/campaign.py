@@ -20,7 +20,7 @@ from campaigns.faults.scenarios import network_for
 from campaigns.locks import checker
 from campaigns.locks.checker import Wait
 from campaigns.locks.contenders import LOCK
-from campaigns.locks.harness import LockLab
+from campaigns.locks.harness import LockHarness
 from campaigns.locks.record import read_records
 from campaigns.locks.truth import replay
 
@@ -30,7 +30,7 @@ ALLOWED_SECONDS = 2.0
 CROWDED: dict[str, Any] = {**QUICK, "heartbeat": 0.1, "election_timeout": (0.6, 1.2), "session_ttl": 3.0}
 
 #: Does one fault, and waits until that is over.
-Act = Callable[[LockLab, random.Random], None]
+Act = Callable[[LockHarness, random.Random], None]
 
 
 @dataclass(slots=True, frozen=True)
@@ -64,94 +64,94 @@ class Campaign:
 # The faults.
 
 
-def kill_holder(lab: LockLab, campaign: Campaign, rng: random.Random) -> None:
+def kill_holder(harness: LockHarness, campaign: Campaign, rng: random.Random) -> None:
     """It is started again when others have got the lock, which takes its whole ttl and lock-delay."""
-    name, token = lab.worker()
-    fault = lab.begin_fault("kill holder", name, token)
-    lab.kill(name)
-    lab.until_outlived(fault)
+    name, token = harness.worker()
+    fault = harness.begin_fault("kill holder", name, token)
+    harness.kill(name)
+    harness.until_outlived(fault)
     if not campaign.volatile:
-        lab.again(name)
-        lab.end_fault(fault)
+        harness.again(name)
+        harness.end_fault(fault)
 
 
-def restart_holder(lab: LockLab, campaign: Campaign, rng: random.Random) -> None:
+def restart_holder(harness: LockHarness, campaign: Campaign, rng: random.Random) -> None:
     """It is started again at once: its next process ends the session of the one that is dead."""
-    name, token = lab.worker()
-    fault = lab.begin_fault("kill holder, restart at once", name, token)
-    lab.kill(name)
-    lab.again(name)
-    lab.end_fault(fault)
+    name, token = harness.worker()
+    fault = harness.begin_fault("kill holder, restart at once", name, token)
+    harness.kill(name)
+    harness.again(name)
+    harness.end_fault(fault)
 
 
-def stop_holder(lab: LockLab, campaign: Campaign, rng: random.Random) -> None:
-    name, token = lab.worker()
-    fault = lab.begin_fault("stop holder", name, token)
-    lab.pause(name)
-    lab.hold(campaign.stop)
-    lab.until_outlived(fault)
+def stop_holder(harness: LockHarness, campaign: Campaign, rng: random.Random) -> None:
+    name, token = harness.worker()
+    fault = harness.begin_fault("stop holder", name, token)
+    harness.pause(name)
+    harness.hold(campaign.stop)
+    harness.until_outlived(fault)
     # Before it goes on, so that whatever it does then comes after this.
-    lab.end_fault(fault)
-    lab.resume(name)
-    lab.end_work(fault)
+    harness.end_fault(fault)
+    harness.resume(name)
+    harness.end_work(fault)
 
 
-def cut_holder(lab: LockLab, campaign: Campaign, rng: random.Random) -> None:
-    name, token = lab.worker()
-    fault = lab.begin_fault("cut holder off", name, token)
-    lab.network.isolate(name)
-    lab.until_outlived(fault)
-    lab.network.mend()
-    lab.end_fault(fault)
-    lab.end_work(fault)
+def cut_holder(harness: LockHarness, campaign: Campaign, rng: random.Random) -> None:
+    name, token = harness.worker()
+    fault = harness.begin_fault("cut holder off", name, token)
+    harness.network.isolate(name)
+    harness.until_outlived(fault)
+    harness.network.heal()
+    harness.end_fault(fault)
+    harness.end_work(fault)
 
 
-def kill_leader(lab: LockLab, campaign: Campaign, rng: random.Random) -> None:
-    name = lab.leads()
-    fault = lab.begin_fault("kill leader", name)
-    lab.kill(name)
-    lab.hold(rng.choice([0.0, 0.5, 1.5]))
-    lab.again(name)
-    lab.end_fault(fault)
+def kill_leader(harness: LockHarness, campaign: Campaign, rng: random.Random) -> None:
+    name = harness.leads()
+    fault = harness.begin_fault("kill leader", name)
+    harness.kill(name)
+    harness.hold(rng.choice([0.0, 0.5, 1.5]))
+    harness.again(name)
+    harness.end_fault(fault)
 
 
-def stop_leader(lab: LockLab, campaign: Campaign, rng: random.Random) -> None:
+def stop_leader(harness: LockHarness, campaign: Campaign, rng: random.Random) -> None:
     """Beyond the election timeout; perhaps beyond its ttl."""
-    name = lab.leads()
-    fault = lab.begin_fault("stop leader", name)
-    lab.pause(name)
-    lab.hold(rng.choice([0.3, 1.0, 3.5]))
-    lab.end_fault(fault)
-    lab.resume(name)
+    name = harness.leads()
+    fault = harness.begin_fault("stop leader", name)
+    harness.pause(name)
+    harness.hold(rng.choice([0.3, 1.0, 3.5]))
+    harness.end_fault(fault)
+    harness.resume(name)
 
 
-def cut_leader(lab: LockLab, campaign: Campaign, rng: random.Random) -> None:
-    name = lab.leads()
-    fault = lab.begin_fault("cut leader off", name)
-    lab.network.isolate(name)
-    lab.hold(rng.choice([0.5, 1.5, 3.5]))
-    lab.network.mend()
-    lab.end_fault(fault)
+def cut_leader(harness: LockHarness, campaign: Campaign, rng: random.Random) -> None:
+    name = harness.leads()
+    fault = harness.begin_fault("cut leader off", name)
+    harness.network.isolate(name)
+    harness.hold(rng.choice([0.5, 1.5, 3.5]))
+    harness.network.heal()
+    harness.end_fault(fault)
 
 
-def kill_waiter(lab: LockLab, campaign: Campaign, rng: random.Random) -> None:
-    name = lab.waiter()
-    fault = lab.begin_fault("kill waiter", name)
-    lab.kill(name)
-    lab.hold(rng.choice([0.0, 0.5, 4.0]))
-    lab.again(name)
-    lab.end_fault(fault)
+def kill_waiter(harness: LockHarness, campaign: Campaign, rng: random.Random) -> None:
+    name = harness.waiter()
+    fault = harness.begin_fault("kill waiter", name)
+    harness.kill(name)
+    harness.hold(rng.choice([0.0, 0.5, 4.0]))
+    harness.again(name)
+    harness.end_fault(fault)
 
 
-def transfer(lab: LockLab, campaign: Campaign, rng: random.Random) -> None:
-    fault = lab.begin_fault("transfer leadership", lab.leads())
+def transfer(harness: LockHarness, campaign: Campaign, rng: random.Random) -> None:
+    fault = harness.begin_fault("transfer leadership", harness.leads())
     # Somebody else may have come to lead meanwhile.
     with contextlib.suppress(coord.Unavailable):
-        lab[fault.member].call("transfer", to=None, timeout=5.0)
-    lab.end_fault(fault)
+        harness[fault.member].call("transfer", to=None, timeout=5.0)
+    harness.end_fault(fault)
 
 
-KINDS: dict[str, Callable[[LockLab, Campaign, random.Random], None]] = {
+KINDS: dict[str, Callable[[LockHarness, Campaign, random.Random], None]] = {
     "kill holder": kill_holder,
     "restart holder": restart_holder,
     "stop holder": stop_holder,
@@ -231,7 +231,7 @@ HEAD = [
 def run(campaign: Campaign, directory: Path) -> Row:
     """Run it on what is permitted. Raises AssertionError at the first thing that must not be."""
     began, rng = time.monotonic(), random.Random(f"{campaign.name} {campaign.seed}")
-    lab = LockLab(
+    harness = LockHarness(
         directory,
         network_for(campaign.network),
         campaign.members,
@@ -244,27 +244,29 @@ def run(campaign: Campaign, directory: Path) -> Row:
     # Each kind as often as any other, in any order.
     kinds = [campaign.kinds[number % len(campaign.kinds)] for number in range(campaign.faults)]
     rng.shuffle(kinds)
-    with lab:
-        lab.begin(*campaign.members)
-        lab.progress(_contending(lab), 1)
+    with harness:
+        harness.begin(*campaign.members)
+        harness.progress(_contending(harness), 1)
         for kind in kinds:
-            KINDS[kind](lab, campaign, rng)
-            lab.leads()
-            lab.progress(_contending(lab), 1)
-        outcome = lab.judged()
-    return judged(campaign, directory, lab, outcome.batches, outcome.state_hash, began)
+            KINDS[kind](harness, campaign, rng)
+            harness.leads()
+            harness.progress(_contending(harness), 1)
+        outcome = harness.collect_outcome()
+    return check_outcome(campaign, directory, harness, outcome.batches, outcome.state_hash, began)
 
 
-def _contending(lab: LockLab) -> str:
-    return "".join(member.name for member in lab.alive if lab.threads.get(member.name))
+def _contending(harness: LockHarness) -> str:
+    return "".join(member.name for member in harness.alive if harness.threads.get(member.name))
 
 
-def judged(campaign: Campaign, directory: Path, lab: LockLab, batches: Any, state_hash: str, began: float) -> Row:
+def check_outcome(
+    campaign: Campaign, directory: Path, harness: LockHarness, batches: Any, state_hash: str, began: float
+) -> Row:
     truth = replay(batches, LOCK)
     checker.check_replayed(truth, state_hash)
     records = read_records(directory.glob("*.history"))
     assert not records.failures, f"contenders failed: {records.failures}"
-    file, faults = checker.read_file(lab.database), lab.faults
+    file, faults = checker.read_file(harness.database), harness.faults
     checked = checker.check_all(truth, file, records, faults)
     waits = checker.find_waits(truth, records, faults)
     gone = {

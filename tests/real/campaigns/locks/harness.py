@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from campaigns.faults.harness import HANGS_SECONDS, Lab
+from campaigns.faults.harness import HANGS_SECONDS, Harness
 from campaigns.locks.contenders import LOCK, RESOURCE, create
 from coord.raft.batch import Batch, read_batch
 from coord.system.clock import clock
@@ -47,7 +47,7 @@ class Outcome:
     faults: list[Fault] = field(default_factory=list)
 
 
-class LockLab(Lab):
+class LockHarness(Harness):
     """`threads`: contenders by member; those not named only take part."""
 
     def __init__(
@@ -75,7 +75,7 @@ class LockLab(Lab):
             if volatile:
                 member.settings["data_dir"] = None
 
-    def __enter__(self) -> LockLab:
+    def __enter__(self) -> LockHarness:
         return self
 
     # -- Who does what
@@ -140,7 +140,7 @@ class LockLab(Lab):
         (written,) = self._file.execute("SELECT coalesce(max(token), 0) FROM writes").fetchone()
         return max(int(written), guard.newest(RESOURCE))
 
-    def judged(self, name: str = LOCK) -> Outcome:
+    def collect_outcome(self, name: str = LOCK) -> Outcome:
         """End the contenders, let all members come to one index, and collect the log."""
         asked = [member.ask("end_clients", timeout=3 * HANGS_SECONDS) for member in self.alive]
         for answer in asked:

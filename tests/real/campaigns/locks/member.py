@@ -94,7 +94,7 @@ class LockServed(Served):
         self._hold = hold
         return hold.token
 
-    def let_go(self) -> None:
+    def release_held(self) -> None:
         assert self._hold is not None
         # If this process stood still for too long it is gone already.
         with contextlib.suppress(coord.NotHeld):

@@ -45,11 +45,11 @@ def test_a_file_without_a_guard_is_found_out(tmp_path: Path) -> None:
 
 def test_figures(tmp_path: Path) -> None:
     """One after the other, with one group."""
-    with group(tmp_path) as lab:
+    with group(tmp_path) as harness:
         for one in ALL:
-            figures = one.measure(lab, not FULL)
-            assert figures.lines
-            late = [seconds for seconds in figures.times if seconds > 1.0 + NOISE_SECONDS]
+            results = one.measure(harness, not FULL)
+            assert results.lines
+            late = [seconds for seconds in results.times if seconds > 1.0 + NOISE_SECONDS]
             assert not late, f"acquire(timeout=1) returned after {late} s"
 
 

@@ -14,7 +14,7 @@ from campaigns.faults.record import OK, UNKNOWN
 from campaigns.faults.scenarios import check
 from campaigns.locks.campaign import CROWDED
 from campaigns.membership import service
-from campaigns.membership.harness import CALM, CampaignLab
+from campaigns.membership.harness import CALM, MembershipHarness
 from campaigns.membership.service import Gap
 from support.waiting import MAX_WAIT
 
@@ -29,7 +29,7 @@ HEAD = ["campaign", "ok / unknown / refused by who was removed", "checks", "long
 @dataclass(slots=True, frozen=True)
 class Campaign:
     name: str
-    act: Callable[[CampaignLab], None]
+    act: Callable[[MembershipHarness], None]
     members: str = "abc"
     options: dict[str, Any] = field(default_factory=lambda: OPTIONS)
     clients: int = CLIENTS
@@ -63,34 +63,34 @@ class Row:
 def run(one: Campaign, directory: Path) -> Row:
     """Run it. Raises AssertionError at the first thing that must not be."""
     began = time.monotonic()
-    with CampaignLab(directory, one.members, **one.options) as lab:
-        lab.begin(*one.members)
-        lab.leads()
+    with MembershipHarness(directory, one.members, **one.options) as harness:
+        harness.begin(*one.members)
+        harness.leads()
         if one.clients:
-            lab.worker("w").call("begin_loads", count=one.clients, **CALM)
-        lab.progress(one.members)
-        one.act(lab)
-        lab.leads()
-        lab.progress("".join(member.name for member in lab.alive))
-        row = finish(one, lab, began)
+            harness.worker("w").call("begin_loads", count=one.clients, **CALM)
+        harness.progress(one.members)
+        one.act(harness)
+        harness.leads()
+        harness.progress("".join(member.name for member in harness.alive))
+        row = finish(one, harness, began)
     return row
 
 
-def finish(one: Campaign, lab: CampaignLab, began: float) -> Row:
+def finish(one: Campaign, harness: MembershipHarness, began: float) -> Row:
     """End the load, and hold everything against everything."""
-    ending = [worker.ask("end_loads", timeout=HANGS_SECONDS) for worker in lab.workers.values()]
+    ending = [worker.ask("end_loads", timeout=HANGS_SECONDS) for worker in harness.workers.values()]
     for answer in ending:
         answer.result(MAX_WAIT)
-    recorded, everything = lab.finish()
-    everything += [worker.call("everything", timeout=MAX_WAIT) for worker in lab.workers.values()]
-    hashes = lab.hashes()
+    recorded, everything = harness.finish()
+    everything += [worker.call("everything", timeout=MAX_WAIT) for worker in harness.workers.values()]
+    hashes = harness.hashes()
     checked = check(recorded, everything)
     outcomes = Counter(call.outcome for call in recorded.of("put", "cas", "delete", "transaction"))
-    failures = service.read_failures(lab.directory.glob("*.errors"))
+    failures = service.read_failures(harness.directory.glob("*.errors"))
     elected = [role.at for role in recorded.roles if role.role == "leader"]
-    outcomes.update(service.check_failures(failures, lab.deeds, lab.gone, elected))
-    gap = service.longest_gap((call.returned for call in recorded.acknowledged()), lab.deeds)
-    notes = [*lab.notes, f"state {next(iter(hashes.values()))} on {', '.join(sorted(hashes))}"]
+    outcomes.update(service.check_failures(failures, harness.actions, harness.gone, elected))
+    gap = service.longest_gap((call.returned for call in recorded.acknowledged()), harness.actions)
+    notes = [*harness.notes, f"state {next(iter(hashes.values()))} on {', '.join(sorted(hashes))}"]
     return Row(one.name, time.monotonic() - began, outcomes, checked, gap, notes)
 
 

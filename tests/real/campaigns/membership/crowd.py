@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from campaigns.membership import checker, service
-from campaigns.membership.harness import CampaignLab, ClientProcess, Deed, usage
+from campaigns.membership.harness import Action, ClientProcess, MembershipHarness, usage
 from coord.system.clock import clock
 
 HEAD = [
@@ -64,36 +64,36 @@ class _Sample:
 class _Meter:
     """Makes a row of the table of each stretch of time."""
 
-    def __init__(self, lab: CampaignLab) -> None:
-        self._lab = lab
+    def __init__(self, harness: MembershipHarness) -> None:
+        self._harness = harness
         self._before = self._sample()
 
     def _sample(self) -> _Sample:
-        lab = self._lab
+        harness = self._harness
         members = {
-            member.name: (member.pid, *usage(member.pid), member.call("figures"))
-            for member in lab.members.values()
+            member.name: (member.pid, *usage(member.pid), member.call("measurements"))
+            for member in harness.members.values()
             if member.alive
         }
-        workers = {name: usage(worker.pid) for name, worker in lab.workers.items()}
-        events = sum(worker.call("events") for worker in lab.workers.values())
+        workers = {name: usage(worker.pid) for name, worker in harness.workers.items()}
+        events = sum(worker.call("events") for worker in harness.workers.values())
         return _Sample(clock(), members, workers, events)
 
     def row(self, since: float, meanwhile: list[str]) -> list[str]:
-        lab, before, now = self._lab, self._before, self._sample()
+        harness, before, now = self._harness, self._before, self._sample()
         self._before = now
         seconds = now.at - before.at
-        leader = lab.leads()
+        leader = harness.leads()
         shares, memory, rates = [], [], {}
-        for name, (pid, used, size, figures) in sorted(now.members.items()):
+        for name, (pid, used, size, measurements) in sorted(now.members.items()):
             known = before.members.get(name)
             # A process that was started meanwhile has counted from nothing.
             same = known is not None and known[0] == pid
             shares.append(f"{name} {100 * (used - (known[1] if same and known else 0.0)) / seconds:.0f}")
             memory.append(f"{name} {size:.0f}")
             counted = known[3] if same and known else {}
-            rates[name] = {key: (figures[key] - counted.get(key, 0)) / seconds for key in _RISING}
-        lag = max(figures["lag_max"] for _, _, _, figures in now.members.values())
+            rates[name] = {key: (measurements[key] - counted.get(key, 0)) / seconds for key in _RISING}
+        lag = max(measurements["lag_max"] for _, _, _, measurements in now.members.values())
         workers = [100 * (now.workers[name][0] - before.workers[name][0]) / seconds for name in sorted(now.workers)]
         rate = rates[leader]
         return [
@@ -131,11 +131,11 @@ def _all(workers: list[ClientProcess], do: str, **arguments: Any) -> list[Any]:
 
 def run(crowd: Crowd, directory: Path) -> Outcome:
     """Raises AssertionError at the first thing that must not be."""
-    with CampaignLab(directory, "abc", **crowd.options) as lab:
-        lab.start("a", "b", "c")
-        lab.leads()
+    with MembershipHarness(directory, "abc", **crowd.options) as harness:
+        harness.start("a", "b", "c")
+        harness.leads()
         began = time.monotonic()
-        workers = [lab.worker(f"w{number}") for number in range(crowd.processes)]
+        workers = [harness.worker(f"w{number}") for number in range(crowd.processes)]
         asked = [
             worker.ask("begin_crowd", first=first, count=count)
             for worker, (first, count) in zip(workers, _shares(crowd.clients, crowd.processes), strict=True)
@@ -146,52 +146,54 @@ def run(crowd: Crowd, directory: Path) -> Outcome:
         workers[0].call("begin_feed", every=crowd.feed_every, size=FEED_KEYS)
         for worker in workers:
             worker.call("begin_counting", clients=crowd.counters, every=crowd.count_every)
-        rows = _be(crowd, lab)
-        return Outcome(rows, [*notes, *_judged(crowd, lab, workers)])
+        rows = _be(crowd, harness)
+        return Outcome(rows, [*notes, *_check_outcome(crowd, harness, workers)])
 
 
-def _be(crowd: Crowd, lab: CampaignLab) -> list[list[str]]:
+def _be(crowd: Crowd, harness: MembershipHarness) -> list[list[str]]:
     """Let them be for the time given, and kill leaders meanwhile; rows of the table."""
-    rows, meter, since = [], _Meter(lab), clock()
+    rows, meter, since = [], _Meter(harness), clock()
     kills = [crowd.seconds * (number + 1) / (crowd.kills + 1) for number in range(crowd.kills)]
     meanwhile: list[str] = []
     row_due = crowd.row_seconds
     while (at := clock() - since) < crowd.seconds:
         if kills and at >= kills[0]:
             kills.pop(0)
-            leader = lab.leads()
+            leader = harness.leads()
             meanwhile.append(f"kill -9 of {leader}, the leader, and its restart")
-            with lab.deed(meanwhile[-1], disturbs=True):
-                lab.kill(leader)
-                lab.leads()
-                lab.hold(1.0)
-                lab.start(leader)
+            with harness.action(meanwhile[-1], disturbs=True):
+                harness.kill(leader)
+                harness.leads()
+                harness.hold(1.0)
+                harness.start(leader)
         elif at >= row_due:
             row_due += crowd.row_seconds
             rows.append(meter.row(since, meanwhile))
             told = (f"{title}: {cell}" for title, cell in zip(HEAD, rows[-1], strict=True))
             print("    " + ", ".join(told), flush=True)
             meanwhile = []
-        lab.hold(0.1)
+        harness.hold(0.1)
     rows.append(meter.row(since, meanwhile))
     return rows
 
 
-def _judged(crowd: Crowd, lab: CampaignLab, workers: list[ClientProcess]) -> list[str]:
+def _check_outcome(crowd: Crowd, harness: MembershipHarness, workers: list[ClientProcess]) -> list[str]:
     """End what writes, wait until all have been told everything, and look what they have."""
     _all(workers, "end_crowd", timeout=60.0)
     fed = workers[0].call("fed")
     last = fed["last"]
-    lab.until(lambda: min(_all(workers, "newest")) >= last, f"all watches at {last}")
+    harness.until(lambda: min(_all(workers, "newest")) >= last, f"all watches at {last}")
     reports = [report for reports in _all(workers, "reports") for report in reports]
-    hashes = lab.hashes()
-    holders: dict[str, Any] = lab[lab.others(lab.leads())[0]].call("holders", prefix="crowd/", count=crowd.clients)
+    hashes = harness.hashes()
+    holders: dict[str, Any] = harness[harness.others(harness.leads())[0]].call(
+        "holders", prefix="crowd/", count=crowd.clients
+    )
     outcomes = fed["outcomes"]
     seen = checker.check_guests(reports, holders, repeats=outcomes.get("unknown", 0))
     service.check_kept(reports, holders, last)
     assert seen["guests"] == crowd.clients, f"{seen['guests']} of {crowd.clients} have told what they have"
     counted = checker.check_counter(workers[0].call("counter"), [report["added"] for report in reports])
-    gap = service.longest_gap(fed["times"], lab.deeds)
+    gap = service.longest_gap(fed["times"], harness.actions)
     jeopardy = [at for report in reports for state, at in report["changes"] if state == "JEOPARDY"]
     homes: dict[str, int] = {}
     for report in reports:
@@ -203,18 +205,18 @@ def _judged(crowd: Crowd, lab: CampaignLab, workers: list[ClientProcess]) -> lis
         "changes of sessions' states: " + ", ".join(f"{state} {seen[state]}" for state in _STATES),
         f"clients by their homes at the end: {dict(sorted(homes.items()))}",
         f"longest gap between writes of the feed: {gap}",
-        *_after(jeopardy, lab.deeds),
+        *_after(jeopardy, harness.actions),
         f"state {next(iter(hashes.values()))} on {', '.join(sorted(hashes))}",
     ]
 
 
-def _after(jeopardy: list[float], deeds: list[Deed]) -> list[str]:
-    """How many sessions were in jeopardy after each deed, and how soon."""
+def _after(jeopardy: list[float], actions: list[Action]) -> list[str]:
+    """How many sessions were in jeopardy after each action, and how soon."""
     told = []
-    for deed in deeds:
-        late = [at - deed.began for at in jeopardy if deed.began <= at <= deed.began + AFTER]
+    for action in actions:
+        late = [at - action.began for at in jeopardy if action.began <= at <= action.began + AFTER]
         if late:
-            told.append(f"{deed.what}: {len(late)} in jeopardy, {min(late):.1f} to {max(late):.1f} s after it")
+            told.append(f"{action.what}: {len(late)} in jeopardy, {min(late):.1f} to {max(late):.1f} s after it")
     return told
 
 

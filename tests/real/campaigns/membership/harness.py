@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from campaigns.faults.harness import HANGS_SECONDS, FaultMember, Lab
+from campaigns.faults.harness import HANGS_SECONDS, FaultMember, Harness
 from campaigns.faults.network import Plain
 from coord.system.clock import clock
 from processes.harness import MemberGone, MemberProcess
@@ -27,7 +27,7 @@ PAUSE = 0.3
 
 
 @dataclass(slots=True)
-class Deed:
+class Action:
     """Something that was done to the group, from when to when; `disturbs`: calls under way may come to nothing. What is
     asked of `member` itself may be refused."""
 
@@ -80,6 +80,7 @@ class ClientProcess(MemberProcess):
     def __init__(self, name: str, addresses: list[str], directory: Path, options: dict[str, Any]) -> None:
         super().__init__(name, {name: ""}, directory, options)
         self.script = Path(__file__).with_name("worker.py")
+        self.forked = True
         self.settings = {
             "name": name,
             "addresses": addresses,
@@ -89,7 +90,7 @@ class ClientProcess(MemberProcess):
         }
 
 
-class CampaignLab(Lab):
+class MembershipHarness(Harness):
     """Use it in a `with` statement: at its end nothing is left, whatever happened."""
 
     network: Growing
@@ -107,13 +108,13 @@ class CampaignLab(Lab):
         self.alone = []
         self.cleanup = contextlib.ExitStack()
         self.workers: dict[str, ClientProcess] = {}
-        self.deeds: list[Deed] = []
+        self.actions: list[Action] = []
         #: Names of members that were removed: what is asked of those may be refused.
         self.gone: set[str] = set()
         #: Of each directory that is no more in use: its member, and how often it was started on.
-        self.lives: list[tuple[str, int]] = []
+        self.directory_starts: list[tuple[str, int]] = []
 
-    def __enter__(self) -> CampaignLab:
+    def __enter__(self) -> MembershipHarness:
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -135,12 +136,12 @@ class CampaignLab(Lab):
     # -- What is done
 
     @contextlib.contextmanager
-    def deed(self, what: str, *, disturbs: bool = False, member: str = "") -> Iterator[None]:
+    def action(self, what: str, *, disturbs: bool = False, member: str = "") -> Iterator[None]:
         """Note what is done meanwhile."""
-        deed = Deed(what, clock(), disturbs, member)
-        self.deeds.append(deed)
+        action = Action(what, clock(), disturbs, member)
+        self.actions.append(action)
         yield
-        deed.ended = clock()
+        action.ended = clock()
 
     def fresh(self) -> str:
         """A name that no member ever had."""
@@ -170,7 +171,7 @@ class CampaignLab(Lab):
     def add(self, name: str, asked: str, *, start_first: bool = False) -> None:
         """Take in a new member, and wait until it votes."""
         self.newcomer(name)
-        with self.deed(f"add {name}, asked of {asked}"):
+        with self.action(f"add {name}, asked of {asked}"):
             if start_first:
                 self.begin(name)
             self.change(asked, "add", name)
@@ -181,7 +182,7 @@ class CampaignLab(Lab):
     def remove(self, name: str, asked: str) -> None:
         """Have it let go, and wait until its process knows."""
         leads = self.leads() == name
-        with self.deed(f"remove {name}{', the leader' if leads else ''}, asked of {asked}", disturbs=True):
+        with self.action(f"remove {name}{', the leader' if leads else ''}, asked of {asked}", disturbs=True):
             self.gone.add(name)
             self.out.add(name)
             self.change(asked, "remove", name)
@@ -193,18 +194,20 @@ class CampaignLab(Lab):
         with contextlib.suppress(MemberGone):
             self[name].call("end_clients", timeout=HANGS_SECONDS)
         self.kill(name)
-        self.lives.append((name, self[name].starts_on_directory))
+        self.directory_starts.append((name, self[name].starts_on_directory))
         self.names = self.others(name)
 
     def replace(self, name: str, asked: str = "") -> None:
         """Its disk is lost with its process; a new one comes under its name, and votes."""
         leads = self.leads() == name
-        with self.deed(f"kill -9 of {name}{', the leader' if leads else ''}, and its disk", disturbs=True, member=name):
+        with self.action(
+            f"kill -9 of {name}{', the leader' if leads else ''}, and its disk", disturbs=True, member=name
+        ):
             self.kill(name)
-            self.lives.append((name, self[name].starts_on_directory))
+            self.directory_starts.append((name, self[name].starts_on_directory))
             self[name].wipe()
             self.leads()
-        with self.deed(f"replace {name}"):
+        with self.action(f"replace {name}"):
             self.begin(name)
             self.change(asked or self.leads(), "replace", name)
             self.until_votes(name)
@@ -213,7 +216,7 @@ class CampaignLab(Lab):
         """Stop it, or kill it, and start it again on its directory."""
         leads = self.leads() == name
         how = "stop" if gently else "kill -9"
-        with self.deed(f"{how} and restart {name}{', the leader' if leads else ''}", disturbs=True, member=name):
+        with self.action(f"{how} and restart {name}{', the leader' if leads else ''}", disturbs=True, member=name):
             if gently:
                 self.out.add(name)
                 self[name].call("stop")

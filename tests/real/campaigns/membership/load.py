@@ -17,14 +17,14 @@ from campaigns.faults.record import Recorder
 from coord.system.clock import clock
 
 #: Seconds a call may take. Nothing that a campaign does keeps a group from serving for so long.
-PATIENT = (40.0, 40.0)
+LONG_TIMEOUTS = (40.0, 40.0)
 
 
 class Load(clients.Clients):
     """Writers, readers, a looker and a watch on one coordinator."""
 
     def __init__(self, coordinator: coord.Coordinator, recorder: Recorder, errors: str, **settings: Any) -> None:
-        clients.TIMEOUTS = PATIENT
+        clients.TIMEOUTS = LONG_TIMEOUTS
         self._errors = os.open(errors, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
         super().__init__(coordinator, recorder, **settings)
 

@@ -63,10 +63,10 @@ class CampaignServed(FaultyServed):
         failure = self._node._caller.running_loop().engine.failure
         return isinstance(failure, coord.IdentityError)
 
-    def figures(self) -> dict[str, Any]:
+    def measurements(self) -> dict[str, Any]:
         replica = self._node._caller.running_loop().engine
         return {
-            **super().figures(),
+            **super().measurements(),
             "turns": replica.counters.iterations,
             "frames_received": replica.counters.frames_received,
             "frames_sent": replica.counters.frames_sent,

@@ -10,7 +10,7 @@ from typing import Any
 
 import coord
 from campaigns.membership.campaign import OPTIONS, Campaign
-from campaigns.membership.harness import CampaignLab, error_of
+from campaigns.membership.harness import MembershipHarness, error_of
 from processes.harness import MemberGone
 from support.waiting import MAX_WAIT
 
@@ -21,18 +21,20 @@ SLOW_SYNC = 0.25
 WRITES = 10
 
 
-def _asked_and_killed(lab: CampaignLab, kind: str, name: str, wait: float, **more: Any) -> None:
+def _asked_and_killed(harness: MembershipHarness, kind: str, name: str, wait: float, **more: Any) -> None:
     """Ask for a change by way of a follower, kill the leader right after, and see the change through; the killed one is
     started again."""
-    leader = lab.leads()
-    asked = next(other for other in lab.others(leader) if other != name)
+    leader = harness.leads()
+    asked = next(other for other in harness.others(leader) if other != name)
     if kind in ("add", "replace"):
-        more["address"] = lab.address(name)
-    with lab.deed(f"{kind} {name}, and kill -9 of {leader}, the leader, {1000 * wait:.0f} ms later", disturbs=True):
-        answer = lab[asked].ask("change", kind=kind, name=name, timeout=MAX_WAIT / 2, **more)
-        lab.hold(wait)
-        lab.kill(leader)
-        lab.again(leader)
+        more["address"] = harness.address(name)
+    with harness.action(
+        f"{kind} {name}, and kill -9 of {leader}, the leader, {1000 * wait:.0f} ms later", disturbs=True
+    ):
+        answer = harness[asked].ask("change", kind=kind, name=name, timeout=MAX_WAIT / 2, **more)
+        harness.hold(wait)
+        harness.kill(leader)
+        harness.again(leader)
         try:
             answer.result(MAX_WAIT)
             said = "made"
@@ -40,107 +42,109 @@ def _asked_and_killed(lab: CampaignLab, kind: str, name: str, wait: float, **mor
             said = "unknown"
         except MemberGone as error:
             raise AssertionError(f"{asked} was only asked, and died") from error
-        lab.leads()
-    members = lab[lab.leads()].call("members")
+        harness.leads()
+    members = harness[harness.leads()].call("members")
     made = name not in members if kind == "remove" else name in members
     assert made or said == "unknown", f"{kind} {name} was said to be made, and is not: {members}"
     if not made:
-        lab.change(lab.leads(), kind, name, **more)
-    lab.notes.append(f"{kind} {name}: {said}")
+        harness.change(harness.leads(), kind, name, **more)
+    harness.notes.append(f"{kind} {name}: {said}")
 
 
-def kill_the_leader(lab: CampaignLab) -> None:
+def kill_the_leader(harness: MembershipHarness) -> None:
     """Right after it was asked, again and again: add, remove, replace."""
     rng = random.Random(5)
     for number in range(3):
         name = "def"[number]
-        lab.newcomer(name)
-        _asked_and_killed(lab, "add", name, rng.choice([0.0, 0.002, 0.01, 0.03]))
-        lab.begin(name)
-        lab.until_votes(name)
-        lost = next(other for other in lab.others(lab.leads()) if other != name)
-        with lab.deed(f"kill -9 of {lost}, and its disk", disturbs=True, member=lost):
-            lab.kill(lost)
-            lab[lost].wipe()
-            lab.begin(lost)
-        _asked_and_killed(lab, "replace", lost, rng.choice([0.0, 0.002, 0.01, 0.03]))
-        lab.until_votes(lost)
-        lab.progress(lab.names, 3)
-        goes = next(other for other in lab.others(lab.leads()) if other != lost)
-        lab.gone.add(goes)
-        lab.out.add(goes)
-        _asked_and_killed(lab, "remove", goes, rng.choice([0.0, 0.002, 0.01, 0.03]))
-        lab.until(partial(lab[goes].call, "removed"), f"{goes} hears that it was removed")
-        lab.end_of(goes)
-        lab.progress(lab.names, 3)
+        harness.newcomer(name)
+        _asked_and_killed(harness, "add", name, rng.choice([0.0, 0.002, 0.01, 0.03]))
+        harness.begin(name)
+        harness.until_votes(name)
+        lost = next(other for other in harness.others(harness.leads()) if other != name)
+        with harness.action(f"kill -9 of {lost}, and its disk", disturbs=True, member=lost):
+            harness.kill(lost)
+            harness[lost].wipe()
+            harness.begin(lost)
+        _asked_and_killed(harness, "replace", lost, rng.choice([0.0, 0.002, 0.01, 0.03]))
+        harness.until_votes(lost)
+        harness.progress(harness.names, 3)
+        goes = next(other for other in harness.others(harness.leads()) if other != lost)
+        harness.gone.add(goes)
+        harness.out.add(goes)
+        _asked_and_killed(harness, "remove", goes, rng.choice([0.0, 0.002, 0.01, 0.03]))
+        harness.until(partial(harness[goes].call, "removed"), f"{goes} hears that it was removed")
+        harness.end_of(goes)
+        harness.progress(harness.names, 3)
 
 
-def stop_the_joiner(lab: CampaignLab) -> None:
+def stop_the_joiner(harness: MembershipHarness) -> None:
     """Before it votes, and again once it does. The others go on, and other changes are made meanwhile."""
-    lab.newcomer("d")
-    with lab.deed("add d, which stands still as soon as it has started"):
-        lab.change(lab.leads(), "add", "d")
-        lab["d"].start()
-        lab.pause("d")
-        lab.progress("abc", WRITES)
-        lab.hold(STANDSTILL)
-        assert not lab[lab.leads()].call("members")["d"]["voter"], "it votes, and stands still"
-    lab.add("e", asked=lab.others(lab.leads() + "d")[0])
-    with lab.deed("d goes on"):
-        lab.resume("d")
-        lab["d"].call("begin_clients", **lab.clients)
-        lab.until_votes("d")
-        lab.progress("d", 3)
-    with lab.deed("d stands still, and votes", disturbs=True, member="d"):
-        lab.pause("d")
-        lab.progress("abce", WRITES)
-        lab.hold(STANDSTILL)
-        lab.resume("d")
-    lab.progress("d", 3)
+    harness.newcomer("d")
+    with harness.action("add d, which stands still as soon as it has started"):
+        harness.change(harness.leads(), "add", "d")
+        harness["d"].start()
+        harness.pause("d")
+        harness.progress("abc", WRITES)
+        harness.hold(STANDSTILL)
+        assert not harness[harness.leads()].call("members")["d"]["voter"], "it votes, and stands still"
+    harness.add("e", asked=harness.others(harness.leads() + "d")[0])
+    with harness.action("d goes on"):
+        harness.resume("d")
+        harness["d"].call("begin_clients", **harness.clients)
+        harness.until_votes("d")
+        harness.progress("d", 3)
+    with harness.action("d stands still, and votes", disturbs=True, member="d"):
+        harness.pause("d")
+        harness.progress("abce", WRITES)
+        harness.hold(STANDSTILL)
+        harness.resume("d")
+    harness.progress("d", 3)
 
 
-def slow_joiner(lab: CampaignLab) -> None:
+def slow_joiner(harness: MembershipHarness) -> None:
     """Its disk takes its time for every sync. It joins all the same, and nobody waits for it."""
-    lab.newcomer("d")
-    lab["d"].settings["slow"] = SLOW_SYNC
-    before = lab.acknowledged("abc")
-    with lab.deed(f"add d, whose disk takes {1000 * SLOW_SYNC:.0f} ms for a sync"):
-        lab.change(lab.leads(), "add", "d")
-        lab.begin("d")
-        lab.until_votes("d")
-        lab.progress("abcd", WRITES)
-    lab.notes.append(f"{lab.acknowledged('abc') - before} writes by the others meanwhile")
-    lab["d"].call("disk", mode="well")
+    harness.newcomer("d")
+    harness["d"].settings["slow"] = SLOW_SYNC
+    before = harness.acknowledged("abc")
+    with harness.action(f"add d, whose disk takes {1000 * SLOW_SYNC:.0f} ms for a sync"):
+        harness.change(harness.leads(), "add", "d")
+        harness.begin("d")
+        harness.until_votes("d")
+        harness.progress("abcd", WRITES)
+    harness.notes.append(f"{harness.acknowledged('abc') - before} writes by the others meanwhile")
+    harness["d"].call("disk", mode="well")
 
 
-def remove_the_stopped(lab: CampaignLab) -> None:
+def remove_the_stopped(harness: MembershipHarness) -> None:
     """One that stands still, and one that is dead. Neither hears of it; each learns when it comes back."""
-    new = lab.fresh()
-    lab.add(new, asked=lab.leads())
-    still, dead, *_ = list(lab.others(lab.leads(), new))
-    with lab.deed(f"remove {still}, which stands still", disturbs=True, member=still):
-        lab.pause(still)
-        lab.gone.add(still)
-        lab.change(new, "remove", still)
-        others = lab.others(still)
-        lab.progress(others, WRITES)
-        lab.resume(still)
-        lab.until(lambda: lab[still].call("removed"), f"{still} learns that it was removed")
-        lab.end_of(still)
-    with lab.deed(f"remove {dead}, which is dead", disturbs=True, member=dead):
-        lab.kill(dead)
-        lab.leads()
-        lab.gone.add(dead)
-        lab.change(new, "remove", dead)
-        lab.names = lab.others(dead)
-        lab.progress(lab.names, WRITES)
-        lab[dead].start()
-        lab.out.add(dead)
-        lab.until(lambda: lab[dead].call("removed") or lab[dead].call("figures")["refusal"], f"{dead} is told")
-        why = error_of(lab[dead], "put", key="k/dead", value="by a removed one", timeout=2.0)
+    new = harness.fresh()
+    harness.add(new, asked=harness.leads())
+    still, dead, *_ = list(harness.others(harness.leads(), new))
+    with harness.action(f"remove {still}, which stands still", disturbs=True, member=still):
+        harness.pause(still)
+        harness.gone.add(still)
+        harness.change(new, "remove", still)
+        others = harness.others(still)
+        harness.progress(others, WRITES)
+        harness.resume(still)
+        harness.until(lambda: harness[still].call("removed"), f"{still} learns that it was removed")
+        harness.end_of(still)
+    with harness.action(f"remove {dead}, which is dead", disturbs=True, member=dead):
+        harness.kill(dead)
+        harness.leads()
+        harness.gone.add(dead)
+        harness.change(new, "remove", dead)
+        harness.names = harness.others(dead)
+        harness.progress(harness.names, WRITES)
+        harness[dead].start()
+        harness.out.add(dead)
+        harness.until(
+            lambda: harness[dead].call("removed") or harness[dead].call("measurements")["refusal"], f"{dead} is told"
+        )
+        why = error_of(harness[dead], "put", key="k/dead", value="by a removed one", timeout=2.0)
         assert why.startswith("IdentityError"), f"{dead} was removed, and said: {why or 'ok'}"
-        lab.notes.append(f"a dead one that comes back: {why}")
-        lab.kill(dead)
+        harness.notes.append(f"a dead one that comes back: {why}")
+        harness.kill(dead)
 
 
 CAMPAIGNS = [

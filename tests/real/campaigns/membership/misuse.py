@@ -18,7 +18,7 @@ import coord
 from campaigns.faults.record import read_records
 from campaigns.membership import service
 from campaigns.membership.campaign import OPTIONS, Campaign, finish
-from campaigns.membership.harness import CALM, CampaignLab, CampaignMember, error_of, named
+from campaigns.membership.harness import CALM, CampaignMember, MembershipHarness, error_of, named
 from processes.harness import MemberGone
 from support.safety import never
 from support.waiting import MAX_WAIT
@@ -28,8 +28,8 @@ HEAD = ["done", "said", "writes of the group meanwhile", "longest gap, ms"]
 WRITES = 3
 #: Seconds for which who waits in vain waits.
 IN_VAIN = 1.0
-#: Seconds for which who is in a hurry waits; less than it takes a leader that hears nobody to give up.
-HURRY = 0.3
+#: Seconds. Shorter than the time that a partitioned leader takes to step down.
+SHORT_TIMEOUT = 0.3
 
 
 @dataclass(slots=True)
@@ -50,8 +50,8 @@ class Case:
 class Misuse:
     """The cases so far, in one group."""
 
-    def __init__(self, lab: CampaignLab, full: bool) -> None:
-        self.lab = lab
+    def __init__(self, harness: MembershipHarness, full: bool) -> None:
+        self.harness = harness
         #: Of a follower everything is asked, too, not only the first thing: it asks the leader each time.
         self.full = full
         self.cases: list[Case] = []
@@ -59,29 +59,29 @@ class Misuse:
     def case(self, done: str, expected: str, do: Callable[[], str], *, serving: str = "") -> None:
         """`do` returns what came of it, which is to match. `serving`: members whose writes go on meanwhile; none: who
         cares."""
-        with self.lab.deed(done, disturbs=True):
+        with self.harness.action(done, disturbs=True):
             said = do()
             if serving:
-                self.lab.progress(serving, WRITES)
+                self.harness.progress(serving, WRITES)
         assert re.match(expected, said), f"{done}: {said or 'nothing was said'}, and not {expected}"
-        deed = self.lab.deeds[-1]
-        self.cases.append(Case(done, said, deed.began, deed.ended))
+        action = self.harness.actions[-1]
+        self.cases.append(Case(done, said, action.began, action.ended))
 
     def change(self, asked: str, kind: str, name: str, **more: Any) -> str:
-        return error_of(self.lab[asked], "change", kind=kind, name=name, **more)
+        return error_of(self.harness[asked], "change", kind=kind, name=name, **more)
 
 
-def _stranger(lab: CampaignLab, name: str, directory: str, **settings: Any) -> CampaignMember:
+def _unknown_peer(harness: MembershipHarness, name: str, directory: str, **settings: Any) -> CampaignMember:
     """A process that is no member, or claims to be one; not started."""
-    place = lab.directory / directory
+    place = harness.directory / directory
     place.mkdir()
-    if name not in lab.network.addresses:
-        lab.network.admit(name)
-    stranger = CampaignMember(name, lab.network, place, lab.options)
-    stranger.settings["bind"] = stranger.settings["peers"][name] = next(lab.network.free)
-    stranger.settings.update(settings)
-    lab.cleanup.callback(stranger.close)
-    return stranger
+    if name not in harness.network.addresses:
+        harness.network.admit(name)
+    unknown_peer = CampaignMember(name, harness.network, place, harness.options)
+    unknown_peer.settings["bind"] = unknown_peer.settings["peers"][name] = next(harness.network.free)
+    unknown_peer.settings.update(settings)
+    harness.cleanup.callback(unknown_peer.close)
+    return unknown_peer
 
 
 def _start(member: CampaignMember) -> str:
@@ -92,19 +92,19 @@ def _start(member: CampaignMember) -> str:
     return ""
 
 
-def _write(lab: CampaignLab, member: CampaignMember) -> str:
+def _write(harness: MembershipHarness, member: CampaignMember) -> str:
     """What it says if it is asked for a write, once the group has refused it."""
     if said := _start(member):
         return said
-    lab.until(lambda: member.call("removed") or member.call("figures")["refusal"], f"{member.name} is refused")
-    return error_of(member, "put", key="k/stranger", value=f"by {member.name} of nobody", timeout=IN_VAIN)
+    harness.until(lambda: member.call("removed") or member.call("measurements")["refusal"], f"{member.name} is refused")
+    return error_of(member, "put", key="k/unknown_peer", value=f"by {member.name} of nobody", timeout=IN_VAIN)
 
 
 def names_that_make_no_sense(misuse: Misuse) -> None:
-    lab = misuse.lab
-    leader = lab.leads()
-    follower = lab.others(leader)[0]
-    free = next(lab.network.free)
+    harness = misuse.harness
+    leader = harness.leads()
+    follower = harness.others(leader)[0]
+    free = next(harness.network.free)
     for asked, who in ((leader, "the leader"), (follower, "a follower")):
         of = f", of {who}"
         tries: list[tuple[str, str, str, str, dict[str, Any]]] = [
@@ -121,50 +121,50 @@ def names_that_make_no_sense(misuse: Misuse) -> None:
 
 def changes_at_once(misuse: Misuse) -> None:
     """They are made one after the other; who cannot wait is told what stands in the way."""
-    lab = misuse.lab
+    harness = misuse.harness
 
     def together() -> str:
         for name in "xyz":
-            lab.network.admit(name)
+            harness.network.admit(name)
         asked: list[Future[Any]] = []
         for number, name in enumerate("xyz"):
-            more = {"address": lab.address(name), "learner": True, "timeout": MAX_WAIT / 2}
-            asked.append(lab["abc"[number]].ask("change", kind="add", name=name, **more))
+            more = {"address": harness.address(name), "learner": True, "timeout": MAX_WAIT / 2}
+            asked.append(harness["abc"[number]].ask("change", kind="add", name=name, **more))
         for answer in asked:
             answer.result(MAX_WAIT)
         asked = [
-            lab["abc"[number]].ask("change", kind="remove", name=name, timeout=MAX_WAIT / 2)
+            harness["abc"[number]].ask("change", kind="remove", name=name, timeout=MAX_WAIT / 2)
             for number, name in enumerate("xyz")
         ]
         for answer in asked:
             answer.result(MAX_WAIT)
-        members = ", ".join(lab[lab.leads()].call("members"))
+        members = ", ".join(harness[harness.leads()].call("members"))
         return f"all made, one after the other; members are {members}"
 
     misuse.case("three changes at once, twice", "all made.*are a, b, c$", together, serving="abc")
     _change_behind_another(misuse)
     for name in "xyz":
-        del lab.network.addresses[name]
+        del harness.network.addresses[name]
 
 
 def _change_behind_another(misuse: Misuse) -> None:
     """Ask for a second change while the first cannot commit, because both followers are paused."""
-    lab = misuse.lab
-    leader = lab.leads()
-    followers = lab.others(leader)
+    harness = misuse.harness
+    leader = harness.leads()
+    followers = harness.others(leader)
 
     def add(name: str, timeout: float) -> str:
-        return misuse.change(leader, "add", name, address=lab.address(name), learner=True, timeout=timeout)
+        return misuse.change(leader, "add", name, address=harness.address(name), learner=True, timeout=timeout)
 
     def hurried() -> str:
         # The first call times out, and its change stays in the leader's log.
-        add("x", HURRY / 3)
-        said = add("y", HURRY)
-        pending = sorted({"x", "y"} & lab[leader].call("members").keys())
+        add("x", SHORT_TIMEOUT / 3)
+        said = add("y", SHORT_TIMEOUT)
+        pending = sorted({"x", "y"} & harness[leader].call("members").keys())
         never(len(pending) > 1, "the leader started a change while another one had not committed")
         for follower in followers:
-            lab.resume(follower)
-        lab.leads()
+            harness.resume(follower)
+        harness.leads()
         return f"{said}; pending: {', '.join(pending)}"
 
     answers = (
@@ -174,89 +174,89 @@ def _change_behind_another(misuse: Misuse) -> None:
         # Or the leader, without answers from its followers, has stepped down, or its thread did not run in time.
         "Unavailable: (no leader|.*starved)",
     )
-    with lab.deed("both followers stand still", disturbs=True):
+    with harness.action("both followers stand still", disturbs=True):
         for follower in followers:
-            lab.pause(follower)
+            harness.pause(follower)
         misuse.case("a change while another one is under way, in a hurry", "|".join(answers), hurried, serving="abc")
-    for name in sorted({"x", "y"} & lab[lab.leads()].call("members").keys()):
-        lab.change(lab.leads(), "remove", name)
+    for name in sorted({"x", "y"} & harness[harness.leads()].call("members").keys()):
+        harness.change(harness.leads(), "remove", name)
 
 
 def majorities(misuse: Misuse) -> None:
-    lab = misuse.lab
-    leader = lab.leads()
-    still, other = list(lab.others(leader))
+    harness = misuse.harness
+    leader = harness.leads()
+    still, other = list(harness.others(leader))
 
     def remove_other() -> str:
         return misuse.change(leader, "remove", other, timeout=MAX_WAIT / 2)
 
-    with lab.deed(f"{still} stands still", disturbs=True, member=still):
-        lab.pause(still)
+    with harness.action(f"{still} stands still", disturbs=True, member=still):
+        harness.pause(still)
         misuse.case(
             "remove one of two that answer, of three",
             rf"MembershipError: .*no answer from {still}",
             remove_other,
             serving=leader + other,
         )
-        lab.resume(still)
-    lab.progress("abc", 3)
+        harness.resume(still)
+    harness.progress("abc", 3)
 
 
 def two_of_a_name(misuse: Misuse) -> None:
-    lab = misuse.lab
-    name = lab.others(lab.leads())[0]
-    twin = _stranger(lab, name, "twin")
+    harness = misuse.harness
+    name = harness.others(harness.leads())[0]
+    twin = _unknown_peer(harness, name, "twin")
     misuse.case(
         "a second process with a member's name",
         r"IdentityError: .*stop this process",
-        partial(_write, lab, twin),
+        partial(_write, harness, twin),
         serving="abc",
     )
     twin.kill()
-    same = _stranger(lab, name, "same", data_dir=lab[name].settings["data_dir"])
+    same = _unknown_peer(harness, name, "same", data_dir=harness[name].settings["data_dir"])
     misuse.case(
         "a second process on a member's directory", r"IdentityError: .*in use", partial(_start, same), serving="abc"
     )
 
 
 def wrong_groups(misuse: Misuse) -> None:
-    lab = misuse.lab
-    foreign = _stranger(lab, "d", "foreign", group="another")
+    harness = misuse.harness
+    foreign = _unknown_peer(harness, "d", "foreign", group="another")
     misuse.case(
         "a member of another group, at its own address",
         r"IdentityError: .*refused by group 'faults': . knows no member 'd'",
-        lambda: _write(lab, foreign),
+        lambda: _write(harness, foreign),
         serving="abc",
     )
     address = foreign.settings["bind"]
 
     def add_foreign() -> str:
-        said = misuse.change(lab.leads(), "add", "d", address=address, timeout=MAX_WAIT / 2)
-        lab.hold(IN_VAIN)
-        votes = lab[lab.leads()].call("members")["d"]["voter"]
+        said = misuse.change(harness.leads(), "add", "d", address=address, timeout=MAX_WAIT / 2)
+        harness.hold(IN_VAIN)
+        votes = harness[harness.leads()].call("members")["d"]["voter"]
         heard = error_of(foreign, "put", key="k/foreign", value="by a foreign one", timeout=IN_VAIN)
-        misuse.change(lab.leads(), "remove", "d", timeout=MAX_WAIT / 2)
+        misuse.change(harness.leads(), "remove", "d", timeout=MAX_WAIT / 2)
         return f"{said or 'added'}, {'and it votes' if votes else 'and never votes'}; it says: {heard}"
 
     misuse.case("that one is added", "added, and never votes", add_foreign, serving="abc")
     foreign.kill()
-    name = lab.others(lab.leads())[0]
-    with lab.deed(f"{name} is killed", disturbs=True, member=name):
-        lab.kill(name)
-        lab[name].settings["group"] = "another"
-        lab.out.add(name)
-        others = lab.others(name)
+    name = harness.others(harness.leads())[0]
+    with harness.action(f"{name} is killed", disturbs=True, member=name):
+        harness.kill(name)
+        harness[name].settings["group"] = "another"
+        harness.out.add(name)
+        others = harness.others(name)
         misuse.case(
             "a directory of this group, for another one",
             r"IdentityError: .*belongs to group",
-            lambda: _start(lab[name]),
+            lambda: _start(harness[name]),
             serving=others,
         )
-        lab[name].close()
-        lab[name].settings["group"] = "faults"
-        lab.again(name)
-    lab.progress(name, 3)
-    worker = lab.workers["w"]
+        harness[name].close()
+        harness[name].settings["group"] = "faults"
+        harness.again(name)
+    harness.progress(name, 3)
+    worker = harness.workers["w"]
     misuse.case(
         "a client of another group",
         r"IdentityError: .*another",
@@ -267,54 +267,54 @@ def wrong_groups(misuse: Misuse) -> None:
 
 def lost_disk(misuse: Misuse) -> None:
     """Wiped, with the old name; then put right. Then one that was removed, on its old directory."""
-    lab = misuse.lab
-    name = lab.others(lab.leads())[0]
-    with lab.deed(f"the disk of {name} is lost", disturbs=True, member=name):
-        lab.kill(name)
-        lab[name].wipe()
-        lab.out.add(name)
-        others = lab.others(name)
+    harness = misuse.harness
+    name = harness.others(harness.leads())[0]
+    with harness.action(f"the disk of {name} is lost", disturbs=True, member=name):
+        harness.kill(name)
+        harness[name].wipe()
+        harness.out.add(name)
+        others = harness.others(name)
         misuse.case(
             "a wiped disk, under the old name",
             r"IdentityError: .*replace the member",
-            lambda: _write(lab, lab[name]),
+            lambda: _write(harness, harness[name]),
             serving=others,
         )
-    lab.out.discard(name)
-    lab.change(lab.leads(), "replace", name)
-    lab[name].call("begin_clients", **lab.clients)
-    lab.until_votes(name)
-    lab.progress("abc", 3)
-    lab.add("d", asked=lab.leads())
-    goes = lab.others(lab.leads() + "d")[0]
-    lab.remove(goes, asked="d")
-    lab.out.add(goes)
+    harness.out.discard(name)
+    harness.change(harness.leads(), "replace", name)
+    harness[name].call("begin_clients", **harness.clients)
+    harness.until_votes(name)
+    harness.progress("abc", 3)
+    harness.add("d", asked=harness.leads())
+    goes = harness.others(harness.leads() + "d")[0]
+    harness.remove(goes, asked="d")
+    harness.out.add(goes)
     misuse.case(
         "a removed member, on its old directory",
         # It may still have been told of a leader, and have asked that, before it heard of its removal.
         r"(IdentityError|OutcomeUnknown): .*(removed|knows no member)",
-        lambda: _write(lab, lab[goes]),
-        serving=lab.names,
+        lambda: _write(harness, harness[goes]),
+        serving=harness.names,
     )
-    lab[goes].close()
+    harness[goes].close()
 
 
 CASES = (names_that_make_no_sense, changes_at_once, majorities, two_of_a_name, wrong_groups, lost_disk)
-_LOADED = Campaign("misuse", lambda lab: None, options=OPTIONS)
+_LOADED = Campaign("misuse", lambda harness: None, options=OPTIONS)
 
 
 def misuse_all(directory: Path, full: bool = True) -> list[list[str]]:
     """Every misuse of one group under load; rows of the table. Raises AssertionError at the first that is not named as
     it should be, or disturbs the group."""
-    with CampaignLab(directory, "abc", **OPTIONS) as lab:
-        lab.begin("a", "b", "c")
-        lab.leads()
-        lab.worker("w").call("begin_loads", count=1, **CALM)
-        lab.progress("abc")
-        misuse = Misuse(lab, full)
+    with MembershipHarness(directory, "abc", **OPTIONS) as harness:
+        harness.begin("a", "b", "c")
+        harness.leads()
+        harness.worker("w").call("begin_loads", count=1, **CALM)
+        harness.progress("abc")
+        misuse = Misuse(harness, full)
         for cases in CASES:
             cases(misuse)
-        finish(_LOADED, lab, 0.0)
+        finish(_LOADED, harness, 0.0)
     recorded = read_records(directory.glob("*.history"))
     times = [call.returned for call in recorded.acknowledged()]
     rows = [case.cells(times) for case in misuse.cases]
@@ -328,33 +328,33 @@ def misuse_all(directory: Path, full: bool = True) -> list[list[str]]:
 
 
 @contextlib.contextmanager
-def _moved(lab: CampaignLab, place: Path) -> Iterator[None]:
+def _moved(harness: MembershipHarness, place: Path) -> Iterator[None]:
     """The members' directories are elsewhere meanwhile; what was in their place goes."""
     place.mkdir()
-    for name in lab.names:
-        shutil.move(lab[name].data_dir, place / name)
+    for name in harness.names:
+        shutil.move(harness[name].data_dir, place / name)
     yield
-    for name in lab.names:
-        shutil.rmtree(lab[name].data_dir)
-        shutil.move(place / name, lab[name].data_dir)
+    for name in harness.names:
+        shutil.rmtree(harness[name].data_dir)
+        shutil.move(place / name, harness[name].data_dir)
 
 
 def found_again(directory: Path) -> list[list[str]]:
     """All members are started once more on empty directories: they found another group of the same name, at the same
     addresses. Whoever comes from the first one is told; and with their own directories it is all there again."""
     rows = []
-    with CampaignLab(directory, "abc", **OPTIONS) as lab:
-        lab.start("a", "b", "c")
-        lab[lab.leads()].call("put", key="kept", value="first", timeout=MAX_WAIT)
-        worker = lab.worker("w")
+    with MembershipHarness(directory, "abc", **OPTIONS) as harness:
+        harness.start("a", "b", "c")
+        harness[harness.leads()].call("put", key="kept", value="first", timeout=MAX_WAIT)
+        worker = harness.worker("w")
         worker.call("begin_crowd", first=0, count=2)
-        first = lab["a"].call("status")["cluster_id"]
-        lab.kill("a", "b", "c")
+        first = harness["a"].call("status")["cluster_id"]
+        harness.kill("a", "b", "c")
         kept = directory / "kept"
-        with _moved(lab, kept):
-            lab.start("a", "b", "c")
-            lab[lab.leads()].call("put", key="kept", value="second", timeout=MAX_WAIT)
-            second = lab["a"].call("status")["cluster_id"]
+        with _moved(harness, kept):
+            harness.start("a", "b", "c")
+            harness[harness.leads()].call("put", key="kept", value="second", timeout=MAX_WAIT)
+            second = harness["a"].call("status")["cluster_id"]
             assert first != second, "two groups with one number"
             rows.append(["three members on empty directories, at the old addresses", "another group", "", ""])
 
@@ -363,24 +363,24 @@ def found_again(directory: Path) -> list[list[str]]:
                 # It may have been sent when the answer was due.
                 return "" if said.startswith("OutcomeUnknown") else said or "ok"
 
-            said = lab.until(refused, "a client of the first is told")
+            said = harness.until(refused, "a client of the first is told")
             assert said.startswith(("IdentityError", "Unavailable", "SessionExpired")), said
             rows.append(["a client of the first group writes", said, "", ""])
-            one = lab.others(lab.leads())[0]
-            lab.kill(one)
-            own = lab[one].settings["data_dir"]
-            lab[one].settings["data_dir"] = str(kept / one)
-            lab.out.add(one)
-            said = _write(lab, lab[one])
+            one = harness.others(harness.leads())[0]
+            harness.kill(one)
+            own = harness[one].settings["data_dir"]
+            harness[one].settings["data_dir"] = str(kept / one)
+            harness.out.add(one)
+            said = _write(harness, harness[one])
             assert said.startswith("IdentityError"), f"of the first, in the second: {said or 'ok'}"
             rows.append(["a member of the first group, among those of the second", said, "", ""])
-            lab[lab.leads()].call("put", key="kept", value="second still", timeout=MAX_WAIT)
-            lab[one].kill()
-            lab[one].settings["data_dir"] = own
-            lab.out.discard(one)
-            lab.kill(*lab.others(one))
-        lab.start("a", "b", "c")
-        leader = lab[lab.leads()]
+            harness[harness.leads()].call("put", key="kept", value="second still", timeout=MAX_WAIT)
+            harness[one].kill()
+            harness[one].settings["data_dir"] = own
+            harness.out.discard(one)
+            harness.kill(*harness.others(one))
+        harness.start("a", "b", "c")
+        leader = harness[harness.leads()]
         assert leader.call("status")["cluster_id"] == first, "it is not the first group that came back"
         found = leader.call("entry", key="kept", linearizable=True, timeout=MAX_WAIT)
         assert found[0] == "first", f"the first group had 'first', and has {found}"
@@ -388,7 +388,7 @@ def found_again(directory: Path) -> list[list[str]]:
         said = f"all is there; its client writes: {error or 'ok'}"
         rows.append(["the first group's directories again", said, "", ""])
         assert not error, f"a client of the first group cannot write to it again: {error}"
-        lab.hashes()
+        harness.hashes()
     return rows
 
 

@@ -6,67 +6,70 @@ import contextlib
 
 import coord
 from campaigns.membership.campaign import Campaign
-from campaigns.membership.harness import PAUSE, CampaignLab
+from campaigns.membership.harness import PAUSE, MembershipHarness
 from campaigns.membership.midway import remove_the_stopped
 
 
-def lead(lab: CampaignLab, name: str) -> None:
+def lead(harness: MembershipHarness, name: str) -> None:
     """Have this member lead."""
-    while lab.leads() != name:
+    while harness.leads() != name:
         # Somebody else may have come to lead meanwhile.
-        with lab.deed(f"leadership handed to {name}", disturbs=True), contextlib.suppress(coord.Unavailable):
-            lab[lab.leads()].call("transfer", to=name, timeout=5.0)
+        with harness.action(f"leadership handed to {name}", disturbs=True), contextlib.suppress(coord.Unavailable):
+            harness[harness.leads()].call("transfer", to=name, timeout=5.0)
 
 
-def restart_all(lab: CampaignLab, first_gently: bool) -> None:
+def restart_all(harness: MembershipHarness, first_gently: bool) -> None:
     """Each from its disk, stopped and killed by turns."""
-    for number, name in enumerate(lab.names):
-        lab.hold(PAUSE)
-        lab.restart(name, gently=first_gently == (number % 2 == 0))
+    for number, name in enumerate(harness.names):
+        harness.hold(PAUSE)
+        harness.restart(name, gently=first_gently == (number % 2 == 0))
 
 
-def roll(lab: CampaignLab) -> None:
+def roll(harness: MembershipHarness) -> None:
     """3 -> 5 -> 3 members; the disks of two are lost, the leader's among them, the third goes as it leads."""
-    restart_all(lab, first_gently=True)
-    leader = lab.leads()
-    lab.add("d", asked=leader)
-    lab.add("e", asked=lab.others(lab.leads())[0], start_first=True)
+    restart_all(harness, first_gently=True)
+    leader = harness.leads()
+    harness.add("d", asked=leader)
+    harness.add("e", asked=harness.others(harness.leads())[0], start_first=True)
     first, second, third = "abc"
-    lead(lab, second)
-    lab.replace(first)
-    lead(lab, second)
-    lab.replace(second)
-    lead(lab, third)
-    lab.remove(third, asked=lab.others(third)[0])
-    restart_all(lab, first_gently=False)
-    lab.remove("d", asked="d")
-    lab.notes.append(_lives(lab, 2))
-    lab.notes.append(f"members at the end: {', '.join(lab.names)}")
+    lead(harness, second)
+    harness.replace(first)
+    lead(harness, second)
+    harness.replace(second)
+    lead(harness, third)
+    harness.remove(third, asked=harness.others(third)[0])
+    restart_all(harness, first_gently=False)
+    harness.remove("d", asked="d")
+    harness.notes.append(_check_restarts(harness, 2))
+    harness.notes.append(f"members at the end: {', '.join(harness.names)}")
 
 
-def roll_shortly(lab: CampaignLab) -> None:
+def roll_shortly(harness: MembershipHarness) -> None:
     """A new member, the disk of a follower, then the leader goes; and a restart of who came last."""
-    lab.add("d", asked=lab.others(lab.leads())[0])
-    lab.replace(next(name for name in "abc" if name != lab.leads()))
-    lead(lab, next(name for name in "abc" if lab[name].starts == 1))
-    leader = lab.leads()
-    lab.remove(leader, asked=lab.others(leader)[0])
-    lab.restart("d", gently=False)
-    lab.notes.append(f"members at the end: {', '.join(lab.names)}")
+    harness.add("d", asked=harness.others(harness.leads())[0])
+    harness.replace(next(name for name in "abc" if name != harness.leads()))
+    lead(harness, next(name for name in "abc" if harness[name].starts == 1))
+    leader = harness.leads()
+    harness.remove(leader, asked=harness.others(leader)[0])
+    harness.restart("d", gently=False)
+    harness.notes.append(f"members at the end: {', '.join(harness.names)}")
 
 
-def roll_and_remove(lab: CampaignLab) -> None:
+def roll_and_remove(harness: MembershipHarness) -> None:
     """And who is removed does not hear of it."""
-    roll_shortly(lab)
-    remove_the_stopped(lab)
+    roll_shortly(harness)
+    remove_the_stopped(harness)
 
 
-def _lives(lab: CampaignLab, least: int) -> str:
+def _check_restarts(harness: MembershipHarness, least: int) -> str:
     """Every directory there was has been started on more than once."""
-    lives = [*lab.lives, *((name, lab[name].starts_on_directory) for name in lab.names)]
-    few = [name for name, starts in lives if starts < least]
+    directory_starts = [
+        *harness.directory_starts,
+        *((name, harness[name].starts_on_directory) for name in harness.names),
+    ]
+    few = [name for name, starts in directory_starts if starts < least]
     assert not few, f"never restarted from their disks: {few}"
-    return f"{sum(starts - 1 for _, starts in lives)} restarts of {len(lives)} directories"
+    return f"{sum(starts - 1 for _, starts in directory_starts)} restarts of {len(directory_starts)} directories"
 
 
 CAMPAIGNS = [

@@ -14,7 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from campaigns.membership.harness import Deed
+from campaigns.membership.harness import Action
 
 #: Of a member that was removed, or lost its disk: what it is asked has no effect, and it says why.
 REFUSALS = ("IdentityError", "ClosedError")
@@ -56,7 +56,7 @@ def read_failures(paths: Iterable[Path]) -> list[Failure]:
 
 
 def check_failures(
-    failures: Sequence[Failure], deeds: Sequence[Deed], gone: Iterable[str], elected: Sequence[float] = ()
+    failures: Sequence[Failure], actions: Sequence[Action], gone: Iterable[str], elected: Sequence[float] = ()
 ) -> Counter[str]:
     """Nothing fails but what is unknown because somebody was killed, stopped or removed just then, or another leader
     was `elected`, as on a busy machine; and what is asked of a member that was removed, or is being stopped. How many
@@ -64,29 +64,31 @@ def check_failures(
     left, found = set(gone), Counter[str]()
     for failure in failures:
         if failure.error == "OutcomeUnknown":
-            disturbed = bool(during(failure.began, failure.at, deeds, disturbing=True))
+            disturbed = bool(during(failure.began, failure.at, actions, disturbing=True))
             disturbed = disturbed or any(failure.began <= at <= failure.at for at in elected)
             assert disturbed, f"unknown, and nothing was done: {failure}"
         else:
-            own = [deed for deed in deeds if deed.member == failure.where]
+            own = [action for action in actions if action.member == failure.where]
             excused = failure.where in left or during(failure.began, failure.at, own)
             assert excused and failure.error in REFUSALS, f"a write failed: {failure}"
         found[failure.error] += 1
     return found
 
 
-def during(began: float, ended: float, deeds: Iterable[Deed], *, disturbing: bool = False) -> tuple[str, ...]:
+def during(began: float, ended: float, actions: Iterable[Action], *, disturbing: bool = False) -> tuple[str, ...]:
     """What was done to the group in that time."""
     return tuple(
-        deed.what for deed in deeds if deed.began < ended and began < deed.ended and (deed.disturbs or not disturbing)
+        action.what
+        for action in actions
+        if action.began < ended and began < action.ended and (action.disturbs or not disturbing)
     )
 
 
-def longest_gap(times: Iterable[float], deeds: Sequence[Deed]) -> Gap:
+def longest_gap(times: Iterable[float], actions: Sequence[Action]) -> Gap:
     """`times`: when writes were acknowledged."""
     ordered = sorted(times)
     seconds, began = max(((later - earlier, earlier) for earlier, later in pairwise(ordered)), default=(0.0, 0.0))
-    return Gap(seconds, began, during(began, began + seconds, deeds))
+    return Gap(seconds, began, during(began, began + seconds, actions))
 
 
 def check_kept(reports: Iterable[Mapping[str, Any]], holders: Mapping[str, Sequence[Sequence[Any]]], last: int) -> None:

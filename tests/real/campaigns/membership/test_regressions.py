@@ -44,10 +44,10 @@ def test_a_follower_whose_disk_takes_longer_than_a_heartbeat_is_probed_once_and_
 
 def test_who_asks_the_leader_itself_hears_what_stood_in_the_way() -> None:
     """It was told that no leader could be asked."""
-    wish = MembershipRequest("add", "d", "ipc://d", False, False, print)
-    assert isinstance(_unanswered(wish, None), coord.Unavailable)
-    wish.reason = "another change is in progress: b leaves"
-    said = _unanswered(wish, "a")
+    request = MembershipRequest("add", "d", "ipc://d", False, False, print)
+    assert isinstance(_unanswered(request, None), coord.Unavailable)
+    request.reason = "another change is in progress: b leaves"
+    said = _unanswered(request, "a")
     assert isinstance(said, coord.MembershipError) and "another change is in progress" in str(said), repr(said)
 
 

@@ -217,7 +217,7 @@ class Crowd:
     def counter(self) -> int:
         return self._guests[0].client.counter(COUNTER).get(timeout=30)
 
-    def figures(self) -> dict[str, Any]:
+    def measurements(self) -> dict[str, Any]:
         clients = [guest.client for guest in self._guests]
         replicas = [client._caller.running_loop().engine for client in clients]
         return {

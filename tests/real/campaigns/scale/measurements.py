@@ -82,15 +82,15 @@ class Running:
         self._process.stdin.flush()
         return self._answer()
 
-    def figures(self) -> dict[str, Any]:
-        found: dict[str, Any] = self.ask("figures")
+    def measurements(self) -> dict[str, Any]:
+        found: dict[str, Any] = self.ask("measurements")
         return found
 
     def until(self, true: Callable[[dict[str, Any]], bool], what: str) -> tuple[dict[str, Any], float]:
-        """Ask for figures until they are as wanted; returns them and when that was."""
+        """Ask for measurements until they are as wanted; returns them and when that was."""
         deadline = time.perf_counter() + LOAD_TIMEOUT
         while time.perf_counter() < deadline:
-            found = self.figures()
+            found = self.measurements()
             if true(found):
                 return found, time.perf_counter()
             time.sleep(0.05)
@@ -135,7 +135,7 @@ def check_equal(members: list[Running]) -> None:
         assert time.perf_counter() < deadline, f"the members' states differ: {hashes}"
 
 
-def turn_of(found: dict[str, Any]) -> str:
+def longest_iteration(found: dict[str, Any]) -> str:
     return f"{ms(found['turn'])}, of which at work {ms(found['work'])}"
 
 
@@ -211,14 +211,14 @@ def taking(place: Path, scale: Scale) -> Lines:
     past.write("a", place / "a", {"a": ""}, coord.Options(**options))
     with Running("a", place / "a", {"a": ""}, options) as member:
         started = member.wait()
-        assert member.figures()["keys"] == scale.keys
+        assert member.measurements()["keys"] == scale.keys
         member.ask("begin")
         member.ask("write")
         wanted = 100 if scale.keys > 100_000 else 10
         idle, _ = member.until(lambda found: found["writes"] >= wanted, "written to")
         member.ask("stop_writing")
         member.ask("begin")
-        taken = member.figures()["taken"]
+        taken = member.measurements()["taken"]
         begun = time.perf_counter()
         member.ask("write")
         busy, ended = member.until(lambda found: found["taken"] > taken, "a snapshot taken")
@@ -226,10 +226,10 @@ def taking(place: Path, scale: Scale) -> Lines:
     return [
         ("start with it, to serving", f"{started:.1f} s"),
         ("memory of the process", f"{busy['memory'] / 1e6:.0f} MB"),
-        ("the longest turn, before", turn_of(idle)),
+        ("the longest turn, before", longest_iteration(idle)),
         ("a write, median and longest, before", f"{ms(idle['median'])}, {ms(idle['latency'])}"),
         (f"until a snapshot is written, from up to {every} writes before", f"{ended - begun:.1f} s"),
-        ("the longest turn, meanwhile", turn_of(busy)),
+        ("the longest turn, meanwhile", longest_iteration(busy)),
         ("a garbage collection, the longest", ms(busy["collection"])),
         ("a write, median and longest, meanwhile", f"{ms(busy['median'])}, {ms(busy['latency'])}"),
     ]
@@ -260,20 +260,20 @@ def catching_up(place: Path, scale: Scale) -> Lines:
         installed, at = c.until(lambda found: found["installed"] > 0, "a snapshot installed")
         told, told_at = c.until(lambda found: found["told"] >= scale.keys, "every key told")
         first.ask("stop_writing")
-        leading = first.figures()
+        leading = first.measurements()
         c.until(lambda found: found["applied"] >= leading["applied"], "caught up")
-        last = first.figures()["applied"]
+        last = first.measurements()["applied"]
         c.until(lambda found: found["applied"] >= last, "caught up")
         check_equal([first, other, c])
         assert installed["keys"] >= scale.keys
     return [
         ("a new member, from its process's start to the state installed", f"{at - begun:.1f} s"),
-        ("its longest turn until then", turn_of(installed)),
+        ("its longest turn until then", longest_iteration(installed)),
         ("until its watch has heard of every key", f"{told_at - begun:.1f} s"),
-        ("its longest turn until then, watch included", turn_of(told)),
+        ("its longest turn until then, watch included", longest_iteration(told)),
         ("its memory", f"{told['memory'] / 1e6:.0f} MB"),
         ("its longest garbage collection", ms(told["collection"])),
-        ("meanwhile the leader's longest turn", turn_of(leading)),
+        ("meanwhile the leader's longest turn", longest_iteration(leading)),
         ("and a write there, median and longest", f"{ms(leading['median'])}, {ms(leading['latency'])}"),
     ]
 
@@ -300,7 +300,7 @@ def restarting(place: Path, scale: Scale) -> Lines:
                 for member in members:
                     member.wait()
                 begun = [member.seconds for member in members]
-                worked = [member.figures()["processor"] for member in members]
+                worked = [member.measurements()["processor"] for member in members]
                 for member in members:
                     found, at = member.until(partial(serves, past.last_index), "serving")
                     assert found["keys"] == keys

@@ -26,7 +26,7 @@ class Member:
     """What may be asked: each method is one request."""
 
     def __init__(self, name: str, directory: str, addresses: dict[str, str], options: dict[str, Any]) -> None:
-        self._turns: list[float] = []
+        self._iterations: list[float] = []
         #: Of each turn, the thread's own time on a processor: what no other process can lengthen.
         self._work: list[float] = []
         self._collections: list[float] = []
@@ -34,7 +34,7 @@ class Member:
         self._writing: threading.Thread | None = None
         self._stop = threading.Event()
         self._latencies: list[float] = []
-        self._time_turns()
+        self._time_iterations()
         self._time_collections()
         began = time.perf_counter()
         self._node = make_node(name, Path(directory), addresses, coord.Options(**options))
@@ -47,15 +47,15 @@ class Member:
         assert loop is not None
         return loop.engine
 
-    def _time_turns(self) -> None:
+    def _time_iterations(self) -> None:
         """From where a turn begins to where the loop may sleep: what is in between keeps everybody waiting."""
-        turn = Loop._iterate
-        turns, work = self._turns, self._work
+        iterate = Loop._iterate
+        iterations, work = self._iterations, self._work
 
         def timed(loop: Loop) -> float | None:
             began, worked = time.perf_counter(), time.thread_time()
-            seconds = turn(loop)
-            turns.append(time.perf_counter() - began)
+            seconds = iterate(loop)
+            iterations.append(time.perf_counter() - began)
             work.append(time.thread_time() - worked)
             return seconds
 
@@ -75,17 +75,17 @@ class Member:
 
     def begin(self) -> None:
         """Forget what was timed."""
-        self._turns.clear()
+        self._iterations.clear()
         self._work.clear()
         self._latencies.clear()
         self._collections.clear()
 
-    def figures(self) -> dict[str, Any]:
+    def measurements(self) -> dict[str, Any]:
         core, counters = self._replica.core, self._replica.counters
         with open("/proc/self/statm", encoding="ascii") as file:
             pages = int(file.read().split()[1])
         return {
-            "turn": max(self._turns, default=0.0),
+            "turn": max(self._iterations, default=0.0),
             "work": max(self._work, default=0.0),
             "processor": time.process_time(),
             "collection": max(self._collections, default=0.0),

@@ -17,7 +17,7 @@ _EVERY = 0.02
 
 
 class Load(NamedTuple):
-    """What the leader's host does: see `campaigns.starved.host.Host.toil`."""
+    """What the leader's host does: see `campaigns.starved.host.Host.begin_load`."""
 
     threads: int
     call: float
@@ -50,13 +50,13 @@ class Outcome:
         return median(part(busy, 0.99) / part(idle, 0.99) for idle, busy in zip(self.idle, self.busy, strict=True))
 
     def cells(self) -> list[str]:
-        def figures(share: float) -> str:
+        def latencies(share: float) -> str:
             idle, busy = (1000 * median(part(turn, share) for turn in turns) for turns in (self.idle, self.busy))
             return f"{idle:.1f} → {busy:.1f} ms"
 
-        slow = f"{figures(0.99)}, {self.slower:.1f}x"
+        slow = f"{latencies(0.99)}, {self.slower:.1f}x"
         minutes = f"{self.seconds / 60:.1f}"
-        return [self.mode, self.load, minutes, figures(0.5), slow, str(self.leader_changes)]
+        return [self.mode, self.load, minutes, latencies(0.5), slow, str(self.leader_changes)]
 
 
 def run(directory: Path, mode: str, load: str, seconds: float, turns: int = 5) -> Outcome:
@@ -72,9 +72,9 @@ def run(directory: Path, mode: str, load: str, seconds: float, turns: int = 5) -
         write(client, 1.0)  # what starts is slower
         for _ in range(turns):
             outcome.idle.append(write(client, max(1.0, seconds / turns / 4)))
-            leader.call("toil", **LOADS[load]._asdict())
+            leader.call("begin_load", **LOADS[load]._asdict())
             outcome.busy.append(write(client, seconds / turns))
-            leader.call("calm")
+            leader.call("end_load")
         outcome.leader_changes = client.status().term - term
     return outcome
 

@@ -21,9 +21,9 @@ class Host(Served):
         self._calm = threading.Event()
         self._threads: list[threading.Thread] = []
 
-    def toil(self, threads: int, call: float, pause: float) -> None:
-        """Until `calm`: so many threads compute, and one more calls C again and again, each time for `call` seconds,
-        without letting go of the interpreter; 0: none does."""
+    def begin_load(self, threads: int, call: float, pause: float) -> None:
+        """Start `threads` CPU-bound threads, which run until `end_load`. If `call` is not 0, one more thread
+        repeatedly holds the GIL in a C call for `call` seconds."""
         self._calm.clear()
         work = [threading.Thread(target=self._compute, daemon=True) for _ in range(threads)]
         if call:
@@ -32,7 +32,7 @@ class Host(Served):
             thread.start()
         self._threads = work
 
-    def calm(self) -> None:
+    def end_load(self) -> None:
         self._calm.set()
         for thread in self._threads:
             thread.join()

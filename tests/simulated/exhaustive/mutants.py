@@ -111,7 +111,7 @@ MUTANTS = [
     ),
     Mutant(
         "what is to wait for the disk is told at once",
-        ((Core, "send_when_durable", "self.writes.riding.append(", "self._out.append("),),
+        ((Core, "send_when_durable", "self.writes.deferred_sends.append(", "self._out.append("),),
         _CRASH,
     ),
     Mutant(
@@ -201,7 +201,14 @@ MUTANTS = [
     ),
     Mutant(
         "votes of older terms count",
-        ((election, "on_vote_response", "message.term == asked_for if message.granted", "True if message.granted"),),
+        (
+            (
+                election,
+                "on_vote_response",
+                "message.term == requested_term if message.granted",
+                "True if message.granted",
+            ),
+        ),
         _TWO_TERMS,
     ),
     Mutant(
@@ -229,7 +236,7 @@ MUTANTS = [
     ),
     Mutant(
         "reads before the first commit of the term",
-        ((leader, "add_read", "parked=not core.leads_surely", "parked=False"),),
+        ((leader, "add_read", "parked=not core.is_established_leader", "parked=False"),),
         _READS,
     ),
     Mutant(

@@ -69,7 +69,7 @@ TERMS_AND_VOTES = [
             "from coord.raft.commit_notices import Notices; self.leading = None if self.role != LEADER else LeaderState"
             "(term_start=0, heartbeat_due=math.inf, progress={}, notices=Notices(0.0), lease_not_before=0.0)",
         ),
-        (Core, "found", "if self.term == 0", "if self.leading is None and self.term == 0"),
+        (Core, "schedule_first_election", "if self.term == 0", "if self.leading is None and self.term == 0"),
     ),
     mutant(
         "nobody asks before standing",
@@ -77,14 +77,14 @@ TERMS_AND_VOTES = [
         (
             election,
             "timed_out",
-            "else:\n        _ask(core, core.term + 1, pre=True, transfer=False)",
+            "else:\n        _request_votes(core, core.term + 1, pre=True, transfer=False)",
             'else:\n        campaign(core, "", transfer=False)',
         ),
     ),
     mutant(
         "a leader is not protected",
         "pitfall 8, CockroachDB #104042",
-        (election, "_hears_a_leader", "if message.transfer:", "if True:"),
+        (election, "_has_leader_contact", "if message.transfer:", "if True:"),
         profile=leases,
     ),
     mutant(
@@ -99,8 +99,8 @@ TERMS_AND_VOTES = [
         (
             election,
             "on_vote_request",
-            "core.send(sender, VoteResponse(core.term, False, message.pre))\n        return\n    if _hears",
-            "return\n    if _hears",
+            "core.send(sender, VoteResponse(core.term, False, message.pre))\n        return\n    if _has_leader",
+            "return\n    if _has_leader",
         ),
         scenario=longest_log_in_the_oldest_term,
     ),
@@ -116,10 +116,10 @@ TERMS_AND_VOTES = [
         (
             election,
             "on_vote_response",
-            "asking = core.role == (PRE_CANDIDATE if message.pre else CANDIDATE)",
-            "asking = True",
+            "campaigning = core.role == (PRE_CANDIDATE if message.pre else CANDIDATE)",
+            "campaigning = True",
         ),
-        (election, "on_vote_response", "message.term == asked_for if message.granted", "True if message.granted"),
+        (election, "on_vote_response", "message.term == requested_term if message.granted", "True if message.granted"),
     ),
     mutant(
         "a granted pre-vote names the voter's term",
@@ -158,12 +158,12 @@ TERMS_AND_VOTES = [
     mutant(
         "votes of older terms count",
         "Raft 5.2",
-        (election, "on_vote_response", "message.term == asked_for if message.granted", "True if message.granted"),
+        (election, "on_vote_response", "message.term == requested_term if message.granted", "True if message.granted"),
     ),
     mutant(
         "a damaged member acknowledges",
         "pitfall 40, Protocol-Aware Recovery",
-        (Core, "_may_say", "not self.damage or", "True or"),
+        (Core, "_may_send", "not self.damage or", "True or"),
         scenario=a_damaged_member_promises_nothing,
     ),
     mutant(
@@ -175,7 +175,7 @@ TERMS_AND_VOTES = [
     mutant(
         "elections are hurried for ever",
         "found here",
-        (election, "_retry_soon", "core.election.haste -= 1", "pass"),
+        (election, "_retry_soon", "core.election.fast_rounds -= 1", "pass"),
         profile=slow_rounds,
     ),
     mutant(
@@ -209,7 +209,7 @@ THE_LOG = [
         (
             Core,
             "send_when_durable",
-            "self.writes.riding.append(Send(to, message))",
+            "self.writes.deferred_sends.append(Send(to, message))",
             "self._out.append(Send(to, message))",
         ),
     ),
@@ -259,7 +259,7 @@ THE_LOG = [
     mutant(
         "a lost acknowledgement is never asked for again",
         "pitfall 20, hashicorp/raft #612",
-        (leader, "on_heartbeat_response", "_ask_again(core, leading, sender, progress, message)", "pass"),
+        (leader, "on_heartbeat_response", "_request_missing_ack(core, leading, sender, progress, message)", "pass"),
         profile=narrow_windows,
     ),
     mutant(
@@ -331,7 +331,7 @@ THE_LOG = [
     mutant(
         "what came and went within a turn is taken back from the disk",
         "found here",
-        (Core, "truncate_from", "if index < unasked:", "if True:"),
+        (Core, "truncate_from", "if index < first_unwritten:", "if True:"),
         scenario=come_and_gone,
     ),
     mutant(
@@ -355,7 +355,7 @@ THE_LOG = [
     mutant(
         "a snapshot is offered only once",
         "pitfall 53, openraft #1829",
-        (snapshot_transfer, "tick", "core.now - progress.offered_at > patience", "False"),
+        (snapshot_transfer, "tick", "core.now - progress.offered_at > timeout", "False"),
         (
             snapshot_transfer,
             "tick",
@@ -388,7 +388,7 @@ READS_AND_LEASES = [
     mutant(
         "reads before the first commit of the term",
         "pitfall 30, etcd #7331",
-        (leader, "add_read", "parked=not core.leads_surely", "parked=False"),
+        (leader, "add_read", "parked=not core.is_established_leader", "parked=False"),
     ),
     mutant(
         "reads asked for before the first commit of the term wait for ever",
@@ -410,8 +410,8 @@ READS_AND_LEASES = [
     mutant(
         "a lost question for a read is not asked again",
         "pitfall 54, etcd #8975",
-        (ForwardedReads, "ask", "elif not self._asked or now < self.asked_at + retry_after:", "else:"),
-        (ForwardedReads, "retry_at", "if self._asked else", "if False else"),
+        (ForwardedReads, "next_request", "elif not self._requested or now < self.requested_at + retry_after:", "else:"),
+        (ForwardedReads, "retry_at", "if self._requested else", "if False else"),
         scenario=a_question_gets_lost,
     ),
     mutant(
@@ -452,7 +452,7 @@ READS_AND_LEASES = [
     mutant(
         "the lease counts from the answer",
         "pitfall 33, SOFAJRaft #25",
-        (leader, "note_round", "sent_at = leading.rounds.sent_at(number)", "sent_at = core.now"),
+        (leader, "record_round", "sent_at = leading.rounds.sent_at(number)", "sent_at = core.now"),
         profile=leases,
     ),
     mutant(

@@ -75,7 +75,7 @@ FOLLOWER_COMMIT = [
     mutant(
         "followers commit before the first commit of the term",
         _ORIGIN,
-        (follower_commit, "_is_allowed", "core.leads_surely", "True"),
+        (follower_commit, "_is_allowed", "core.is_established_leader", "True"),
         scenario=followers_commit_only_after_the_leaders_first_commit,
     ),
     mutant(
@@ -111,7 +111,7 @@ FOLLOWER_COMMIT = [
     mutant(
         "the leader's age misses what a follower has committed",
         _ORIGIN,
-        (Freshness, "note_quorum", "core.commit_bound", "core.commit"),
+        (Freshness, "record_quorum", "core.commit_bound", "core.commit"),
         scenario=a_read_includes_what_only_a_follower_has_committed,
     ),
     mutant(

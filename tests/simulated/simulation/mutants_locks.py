@@ -58,9 +58,9 @@ LEASES = [
             LeaderTasks,
             "renew",
             _RENEW,
-            f"{_RENEW} if self._core.leads_surely else self._renewed(session, received_at, answer, None)",
+            f"{_RENEW} if self._core.is_established_leader else self._renewed(session, received_at, answer, None)",
         ),
-        (LeaderTasks, "_in_office", "self._core.leads_surely and ", ""),
+        (LeaderTasks, "_is_still_leader", "self._core.is_established_leader and ", ""),
         scenario=an_uncommitted_end_is_committed_by_the_next_leader,
     ),
     mutant(
@@ -196,7 +196,7 @@ GRANTS = [
         (
             lock_commands,
             "_release",
-            "if not table.stands(name, id, request, token):\n        return replies.NOT_HELD_REPLY",
+            "if not table.is_held(name, id, request, token):\n        return replies.NOT_HELD_REPLY",
             "held = [hold.request for hold in table.holders(name) if hold.session == id]\n"
             "    if not held:\n        return replies.NOT_HELD_REPLY\n    request = held[0]",
         ),
@@ -208,7 +208,7 @@ GRANTS = [
         (
             lock_commands,
             "_release",
-            "if not table.stands(name, id, request, token):",
+            "if not table.is_held(name, id, request, token):",
             "hold = table.hold(id, request)\n    if hold is None or hold.name != name:",
         ),
         profile=contended_locks,
@@ -225,7 +225,7 @@ TOKENS = [
     mutant(
         "a token is the index of the request",
         "etcd and Hazelcast",
-        (LockTable, "grant", "(self.epoch << EPOCH_SHIFT) + index", "(self.epoch << EPOCH_SHIFT) + asked.asked"),
+        (LockTable, "grant", "(self.epoch << EPOCH_SHIFT) + index", "(self.epoch << EPOCH_SHIFT) + waiter.waiter"),
         profile=contended_locks,
     ),
     mutant(
@@ -249,13 +249,13 @@ TOKENS = [
     mutant(
         "a write under a lock does not look at the token",
         "rule",
-        (Machine, "plan", "self.locks.stands(*compare[1:])", "self.locks.hold(*compare[2:4])"),
+        (Machine, "plan", "self.locks.is_held(*compare[1:])", "self.locks.hold(*compare[2:4])"),
         profile=contended_locks,
     ),
     mutant(
         "a write under a lock does not look at the lock",
         "rule",
-        (Machine, "plan", "if not self.locks.stands(*compare[1:]):", "if False:"),
+        (Machine, "plan", "if not self.locks.is_held(*compare[1:]):", "if False:"),
         profile=contended_locks,
     ),
 ]
@@ -328,20 +328,20 @@ CALLERS = [
             LockRequests,
             "_cancel",
             "self._submit(request, commands.cancel, (request.name, request.id), partial(self._cancelled, request))",
-            "self._over(request)",
+            "self._finish(request)",
         ),
         profile=contended_locks,
     ),
     mutant(
         "a grant is told though the lease does not stand",
         "etcd's phantom leaders",
-        (LockRequests, "_tell", "if request.lease.stands(self._context.now):", "if True:"),
+        (LockRequests, "_notify_granted", "if request.lease.is_valid(self._context.now):", "if True:"),
         profile=held_locks,
     ),
     mutant(
         "what waits is not asked for again in the next session",
         "python-etcd #181",
-        (LockRequests, "session_over", "self._context.defer(self._ask_again, request)", "pass"),
+        (LockRequests, "session_over", "self._context.defer(self._resubmit, request)", "pass"),
         profile=held_locks,
     ),
     mutant(
@@ -350,8 +350,8 @@ CALLERS = [
         (
             LockRequests,
             "_answered",
-            "self._look(request, self._tell)",
-            "reply[0] == replies.WAITING or self._look(request, self._tell)",
+            "self._refresh(request, self._notify_granted)",
+            "reply[0] == replies.WAITING or self._refresh(request, self._notify_granted)",
         ),
         (LockRequests, "publish", "request = named.get((event.session, event.request))", "request = None"),
         profile=contended_locks,
@@ -373,7 +373,7 @@ CALLERS = [
         "etcd #6127",
         (OwnSession, "renew", "context.requests.session_over(lease)", "pass"),
         (LockRequests, "lease_state", "elif lease.ended:", "elif False:"),
-        (LockRequests, "_look", "elif request.state == HELD and request.told:", "elif False:"),
+        (LockRequests, "_refresh", "elif request.state == HELD and request.notified:", "elif False:"),
         profile=held_locks,
     ),
     mutant(
@@ -385,7 +385,7 @@ CALLERS = [
             "elif request.state == LEAVING:",
             "elif False:",
         ),
-        (LockRequests, "session_over", "if request.state == HELD and request.told:", "if request.told:"),
+        (LockRequests, "session_over", "if request.state == HELD and request.notified:", "if request.notified:"),
         profile=held_locks,
     ),
 ]
@@ -400,14 +400,14 @@ FOUND_HERE = [
     mutant(
         "a grant is told by the lease that its session had then",
         "found here",
-        (LockRequests, "_tell", "if self._in_present_session(request):", "if False:"),
+        (LockRequests, "_notify_granted", "if self._in_present_session(request):", "if False:"),
         scenario=granted_while_the_lease_was_over,
     ),
     mutant(
         "a member that stops holds on until it hears of the end of its session",
         "found here",
         (OwnSession, "close", 'self.lease.ended = self.lease.ended or "closed"', "pass"),
-        (OwnSession, "close", "self._tell(self.lease, EXPIRED)", "pass"),
+        (OwnSession, "close", "self._report_state(self.lease, EXPIRED)", "pass"),
         scenario=a_member_that_leaves_holds_nothing,
     ),
     mutant(

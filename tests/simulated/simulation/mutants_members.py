@@ -41,7 +41,7 @@ from simulation.scenarios_changes import (
 from simulation.scenarios_members import refused_by_one_after_the_other
 
 _MIN = "return min(held_by_quorum(voters, value) for voters in quorums)"
-_ONE_AT_A_TIME = "leading.asked_for = {change: core.now}; asked_at = leading.heartbeat_due = core.now"
+_ONE_AT_A_TIME = "leading.requested_changes = {change: core.now}; requested_at = leading.heartbeat_due = core.now"
 _AWAITED = " and is_awaited(core, leading, sender, incarnation, message)"
 _HAS = "each.has(core.name, core.incarnation) and "
 
@@ -90,7 +90,12 @@ BOTH_HALVES = [
     mutant(
         "a new voter is added without both halves",
         "pitfall 22, dissertation 4.3",
-        (membership_changes, "promoted", "ghosts=ghosts, outgoing=membership.voters)", "ghosts=ghosts)"),
+        (
+            membership_changes,
+            "promoted",
+            "placeholders=placeholders, outgoing=membership.voters)",
+            "placeholders=placeholders)",
+        ),
         profile=quickly_changing_members,
     ),
     mutant(
@@ -124,7 +129,12 @@ IN_FORCE = [
     mutant(
         "a change is begun before the leader's first commit",
         "pitfall 22, Copycat #23",
-        (membership_changes, "begin", "if not core.leads_surely or leading.transfer_state is not None:", "if False:"),
+        (
+            membership_changes,
+            "begin",
+            "if not core.is_established_leader or leading.transfer_state is not None:",
+            "if False:",
+        ),
         (membership_changes, "begin", "if index > core.commit or membership.outgoing:", "if False:"),
         profile=cut_off_changes,
     ),
@@ -167,17 +177,17 @@ NEW_VOTERS = [
         "pitfall 27",
         (
             membership_changes,
-            "note_catch_up",
-            "core.now - progress.round_began <= core.settings.election_timeout[0]",
+            "update_catch_up",
+            "core.now - progress.round_started_at <= core.settings.election_timeout[0]",
             "True",
         ),
-        (membership_changes, "note_catch_up", "progress.match >= progress.round_target", "progress.match > 0"),
+        (membership_changes, "update_catch_up", "progress.match >= progress.round_target", "progress.match > 0"),
         profile=slow_joiners,
     ),
     mutant(
         "a new member votes before anybody knows which disk it is",
         "pitfall 46",
-        (membership_changes, "_caught_up", "and record.incarnation and speaks", "and speaks"),
+        (membership_changes, "_caught_up", "and record.incarnation and is_compatible", "and is_compatible"),
         (leader, "membership_to_pin", "if known != record:", "if known != record and record.voter:"),
         profile=quickly_changing_members,
     ),
@@ -204,21 +214,26 @@ LOST_DISKS = [
     mutant(
         "nobody keeps the place of a lost disk",
         "pitfall 46, openraft's FAQ",
-        (membership_changes, "changed_by", "if record.voter else membership.ghosts", "if False else membership.ghosts"),
+        (
+            membership_changes,
+            "changed_by",
+            "if record.voter\n            else",
+            "if False else",
+        ),
         scenario=a_lost_disk_is_refused_and_then_replaced,
     ),
     mutant(
         "the place of a lost disk is kept for ever",
         "found here",
-        (membership_changes, "promoted", "if ghost_name(ghost) != name)", ")"),
+        (membership_changes, "promoted", " if placeholder_name(placeholder) != name", ""),
         scenario=a_lost_disk_is_refused_and_then_replaced,
     ),
     mutant(
         "the old disk is taken for its successor",
         "pitfall 46",
-        (Membership, "has", "ghost_of(name, incarnation) in (*self.ghosts, *self.outgoing)", "False"),
+        (Membership, "has", "if (self.placeholders or self.outgoing) and", "if False and"),
         (sender_check, "_expected", _AWAITED, ""),
-        (state, "came_into_force", "core.seen.pop(name, None)", "pass"),
+        (state, "on_membership_changed", "core.seen.pop(name, None)", "pass"),
         profile=quickly_changing_members,
     ),
     mutant(
@@ -244,7 +259,7 @@ LOST_DISKS = [
     mutant(
         "who lost its place waits to be taken for its successor",
         "found here",
-        (state, "note_membership", "(not core.belonged or _names(core.membership, core))", "True"),
+        (state, "on_membership_committed", "(not core.belonged or _names(core.membership, core))", "True"),
         scenario=an_old_directory_where_a_new_one_is_awaited,
     ),
     mutant(
@@ -257,7 +272,7 @@ LOST_DISKS = [
     mutant(
         "a vote is for a name, whichever disk that is",
         "pitfall 46",
-        (election, "candidate", "return sender if is_member else ghost_of(sender, incarnation)", "return sender"),
+        (election, "candidate", "return sender if is_member else placeholder_of(sender, incarnation)", "return sender"),
         scenario=two_of_one_name_ask_for_one_vote,
     ),
     mutant(
@@ -285,7 +300,7 @@ WHO_IS_LISTENED_TO = [
         "whoever was removed may disturb",
         "pitfall 7, dissertation 4.2.3",
         (election, "is_ahead", "could_win(core, message)", "True"),
-        (election, "_hears_a_leader", "if message.transfer:", "if True:"),
+        (election, "_has_leader_contact", "if message.transfer:", "if True:"),
         scenario=removed_without_notice,
     ),
     mutant(
@@ -309,7 +324,12 @@ WHO_IS_LISTENED_TO = [
     mutant(
         "who is refused by what may be taken back stops itself",
         "found here",
-        (Refusals, "meant", "return ANY if core.history.at(core.commit)[1].has(name, incarnation) else", "return"),
+        (
+            Refusals,
+            "recipient_of",
+            "return ANY if core.history.at(core.commit)[1].has(name, incarnation) else",
+            "return",
+        ),
     ),
     mutant(
         "what refused a member once refuses it for ever",
@@ -327,19 +347,19 @@ WHO_IS_LISTENED_TO = [
     mutant(
         "one that was replaced follows in the name of the next",
         "found here",
-        (sender_check, "_follows_for_another", "return awaited and ", "return False and "),
+        (sender_check, "_is_replaced_follower", "return awaited and ", "return False and "),
         scenario=replaced_while_it_runs,
     ),
     mutant(
         "whoever reads that it is removed goes on",
         "pitfall 28",
-        (state, "note_membership", "elif core.belonged:", "elif False:"),
+        (state, "on_membership_committed", "elif core.belonged:", "elif False:"),
         profile=quickly_changing_members,
     ),
     mutant(
         "whoever reads of times without it stops",
         "pitfall 47",
-        (state, "note_membership", "elif core.belonged:", "else:"),
+        (state, "on_membership_committed", "elif core.belonged:", "else:"),
         profile=quickly_changing_members,
     ),
     mutant(
@@ -389,7 +409,7 @@ GROUPS = [
     mutant(
         "whoever waits to be taken in takes itself for a founder",
         "pitfall 50",
-        (joining, "start_of", "addresses if founding else others(addresses, identity.name)", "addresses"),
+        (joining, "start_of", "addresses if is_bootstrapping else others(addresses, identity.name)", "addresses"),
         profile=quickly_changing_members,
     ),
     mutant(
@@ -429,7 +449,7 @@ GROUPS = [
         (
             membership_changes,
             "begin",
-            "asked_at = leading.asked_for[change] = leading.heartbeat_due = core.now",
+            "requested_at = leading.requested_changes[change] = leading.heartbeat_due = core.now",
             _ONE_AT_A_TIME,
         ),
         scenario=two_changes_asked_for_at_once,

@@ -103,7 +103,7 @@ EXACTLY_ONCE = [
     mutant(
         "every new proposal postpones the retry of a lost one",
         "found here",
-        (Outbox, "remote", "if not self._on_the_way:", "if True:"),
+        (Outbox, "remote", "if not self._in_flight:", "if True:"),
         profile=resets_under_load,
     ),
     mutant(
@@ -128,7 +128,7 @@ EXACTLY_ONCE = [
     mutant(
         "a leader is fresh without an answer from a quorum",
         "found here",
-        (Freshness, "note_quorum", "core.quorum_contact()", "core.now"),
+        (Freshness, "record_quorum", "core.quorum_contact()", "core.now"),
         profile=stale_leaders,
     ),
     mutant(
@@ -188,7 +188,7 @@ OUTCOMES = [
     mutant(
         "reads that nobody could confirm are forgotten",
         "pitfall 54, etcd #5214",
-        (Reads, "refused", "self.gathered.append(read)", "pass"),
+        (Reads, "refused", "self.queued.append(read)", "pass"),
     ),
 ]
 
@@ -225,13 +225,13 @@ SESSIONS = [
     mutant(
         "a new leader looks without pause at what it may not yet act on",
         "found here",
-        (LeaderTasks, "deadline", "not core.leads_surely or ", ""),
+        (LeaderTasks, "deadline", "not core.is_established_leader or ", ""),
         scenario=waits_for_its_first_commit,
     ),
     mutant(
         "what falls due is looked at by a clock that stands still",
         "found here",
-        (Replica, "turn", "core.set_time(now)", "pass"),
+        (Replica, "iterate", "core.set_time(now)", "pass"),
         scenario=falls_due_in_an_idle_group,
     ),
 ]
@@ -332,7 +332,7 @@ WATCHES = [
     mutant(
         "a watch is not told what a snapshot changed",
         "etcd's watch guarantees: reliable",
-        (Snapshots, "_install", "self._untold.append(ready.difference)", "pass"),
+        (Snapshots, "_install", "self._undelivered.append(ready.difference)", "pass"),
         profile=watched_snapshots,
     ),
     mutant(
@@ -344,7 +344,7 @@ WATCHES = [
     mutant(
         "a watch resumes across what a snapshot skipped",
         "etcd #18089",
-        (Machine, "install", "self.history.begin_anew(max(self.store.revision, state.store.revision))", "pass"),
+        (Machine, "install", "self.history.reset(max(self.store.revision, state.store.revision))", "pass"),
         profile=pulled_snapshots,
     ),
     mutant(
@@ -360,7 +360,7 @@ FRAMES_AND_IDENTITIES = [
         "Amazon S3 in 2008",
         (peer_codec, "_check_crc", "memoryview(frame)[CRC_END:end]", "memoryview(frame)[CRC_END:body]"),
         (FrameTemplate, "write", "zlib.crc32(summed,", "zlib.crc32(summed[: -len(fixed)],"),
-        (FrameTemplate, "is_whole", "frame[CRC_END:end]", "frame[CRC_END : self.body]"),
+        (FrameTemplate, "is_intact", "frame[CRC_END:end]", "frame[CRC_END : self.body]"),
         profile=damaged_frames,
     ),
     mutant(
@@ -394,7 +394,7 @@ FRAMES_AND_IDENTITIES = [
         "pitfall 46",
         (
             leader,
-            "_as_heard",
+            "_with_learned_details",
             "replace(record, incarnation=incarnation)",
             "replace(record, incarnation=core.incarnation)",
         ),

@@ -18,8 +18,8 @@ SILENCE = [
         "any timeout this short",
         (
             PeerMonitor,
-            "look",
-            "self.doubt(core.leader, self._patience)",
+            "check_leader",
+            "self.check_paused(core.leader, self._check_timeout)",
             'core.peer_gone(now, core.leader, "is silent")',
         ),
         scenario=a_busy_leader_is_waited_for,
@@ -27,31 +27,31 @@ SILENCE = [
     mutant(
         "a silent leader is asked after without pause",
         "found here",
-        (PeerMonitor, "look", "now + (now - self._silent_since)", "now + 0.01"),
+        (PeerMonitor, "check_leader", "now + (now - self._silent_since)", "now + 0.01"),
         scenario=a_busy_leader_is_waited_for,
     ),
     mutant(
         "whoever was late itself judges the leader",
         "found here",
-        (PeerMonitor, "look", "elif now > self._ask_at + self._silence / 2:", "elif False:"),
+        (PeerMonitor, "check_leader", "elif now > self._check_at + self._silence / 2:", "elif False:"),
         scenario=all_slept_and_the_leader_wakes_last,
     ),
     mutant(
         "a leader that speaks again is given up",
         "found here",
-        (PeerMonitor, "take", "core.leader_contact <= self._asked_at", "True"),
+        (PeerMonitor, "take", "core.leader_contact <= self._checked_at", "True"),
         scenario=an_answer_that_is_out_of_date,
     ),
     mutant(
         "nobody asks after a silent leader",
         "found here",
-        (PeerMonitor, "look", "elif now >= self._ask_at:", "elif False:"),
+        (PeerMonitor, "check_leader", "elif now >= self._check_at:", "elif False:"),
         scenario=a_stopped_leader_is_replaced_at_once,
     ),
     mutant(
         "a leader is asked after while its lease holds",
         "found here",
-        (PeerMonitor, "look", " or core.settings.lease_reads", ""),
+        (PeerMonitor, "check_leader", " or core.settings.lease_reads", ""),
         scenario=a_stopped_leader_keeps_its_lease,
     ),
 ]

@@ -46,7 +46,7 @@ SYNCS_AND_NAMES = [
     mutant(
         "what was handed to the disk counts as durable",
         "pitfall 39, etcd #14143",
-        (DiskStorage, "sync", "self._leave(group)", "self._leave(group); self._durable = group[-1].seq"),
+        (DiskStorage, "sync", "self._submit(group)", "self._submit(group); self._durable = group[-1].seq"),
     ),
     mutant(
         "a failed sync is tried again and believed",
@@ -121,7 +121,7 @@ SYNCS_AND_NAMES = [
     mutant(
         "the identity gets its name before its bytes are synced",
         "pitfall 38, ext4 in 2009",
-        (directory, "_write_anew", "files.sync(handle)", "pass"),
+        (directory, "_replace_file", "files.sync(handle)", "pass"),
         profile=power_cuts,
     ),
     mutant(
@@ -160,14 +160,14 @@ DAMAGE = [
     mutant(
         "damage in the middle is cut like a torn tail",
         "pitfall 40, LogCabin and ZooKeeper in Protocol-Aware Recovery",
-        (recovery, "_judge", "if durable >= sequence:", "if False:"),
+        (recovery, "_classify_damage", "if durable >= sequence:", "if False:"),
         profile=rotting_disks,
     ),
     mutant(
         "damage is judged by what stands before it only",
         "pitfall 40, canonical/raft",
-        (recovery, "_judge", "for later in find_records(data, offset, seed):", "for later in ():"),
-        (recovery, "_judge", "limit - 1", "reading.durable"),
+        (recovery, "_classify_damage", "for later in find_records(data, offset, seed):", "for later in ():"),
+        (recovery, "_classify_damage", "limit - 1", "reading.durable"),
         profile=rotting_disks,
     ),
     mutant(
@@ -179,7 +179,12 @@ DAMAGE = [
     mutant(
         "a torn tail reads as corruption",
         "pitfall 42, etcd #14098",
-        (recovery, "_judge", "if durable >= sequence:", 'if durable >= sequence or data[offset:].rstrip(b"\\0"):'),
+        (
+            recovery,
+            "_classify_damage",
+            "if durable >= sequence:",
+            'if durable >= sequence or data[offset:].rstrip(b"\\0"):',
+        ),
         profile=power_cuts,
     ),
 ]
@@ -201,7 +206,7 @@ WHAT_IS_WRITTEN = [
         "pitfall 2",
         (
             WriteAheadLog,
-            "_begin_segment",
+            "_start_segment",
             "encode_parts(self._end.hard_state,",
             "encode_parts(type(self._end.hard_state)(),",
         ),
@@ -223,7 +228,7 @@ SNAPSHOT_FILES = [
     mutant(
         "a pulled snapshot replaces the log before it is durable",
         "pitfall 38",
-        (SnapshotFile, "describe", "self._files.sync(handle)\n        self._handle = None", "self._handle = None"),
+        (SnapshotFile, "write_footer", "self._files.sync(handle)\n        self._handle = None", "self._handle = None"),
         profile=pulled_snapshots,
     ),
     mutant(
@@ -253,13 +258,13 @@ SNAPSHOT_FILES = [
     mutant(
         "after one snapshot that failed there is never another",
         "pitfall 53, openraft d0245e2",
-        (Snapshots, "_cut_failed", "self._cutting = False", "pass"),
+        (Snapshots, "_take_failed", "self._taking = False", "pass"),
         scenario=one_snapshot_fails,
     ),
     mutant(
         "a snapshot is of the term that leads, not of its entry's",
         "pitfall 25, async-raft #133",
-        (Snapshots, "_described", "SnapshotMeta(last, term,", "SnapshotMeta(last, core.term,"),
+        (Snapshots, "_metadata", "SnapshotMeta(last, term,", "SnapshotMeta(last, core.term,"),
         profile=snapshots,
     ),
     mutant(
@@ -267,7 +272,7 @@ SNAPSHOT_FILES = [
         "pitfall 25, canonical/raft #250",
         (
             Snapshots,
-            "_described",
+            "_metadata",
             "index, membership = core.history.at(last)",
             "index, membership = core.history.latest_index, core.history.latest",
         ),
@@ -276,7 +281,7 @@ SNAPSHOT_FILES = [
     mutant(
         "a snapshot holds the state of when it is written",
         "pitfall 44, etcd 3.5",
-        (Snapshots, "_cut", "self._write(meta, chunks)", "self._write(meta, self._machine.cut().chunks())"),
+        (Snapshots, "_take", "self._write(meta, chunks)", "self._write(meta, self._machine.capture().chunks())"),
         profile=snapshots,
     ),
     mutant(
@@ -285,7 +290,7 @@ SNAPSHOT_FILES = [
         (Snapshots, "_finish_pull", "if sink.finish() == (meta.size, meta.sha256):", "if sink.finish():"),
         (Snapshots, "_finish_pull", "if (state.index, state.digest()) != (meta.index, meta.state_hash):", "if False:"),
         (machine_snapshot, "_read", "if state.digest() != state_hash:", "if False:"),
-        (SnapshotFile, "describe", "if (meta.size, meta.sha256) != self._finished:", "if not self._finished:"),
+        (SnapshotFile, "write_footer", "if (meta.size, meta.sha256) != self._finished:", "if not self._finished:"),
         scenario=one_snapshot_rots_where_it_is_pulled_from,
     ),
     mutant(

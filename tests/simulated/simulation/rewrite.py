@@ -7,6 +7,7 @@ elsewhere also see the patch.
 from __future__ import annotations
 import __future__
 
+import ast
 import inspect
 import textwrap
 import types
@@ -14,6 +15,14 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
+
+#: Wraps the body of each patched function.
+_GUARD = """
+try: ...
+except (NameError, AttributeError, TypeError) as _error:
+    {errors}.append(_error)
+    raise
+"""
 
 
 @dataclass(frozen=True)
@@ -28,7 +37,14 @@ class Edit:
 
 @contextmanager
 def rewritten(edits: Iterable[Edit], names: dict[str, Any] | None = None) -> Iterator[None]:
-    """Apply `edits` for the duration of the context. `names` are extra globals for the new text."""
+    """Apply `edits` for the duration of the context. `names` are extra globals for the new text.
+
+    Raises RuntimeError on exit if a patched function raised NameError, AttributeError or TypeError, even if coord
+    handled the exception. Such an edit is out of date, and its effect must not count as catching a mutant.
+    """
+    errors: list[Exception] = []
+    errors_name = f"_errors_{id(errors)}"  # unique, because contexts may be nested
+    names = {**(names or {}), errors_name: errors}
     places: dict[types.FunctionType, list[Edit]] = {}
     for edit in edits:
         places.setdefault(function_of(edit), []).append(edit)
@@ -36,9 +52,9 @@ def rewritten(edits: Iterable[Edit], names: dict[str, Any] | None = None) -> Ite
     added = {}
     try:
         for function, some in places.items():
-            function.__code__ = _compiled(function, some)
+            function.__code__ = _compiled(function, some, errors_name)
             scope = function.__globals__
-            for name, value in (names or {}).items():
+            for name, value in names.items():
                 assert scope.get(name, value) is value, f"{scope['__name__']} has a {name} of its own"
                 scope[name] = value
                 added[id(scope), name] = scope
@@ -48,6 +64,8 @@ def rewritten(edits: Iterable[Edit], names: dict[str, Any] | None = None) -> Ite
             function.__code__ = code
         for (_, name), scope in added.items():
             scope.pop(name, None)
+        if errors:
+            raise RuntimeError(f"a patched function raised {errors[0]!r}") from errors[0]
 
 
 def function_of(edit: Edit) -> types.FunctionType:
@@ -60,7 +78,7 @@ def function_of(edit: Edit) -> types.FunctionType:
     return found
 
 
-def _compiled(function: types.FunctionType, edits: list[Edit]) -> types.CodeType:
+def _compiled(function: types.FunctionType, edits: list[Edit], errors_name: str) -> types.CodeType:
     source = textwrap.dedent(inspect.getsource(function))
     while source.startswith("@"):
         source = source.partition("\n")[2]
@@ -72,8 +90,13 @@ def _compiled(function: types.FunctionType, edits: list[Edit]) -> types.CodeType
     if "__class__" in names:
         # `super()` needs a class around it.
         source = "class _Around:\n" + textwrap.indent(source, "    ")
+    tree = ast.parse(source)
+    definition = next(node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef))
+    (guard,) = ast.parse(_GUARD.format(errors=errors_name)).body
+    assert isinstance(guard, ast.Try)
+    guard.body, definition.body = definition.body, [guard]
     flags = __future__.annotations.compiler_flag
-    module = compile(source, f"<rewritten {function.__qualname__}>", "exec", flags)
+    module = compile(tree, f"<rewritten {function.__qualname__}>", "exec", flags)
     code = _find(module, function.__code__.co_name)
     assert code.co_freevars == names, f"{function.__qualname__} needs {names}"
     return code

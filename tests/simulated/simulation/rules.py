@@ -560,7 +560,7 @@ class Rules:
     # Reads.
 
     def _on_read_ok(self, process: SimProcess, command: ReadOk) -> None:
-        asked = process.replica.reads._asked
+        asked = process.replica.reads._in_flight
         for number in command.ids:
             for read in asked.get(number, ()):
                 if isinstance(read, FlooredRead):

@@ -9,19 +9,20 @@ from __future__ import annotations
 
 import faulthandler
 import math
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from coord.raft import follower
+from coord.raft import follower, quorum
 from simulation import caught
 from simulation.caught import Catch
 from simulation.knobs import draw
 from simulation.mutant_search import BROKEN, MISSED, SearchResult, checker_of, search, summary
 from simulation.mutants import MUTANTS, applied
 from simulation.mutation import Mutant, as_drawn
-from simulation.rewrite import Edit
+from simulation.rewrite import Edit, rewritten
 from simulation.run import CHAOS_SECONDS, SEEDS
 from simulation.simulator import Stuck
 from simulation.truth import Violation
@@ -122,6 +123,12 @@ def test_an_outdated_mutant_fails_its_test(old: str, new: str, error: str, monke
     assert result[:3] == (outdated.name, 0, BROKEN)
     with pytest.raises(AssertionError, match=error):
         test_a_mutant_is_caught(outdated)
+
+
+def test_an_outdated_edit_fails_even_if_its_exception_is_handled() -> None:
+    edit = Edit(quorum, "majority", "count // 2", "renamed // 2")
+    with pytest.raises(RuntimeError, match="NameError"), rewritten([edit]), suppress(NameError):
+        quorum.majority(3)
 
 
 @pytest.mark.parametrize(

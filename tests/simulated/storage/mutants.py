@@ -102,7 +102,7 @@ MUTANTS = (
     Mutant(
         "a torn tail is taken for corruption",
         recovery,
-        "_judge",
+        "_classify_damage",
         (("if durable >= sequence:", "if durable >= sequence or data[offset:].rstrip(b'\\0'):"),),
     ),
     Mutant(
@@ -149,7 +149,7 @@ MUTANTS = (
     Mutant(
         "a snapshot is renamed before its bytes are synced",
         SnapshotFile,
-        "describe",
+        "write_footer",
         (("        self._files.sync(handle)\n", ""),),
     ),
     Mutant(
@@ -181,13 +181,13 @@ MUTANTS = (
     Mutant(
         "the identity is written in place",
         directory,
-        "_write_anew",
+        "_replace_file",
         (('temporary = f"{final}.tmp"', "temporary = final"), ('f"{name}.tmp" in', "name in")),
     ),
     Mutant(
         "the identity's new name is not synced",
         directory,
-        "_write_anew",
+        "_replace_file",
         (("    files.sync_directory(path)\n", ""),),
     ),
     Mutant(

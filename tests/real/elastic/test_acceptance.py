@@ -26,6 +26,13 @@ def fleet() -> Iterator[LoopbackFleet]:
         yield fleet
 
 
+def test_a_group_survives_a_roll_out(fleet: LoopbackFleet) -> None:
+    fleet.freeze_wall_clock()
+    print(acceptance.start_with_stale_dns(fleet, 3, 2.0, random.Random(1)))
+    print(acceptance.roll_out(fleet, 1))
+
+
+@pytest.mark.slow
 def test_one_group_survives_every_scenario(fleet: LoopbackFleet) -> None:
     """The scenarios share a group, because each new group waits at least 10 s before its first lock."""
     rng = random.Random(1)

@@ -1,4 +1,4 @@
-"""The life of a host in an elastic group. Handles of this process stand for the processes of each host."""
+"""The lifecycle of a machine in an elastic group. Handles of this process stand for the processes of each machine."""
 
 from __future__ import annotations
 

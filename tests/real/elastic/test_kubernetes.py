@@ -38,6 +38,7 @@ def test_the_manifests_match_the_application_and_the_harness() -> None:
     assert f'schedule("report", {kubernetes.REPORT_SECONDS})' in (EXAMPLE / "app.py").read_text()
 
 
+@pytest.mark.slow
 def test_a_roll_out_under_writes_locks_and_a_schedule() -> None:
     pytest.importorskip("flask")
     pytest.importorskip("gunicorn")

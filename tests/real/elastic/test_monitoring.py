@@ -49,7 +49,7 @@ def short_ttl() -> Iterator[SimpleNamespace]:
     yield from start(8.0)
 
 
-def test_a_worker_is_ready_and_says_why_its_lock_waits(waiting, caplog):
+def test_a_worker_is_ready_and_reports_why_its_lock_waits(waiting, caplog):
     worker = waiting.worker
     worker.config["key"] = 1
     until(lambda: not worker.health().ready(), "it is ready")
@@ -63,7 +63,7 @@ def test_a_worker_is_ready_and_says_why_its_lock_waits(waiting, caplog):
     assert [record.levelno for record in caplog.records if re.search(NOTICE, record.getMessage())] == [logging.WARNING]
 
 
-def test_asyncio_says_why_it_waits(waiting):
+def test_asyncio_reports_why_it_waits(waiting):
     async def check() -> None:
         async with coord.aio.connect(waiting.address, options=coord.Options(default_timeout=60.0)) as client:
 

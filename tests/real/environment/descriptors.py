@@ -1,4 +1,4 @@
-"""A process that has used up its descriptors. Arguments: ``start LEFT``, ``attach``, ``bind`` or ``write``."""
+"""A process that runs out of file descriptors. Arguments: ``start LEFT``, ``attach``, ``bind`` or ``write``."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ def use_up(but: int = 0) -> list[int]:
 
 def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
-    with tempfile.TemporaryDirectory(prefix="coord") as folder:
-        # All that is imported late is imported now.
-        coord.open(data_dir=f"{folder}/warm", registry=None).stop()
-        path = f"{folder}/data"
+    with tempfile.TemporaryDirectory(prefix="coord") as directory:
+        # Trigger all lazy imports.
+        coord.open(data_dir=f"{directory}/warm", registry=None).stop()
+        path = f"{directory}/data"
         if sys.argv[1] == "start":
             taken = use_up(int(sys.argv[2]))
             try:

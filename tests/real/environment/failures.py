@@ -1,8 +1,8 @@
-"""Each call that takes something from the system fails once, at each place where coord makes it, then works again.
+"""Injects one failure at each place where coord makes a system call.
 
-Run as a script in its own process: ``failures.py KIND DIRECTORY BEGIN STEP``. It starts a member, uses it and stops
-it, again and again, with another place failing each time. Whatever happens, the next start on the same directory has to
-succeed, and nothing may be left behind. Prints a line of JSON: how many places there are, and what went wrong at which.
+Usage: ``failures.py KIND DIRECTORY BEGIN STEP``. It starts, uses and stops a member repeatedly, with a different call
+site failing each time. The next start on the same directory must succeed, and nothing may leak. Prints a line of JSON
+with the number of call sites and the problems found.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from collections.abc import Callable
 from typing import Any
 
 import coord
-import coord.transports.poller  # so that all that is imported late is imported now
+import coord.transports.poller  # a lazy import, which must not happen during a failure
 from support.waiting import MAX_WAIT
 
-#: Seconds within which all is given back, however busy the machine is.
+#: Seconds within which all threads and file descriptors must be released, even on a busy machine.
 SETTLED = 20.0
 OPTIONS = coord.Options(wal_segment_bytes=64 << 10, snapshot_entries=20, default_timeout=10.0)
 ROOT = os.path.dirname(os.path.abspath(coord.__file__))
@@ -112,7 +112,7 @@ def scenario(kind: str, path: str) -> None:
 
 
 def settle(threads: int, descriptors: int) -> str:
-    """Wait until all is given back; what is left otherwise."""
+    """Wait until all threads and file descriptors are released. Returns a description of any leak."""
     deadline = time.monotonic() + SETTLED
     while time.monotonic() < deadline:
         names = [thread.name for thread in threading.enumerate()]
@@ -164,7 +164,7 @@ def main() -> None:
             scenario(kind, path)
         except Exception as error:
             wrong.append(f"{place}, the next start: {error!r}"[:400])
-        if "-v" in os.environ.get("COORD_SAY", ""):
+        if os.environ.get("COORD_VERBOSE"):
             print(place, "->", ended, file=sys.stderr)
     print(json.dumps({"places": len(places), "wrong": wrong}), flush=True)
 

@@ -12,16 +12,16 @@ import pytest
 
 from support.checkout import ROOT, search_path
 
-#: A user that nobody has heard of.
-STRANGER = 23456
+#: A uid that has no account.
+OTHER_UID = 23456
 
 
-def as_stranger(code: str, *arguments: str | Path, group: int = STRANGER) -> str:
-    """What the code prints. The test is skipped if this process may not do that."""
+def as_other_user(code: str, *arguments: str | Path, group: int = OTHER_UID) -> str:
+    """Run `code` as `OTHER_UID`, and return its output. Skips the test if this process cannot change its user."""
     if os.geteuid() != 0 or subprocess.run(["unshare", "-m", "true"], capture_output=True, check=False).returncode:
         pytest.skip("only root can become another user")
-    become = ["setpriv", f"--reuid={STRANGER}", f"--regid={group}", "--clear-groups"]
-    script = f'{_open_ways()}exec "$@"'
+    become = ["setpriv", f"--reuid={OTHER_UID}", f"--regid={group}", "--clear-groups"]
+    script = f'{_expose_paths()}exec "$@"'
     done = subprocess.run(
         ["unshare", "-m", "sh", "-euc", script, "sh", *become, sys.executable, "-c", code, *map(str, arguments)],
         env={**os.environ, "PYTHONPATH": search_path(), "HOME": "/"},
@@ -33,9 +33,9 @@ def as_stranger(code: str, *arguments: str | Path, group: int = STRANGER) -> str
     return done.stdout.strip()
 
 
-def _open_ways() -> str:
-    """Commands that let others through to what they need, in this mount namespace alone: where a directory is closed to
-    them, an open one takes its place, with nothing in it but the way."""
+def _expose_paths() -> str:
+    """Return shell commands that make Python and the checkout reachable for other users, in this mount namespace only.
+    Each private parent directory is covered by a public one that contains only the needed entry."""
     needed: dict[Path, set[str]] = {}
     for path in {Path(sys.prefix), Path(sys.base_prefix), Path(os.path.realpath(sys.executable)), ROOT}:
         for parent in reversed(path.parents):

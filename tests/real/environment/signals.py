@@ -1,7 +1,7 @@
-"""A signal at every line of a call: its handler uses the API, too, while the main thread is anywhere inside.
+"""Delivers a signal at each line of an API call, with a handler that also calls the API.
 
-Run as a script in a process of its own: ``signals.py KIND PATH CALL HANDLER BEGIN STEP``. It prints a line of JSON: how
-many lines the call has, and what went wrong at which.
+Usage: ``signals.py KIND PATH CALL HANDLER BEGIN STEP``. Prints a line of JSON with the number of lines that the call
+executes and the problems found.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from prometheus_client import CollectorRegistry
 
 import coord
 
-#: Seconds that the handler gives its call, by which a busy machine may be late, and within which all must be over.
-TIMEOUT, SLOW, PATIENCE = 10.0, 20.0, 90.0
+#: In seconds: the timeout of the handler's call, the allowance for a busy machine, and the watchdog's limit.
+TIMEOUT, SLOW, WATCHDOG = 10.0, 20.0, 90.0
 
 
-#: In the paths of what is interrupted: our code, and what it uses that has locks.
+#: Parts of the file names that are traced: coord, and the libraries whose locks it uses.
 _TRACED = (f"{os.sep}coord{os.sep}", f"{os.sep}prometheus_client{os.sep}registry", "threading.py")
 _registry = CollectorRegistry()
 
 
 class Lines:
-    """Has the signal come once the main thread has gone through so many lines of coord."""
+    """Raises the signal once the main thread has executed a given number of traced lines."""
 
     def __init__(self) -> None:
         self.count, self.wanted, self.place = 0, 0, ""
@@ -57,7 +57,7 @@ class Lines:
 
 
 def make(kind: str, path: str) -> Any:
-    # With the disk's own thread, so that one more waits for others.
+    # A sync thread adds one more thread that others wait for.
     options = coord.Options(wal_segment_bytes=64 << 10, default_timeout=10.0, fsync="thread")
     if kind == "node":
         return coord.Node("a", data_dir=path, registry=_registry, options=options)
@@ -76,7 +76,7 @@ def main() -> None:
     began = [time.monotonic()]
 
     def watchdog() -> None:
-        while time.monotonic() < began[0] + PATIENCE:
+        while time.monotonic() < began[0] + WATCHDOG:
             time.sleep(0.2)
         faulthandler.dump_traceback()
         print(json.dumps({"lines": 0, "wrong": [f"{lines.place}: hangs"]}), flush=True)

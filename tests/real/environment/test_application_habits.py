@@ -1,4 +1,4 @@
-"""What programs do with their coordinators: forget them, run a cell twice, pickle handles, fork below Python."""
+"""Applications drop their coordinators, rerun notebook cells, pickle handles, and fork from C."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def address() -> Iterator[str]:
         yield address
 
 
-def test_a_client_that_nobody_refers_to_ends(address: str) -> None:
+def test_an_unreferenced_client_stops(address: str) -> None:
     before = threads()
     with warnings.catch_warnings(record=True) as said:
         warnings.simplefilter("always")
@@ -61,7 +61,7 @@ while not loop.wait_stopped(0.05):
 """
 
 
-def test_also_where_warnings_are_errors(address: str) -> None:
+def test_an_unreferenced_client_stops_if_warnings_are_errors(address: str) -> None:
     command = [sys.executable, "-W", "error::ResourceWarning", "-c", DROPPED, address]
     environment = {**os.environ, "PYTHONPATH": search_path()}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=MAX_WAIT)
@@ -78,8 +78,8 @@ sys.stdin.read()
 """
 
 
-def test_but_not_one_whose_session_has_something(address: str) -> None:
-    """A program may hold a lock, or say that it is there, until it ends."""
+def test_an_unreferenced_client_keeps_its_locks_and_ephemeral_keys(address: str) -> None:
+    """A program may hold a lock or an ephemeral key until it exits."""
     program = subprocess.Popen(
         [sys.executable, "-c", KEPT, address],
         stdin=subprocess.PIPE,
@@ -111,8 +111,8 @@ def test_a_cell_of_a_notebook_is_run_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("act", [unreferenced.release, lambda one, place: unreferenced.stop_if_unreferenced(place)])
-def test_a_signal_handler_stops_it_meanwhile(act: Callable[[object, str], object]) -> None:
-    """At whichever line of ours it comes."""
+def test_a_signal_handler_may_release_a_coordinator_at_any_line(act: Callable[[object, str], object]) -> None:
+    """The signal may arrive at any line of `unreferenced`."""
     one, count, wanted = threading.Event(), 0, 0
 
     def trace(frame: FrameType, event: str, argument: object) -> Any:
@@ -146,7 +146,7 @@ print(sum(line.startswith(b"coord_raft_is_leader{") for line in generate_latest(
 """
 
 
-def test_members_that_nobody_refers_to_go_on() -> None:
+def test_unreferenced_members_keep_running() -> None:
     done = subprocess.run(
         [sys.executable, "-c", FORGOTTEN],
         env={**os.environ, "PYTHONPATH": search_path()},
@@ -183,7 +183,7 @@ here.stop()
 
 
 @pytest.mark.parametrize(("on_fork", "said"), [("attach", "0\n1\n"), ("raise", "ForkedError\nForkedError\n")])
-def test_a_fork_that_python_does_not_know_of(tmp_path: Path, on_fork: str, said: str) -> None:
+def test_a_fork_from_c_is_detected(tmp_path: Path, on_fork: str, said: str) -> None:
     """As uWSGI forks by default."""
     done = subprocess.run(
         [sys.executable, "-c", BELOW, str(tmp_path / "d"), on_fork],
@@ -196,8 +196,8 @@ def test_a_fork_that_python_does_not_know_of(tmp_path: Path, on_fork: str, said:
     assert done.stdout == said, done.stderr
 
 
-def test_a_clock_without_a_battery(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    """It is 1970 at each start; but what this process has founded before counts."""
+def test_tokens_rise_if_the_date_is_1970(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+    """The date is 1970 at each start, but tokens still exceed those of this process's earlier groups."""
     real = time.time
     guard = coord.FenceGuard()
     for _ in range(2):

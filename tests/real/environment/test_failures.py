@@ -1,42 +1,35 @@
-"""What the system refuses for a moment: a thread, a descriptor. Nothing stays broken, and nothing is left behind."""
+"""Transient failures of system calls, such as a lack of threads or file descriptors: coord recovers, without leaks."""
 
 from __future__ import annotations
 
 import json
 import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from support.checkout import search_path
+from support.fork_server import run_forked
+from support.waiting import LONG_WAIT
 
 HERE = Path(__file__).parent
-#: One of so many places is tried; not always the same ones, as the places move with the code.
+#: Every Nth call site fails. The selection shifts as the code changes.
 STEP = 1 if os.environ.get("COORD_PLACES") == "all" else 6
 
 
 def output(script: str, *arguments: str) -> str:
-    done = subprocess.run(
-        [sys.executable, HERE / script, *arguments],
-        env={**os.environ, "PYTHONPATH": search_path()},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = run_forked(HERE / script, *arguments, timeout=2 * LONG_WAIT if STEP > 1 else 3600)
     assert done.returncode == 0, f"{done.returncode}: {done.stdout}{done.stderr[-3000:]}"
     return done.stdout
 
 
 @pytest.mark.parametrize("kind", ["node", "open"])
 def test_each_call_fails_once(tmp_path: Path, kind: str) -> None:
-    said = json.loads(output("failures.py", kind, str(tmp_path), str(len(kind) % STEP), str(STEP)))
-    assert said["places"] > 100 and said["wrong"] == []
+    result = json.loads(output("failures.py", kind, str(tmp_path), str(len(kind) % STEP), str(STEP)))
+    assert result["places"] > 100 and result["wrong"] == []
 
 
 @pytest.mark.parametrize("left", range(0, 16, 3))
-def test_with_hardly_a_descriptor_left_a_start_says_so(left: int) -> None:
+def test_a_start_with_few_descriptors_left_succeeds_or_raises(left: int) -> None:
     """libzmq would abort the process."""
     assert output("descriptors.py", "start", str(left)) in ("started\n", "refused\n")
 
@@ -46,8 +39,8 @@ def test_binding_a_port_without_a_descriptor_left_is_an_error() -> None:
     assert output("descriptors.py", "bind") == "refused\n"
 
 
-def test_the_log_goes_on_without_a_descriptor_left() -> None:
-    """It needs one now and then, for its next file and for snapshots."""
+def test_writes_continue_without_a_descriptor_left() -> None:
+    """It needs one for each new log segment and snapshot."""
     assert output("descriptors.py", "write") == "written\n"
 
 

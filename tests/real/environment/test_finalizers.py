@@ -1,4 +1,4 @@
-"""The garbage collector may run a finalizer on any thread, also on those that all callers wait for."""
+"""The garbage collector may run a finalizer on any thread, including the loop thread that all callers wait for."""
 
 from __future__ import annotations
 
@@ -11,13 +11,12 @@ import pytest
 import coord
 from support.waiting import MAX_WAIT
 
-#: Whoever waits for the thread that it is on, waits so long.
+#: A call that deadlocks on its own thread would block for this long.
 OPTIONS = coord.Options(wal_segment_bytes=64 << 10, default_timeout=MAX_WAIT)
 
 
 class Guarded:
-    """Cleans up behind itself, as a connection or a temporary file would. It refers to itself, so only the collector
-    frees it."""
+    """Cleans up in its finalizer, like a connection. It refers to itself, so only the garbage collector frees it."""
 
     def __init__(self, clean_up: Any, said: list[str]) -> None:
         self.itself, self.clean_up, self.said = self, clean_up, said
@@ -31,7 +30,7 @@ class Guarded:
 
 
 @pytest.mark.parametrize("kind", ["node", "open"])
-def test_no_finalizer_holds_the_group_up(tmp_path: Path, kind: str) -> None:
+def test_a_finalizer_does_not_block_the_loop(tmp_path: Path, kind: str) -> None:
     make = coord.Node if kind == "node" else coord.open
     with make(data_dir=tmp_path / "d", registry=None, options=OPTIONS) as here:
         said: list[str] = []

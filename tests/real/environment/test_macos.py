@@ -1,4 +1,4 @@
-"""macOS, tried on Linux: without the calls that it lacks, and with the one that only it has."""
+"""Simulates macOS on Linux, by removing the system calls that macOS lacks and adding F_FULLFSYNC."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ def run(script: str, *arguments: str, before: tuple[str, ...] = ()) -> str:
 
 
 def test_a_command_runs_without_waitid() -> None:
-    """Which Python has there from 3.13 on. `coord run-if-leader` runs commands in the same way."""
+    """Python has `os.waitid` on macOS only since 3.13. `coord run-if-leader` runs commands in the same way."""
     script = "import os, sys; del os.waitid; from coord.cli.main import main; sys.exit(main(sys.argv[1:]))"
-    with tempfile.TemporaryDirectory(prefix="coord") as folder, coord.Node(data_dir=f"{folder}/d", registry=None):
-        assert run(script, "lock", "run", "job", "-d", f"{folder}/d", "--", "echo", "works") == "works\n"
+    with tempfile.TemporaryDirectory(prefix="coord") as directory, coord.Node(data_dir=f"{directory}/d", registry=None):
+        assert run(script, "lock", "run", "job", "-d", f"{directory}/d", "--", "echo", "works") == "works\n"
 
 
-def test_time_goes_on_while_the_machine_sleeps() -> None:
-    """`time.monotonic` stands still then; and there is no CLOCK_BOOTTIME."""
+def test_the_clock_includes_sleep() -> None:
+    """On macOS, `time.monotonic` stops during sleep, and there is no CLOCK_BOOTTIME."""
     script = "import time; del time.CLOCK_BOOTTIME; time.monotonic = None; from coord.system.clock import clock; "
     assert run(script + "print(abs(clock() - time.clock_gettime(time.CLOCK_MONOTONIC)) < 60)") == "True\n"
 
 
-def test_names_get_to_the_drive_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_and_directories_use_f_fullfsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced = []
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
 
@@ -82,8 +82,8 @@ with coord.Node(data_dir=f"{path}/d", registry=None, options=coord.Options(wal_s
 """
 
 
-def test_a_full_disk_is_waited_for_where_no_room_can_be_set_aside(tmp_path: Path) -> None:
-    """Some file systems of Linux cannot do that either."""
+def test_a_full_disk_is_survived_without_preallocation(tmp_path: Path) -> None:
+    """Some Linux file systems cannot preallocate either."""
     container = ("unshare", "--mount", "sh", "-c", 'mount -t tmpfs -o size=2m tmpfs "$0" && exec "$@"', str(tmp_path))
     if os.geteuid() != 0 or shutil.which("unshare") is None:
         pytest.skip("mounting takes root and unshare")

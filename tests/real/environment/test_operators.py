@@ -1,4 +1,4 @@
-"""What operators do to members and their files: as root, in containers, from files that other programs have written."""
+"""Operators run commands as root and in containers, and supply files that other programs have written."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 
 import coord
 from cli.harness import output
-from environment.other_users import STRANGER, as_stranger
+from environment.other_users import OTHER_UID, as_other_user
 from support.checkout import search_path
 
 SERVICE = """
@@ -25,24 +25,24 @@ with coord.Node("a", data_dir=sys.argv[1], registry=None, options=coord.Options(
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
-    """One that everybody may use."""
+def directory() -> Iterator[Path]:
+    """A world-writable directory."""
     with tempfile.TemporaryDirectory(prefix="coord") as path:
         os.chmod(path, 0o777)
         yield Path(path)
 
 
-def test_a_backup_by_root_leaves_the_member_to_its_service(folder: Path) -> None:
-    data = folder / "data"
-    assert as_stranger(SERVICE, data) == "1"
+def test_the_service_still_starts_after_a_backup_and_a_recovery_by_root(directory: Path) -> None:
+    data = directory / "data"
+    assert as_other_user(SERVICE, data) == "1"
     before = {path.name: path.read_bytes() for path in data.iterdir() if path.name != "LOCK"}
-    output("snapshot", "save", str(folder / "backup.coord"), "-d", str(data))
+    output("snapshot", "save", str(directory / "backup.coord"), "-d", str(data))
     output("recover", "--dry-run", "-d", str(data))
     assert {path.name: path.read_bytes() for path in data.iterdir() if path.name != "LOCK"} == before
-    assert as_stranger(SERVICE, data) == "2"
+    assert as_other_user(SERVICE, data) == "2"
     output("recover", "--force-new-cluster", "--yes-i-know", "coord", "--no-backup", "-d", str(data))
-    assert {path.stat().st_uid for path in data.iterdir()} == {STRANGER}
-    assert as_stranger(SERVICE, data) == "3"
+    assert {path.stat().st_uid for path in data.iterdir()} == {OTHER_UID}
+    assert as_other_user(SERVICE, data) == "3"
 
 
 RUNNING = """
@@ -53,22 +53,22 @@ with coord.open(data_dir=sys.argv[1], registry=None):
 """
 
 
-def test_a_package_that_is_replaced_while_its_member_runs(folder: Path) -> None:
-    """No command was there before, so the member has not yet used all that answers one."""
-    package = folder / "site" / "coord"
+def test_a_package_that_is_replaced_while_its_member_runs(directory: Path) -> None:
+    """No command has run before, so the member has not yet used the code that serves commands."""
+    package = directory / "site" / "coord"
     shutil.copytree(Path(coord.__file__).parent, package)
     with subprocess.Popen(
-        [sys.executable, "-c", RUNNING, str(folder / "data")],
+        [sys.executable, "-c", RUNNING, str(directory / "data")],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         env={**os.environ, "PYTHONPATH": search_path(package.parent)},
-        cwd=folder,
+        cwd=directory,
         text=True,
     ) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == f"{package / '__init__.py'}\n"
-        package.rename(folder / "old")
-        assert "leader" in output("status", "-d", str(folder / "data"))
+        package.rename(directory / "old")
+        assert "leader" in output("status", "-d", str(directory / "data"))
 
 
 LOAD = """
@@ -80,9 +80,9 @@ except coord.ConfigurationError as error:
 """
 
 
-def test_a_key_from_a_secret_of_kubernetes(folder: Path) -> None:
-    """Root's, and readable by the group of the pod, on a volume where nothing can be changed."""
-    key = folder / "orders.key"
+def test_a_key_from_a_kubernetes_secret(directory: Path) -> None:
+    """The file belongs to root, is readable by the pod's group, and is on a read-only volume."""
+    key = directory / "orders.key"
     key.write_text("17" * 32)
     if os.geteuid() == 0:
         os.chown(key, 0, 1000)
@@ -92,28 +92,28 @@ def test_a_key_from_a_secret_of_kubernetes(folder: Path) -> None:
         (0o460, "users other than its owner"),
     ):
         key.chmod(mode)
-        assert said in as_stranger(LOAD, key, group=1000)
-    os.chown(key, STRANGER, 1000)
+        assert said in as_other_user(LOAD, key, group=1000)
+    os.chown(key, OTHER_UID, 1000)
     key.chmod(0o440)
-    assert "users other than its owner" in as_stranger(LOAD, key)
+    assert "users other than its owner" in as_other_user(LOAD, key)
 
 
 @pytest.mark.parametrize("coding", ["utf-8-sig", "utf-16"])
-def test_files_that_windows_has_saved(folder: Path, coding: str) -> None:
-    key, config = folder / "orders.key", folder / "coord.toml"
+def test_files_that_windows_has_saved(directory: Path, coding: str) -> None:
+    key, config = directory / "orders.key", directory / "coord.toml"
     key.write_text("# ours\r\n" + "17" * 32 + "\r\n", encoding=coding)
     key.chmod(0o600)
     assert coord.Keys.load(str(key)).public == coord.Keys("17" * 32).public
     if sys.version_info >= (3, 11):
-        config.write_text(f'data_dir = "{folder}/d"\r\nname = "a"\r\n', encoding=coding)
+        config.write_text(f'data_dir = "{directory}/d"\r\nname = "a"\r\n', encoding=coding)
         assert "a" in output("doctor", "--seconds", "0", "--config", str(config))
 
 
-def test_quotes_that_docker_left_around_a_value(folder: Path) -> None:
-    with coord.Node("a", data_dir=folder / "d", registry=None) as node:
+def test_quotes_that_docker_left_around_a_value(directory: Path) -> None:
+    with coord.Node("a", data_dir=directory / "d", registry=None) as node:
         node.config["x"] = 1
         for quote in "\"'":
-            assert output("get", "x", COORD_DATA_DIR=f"{quote}{folder}/d{quote}") == "1\n"
+            assert output("get", "x", COORD_DATA_DIR=f"{quote}{directory}/d{quote}") == "1\n"
 
 
 ORPHANS = """
@@ -125,13 +125,26 @@ done
 """
 
 
-def test_process_1_waits_for_orphans(folder: Path) -> None:
+def test_pid_1_reaps_orphans(directory: Path) -> None:
     """In a container that runs `coord lock run` and nothing else."""
     container = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"]
     if subprocess.run([*container, "true"], capture_output=True, check=False).returncode:
         pytest.skip("only root can make a container here")
-    run = [sys.executable, "-m", "coord.cli", "lock", "run", "job", "-d", str(folder / "d"), "--", "sh", "-c", ORPHANS]
-    with coord.Node("a", data_dir=folder / "d", registry=None):
+    run = [
+        sys.executable,
+        "-m",
+        "coord.cli",
+        "lock",
+        "run",
+        "job",
+        "-d",
+        str(directory / "d"),
+        "--",
+        "sh",
+        "-c",
+        ORPHANS,
+    ]
+    with coord.Node("a", data_dir=directory / "d", registry=None):
         done = subprocess.run(
             [*container, *run],
             env={**os.environ, "PYTHONPATH": search_path()},

@@ -1,18 +1,17 @@
-"""A signal handler may call the API, wherever it has interrupted the main thread: each call returns in its time."""
+"""A signal handler may call the API at any point of another call, and both calls return within their timeouts."""
 
 from __future__ import annotations
 
 import json
 import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from support.checkout import search_path
+from support.fork_server import run_forked
+from support.waiting import LONG_WAIT
 
-#: The signal comes at every so many lines of the call.
+#: The signal is delivered at every Nth line of the call.
 STEP = 1 if os.environ.get("COORD_PLACES") == "all" else 37
 
 
@@ -32,15 +31,10 @@ STEP = 1 if os.environ.get("COORD_PLACES") == "all" else 37
 )
 def test_every_call_returns(tmp_path: Path, kind: str, call: str, handler: str) -> None:
     script = Path(__file__).with_name("signals.py")
-    # Not always the same lines: each pair begins with another one.
+    # Each case starts at a different line.
     begin = 1 + sum(map(ord, kind + call + handler)) % STEP
-    done = subprocess.run(
-        [sys.executable, script, kind, str(tmp_path / "d"), call, handler, str(begin), str(STEP)],
-        env={**os.environ, "PYTHONPATH": search_path()},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    arguments = kind, tmp_path / "d", call, handler, str(begin), str(STEP)
+    done = run_forked(script, *arguments, timeout=2 * LONG_WAIT if STEP > 1 else 3600)
     assert done.returncode == 0, done.stderr[-3000:]
-    said = json.loads(done.stdout)
-    assert said["lines"] > 50 and said["wrong"] == []
+    output = json.loads(done.stdout)
+    assert output["lines"] > 50 and output["wrong"] == []

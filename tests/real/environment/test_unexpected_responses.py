@@ -1,4 +1,4 @@
-"""At a member's address something else answers for a while: a web server, or a proxy that has nobody behind it."""
+"""Another service temporarily listens at a member's address, such as a web server or a proxy without a backend."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from support.waiting import MAX_WAIT
 HTTP = b"HTTP/1.1 400 Bad Request\r\n\r\n"
 
 
-class Stranger:
-    """Listens at a port, says the same to whoever comes, and hangs up."""
+class OtherService:
+    """Sends a fixed response to each connection, and closes it."""
 
     def __init__(self, port: int, answer: bytes) -> None:
         self.callers, self._over = 0, False
@@ -44,17 +44,17 @@ class Stranger:
 
 @pytest.mark.parametrize("keys", [None, coord.Keys("17" * 32)], ids=["plain", "with keys"])
 @pytest.mark.parametrize("answer", [HTTP, b"SSH-2.0-OpenSSH_9.2\r\n", b""], ids=["web server", "ssh", "hangs up"])
-def test_the_member_is_found_once_it_is_there(answer: bytes, keys: coord.Keys | None) -> None:
+def test_the_client_connects_once_the_member_listens(answer: bytes, keys: coord.Keys | None) -> None:
     port = free_port()
-    address, stranger = f"tcp://127.0.0.1:{port}", Stranger(port, answer)
+    address, service = f"tcp://127.0.0.1:{port}", OtherService(port, answer)
     with ThreadPoolExecutor(1) as other:
         attached = other.submit(coord.connect, address, keys=keys, timeout=MAX_WAIT)
-        # Long enough to see that it waits longer each time. Slowness only makes the calls fewer.
+        # Long enough to observe the backoff. A slow machine only reduces the number of attempts.
         pause = threading.Event()
         pause.wait(1.5)
         assert not attached.done()
-        assert 0 < stranger.callers < 40
-        stranger.close()
+        assert 0 < service.callers < 40
+        service.close()
         with coord.Node("a", bind=address, peers={"a": address}, keys=keys, registry=None) as node:
             node.config["x"] = 1
             with attached.result() as client:

@@ -1,5 +1,7 @@
-"""The replicated state in other processes and other Pythons: the same commands, hostile ones among them, and the same
-hash, replies, changes and snapshot bytes, whatever the hash seed, and whether a snapshot came in between or not.
+"""The state machine is deterministic across processes, hash seeds and Python versions.
+
+The same commands, including hostile ones, give the same hash, replies, changes and snapshot bytes, with or without a
+snapshot in between.
 """
 
 from __future__ import annotations
@@ -24,15 +26,15 @@ from properties import replay
 from properties.replay import Entries, account, encode
 from properties.test_machine import histories
 from support.checkout import search_path
+from support.waiting import MAX_WAIT
 
 VERSIONS = ("3.10", "3.11", "3.12", "3.13", "3.14")
 SCRIPT = Path(replay.__file__)
 #: What `coord` asks for in setup.cfg.
 OLDEST_MSGPACK = (1, 2, 1)
-TAKES_AT_MOST = 60.0
 
 
-class Elsewhere:
+class ReplayProcess:
     """Another process that runs `replay`. Skips the test where it cannot."""
 
     def __init__(self, python: str, hash_seed: str) -> None:
@@ -48,7 +50,7 @@ class Elsewhere:
         self._ask, self._answers = self.process.stdin, self.process.stdout
 
     def hello(self) -> tuple[str, tuple[int, ...]]:
-        """Which Python it is, and its msgpack; skips the test when it has none that will do."""
+        """Return the process's Python and msgpack versions. Skips the test if it has no suitable msgpack."""
         line = self._answers.readline()
         if not line:
             _, problem = self.process.communicate()
@@ -69,15 +71,15 @@ class Elsewhere:
         return answer
 
     def close(self) -> None:
-        """Its input ends, and so it does."""
+        """Close the process's input, which makes it exit."""
         try:
-            self.process.communicate(timeout=TAKES_AT_MOST)
+            self.process.communicate(timeout=MAX_WAIT)
         finally:
             self.process.kill()
 
 
 def find_python(version: str) -> str | None:
-    """A Python of this version that starts: on the path, or one of those pyenv keeps, whichever it has switched on."""
+    """Find a working interpreter of this version, on the path or among pyenv's versions."""
     candidates = [shutil.which(f"python{version}")]
     pyenv = shutil.which("pyenv")
     roots = [os.environ.get("PYENV_ROOT"), str(Path(pyenv).resolve().parents[1]) if pyenv else None]
@@ -89,7 +91,7 @@ def find_python(version: str) -> str | None:
                 [candidate, "-c", "import sys; print('%d.%d' % sys.version_info[:2])"],
                 capture_output=True,
                 text=True,
-                timeout=TAKES_AT_MOST,
+                timeout=MAX_WAIT,
                 check=False,
             )
         except OSError:
@@ -100,29 +102,29 @@ def find_python(version: str) -> str | None:
 
 
 @pytest.fixture(scope="module", params=["0", "4294967295"], ids=lambda seed: f"hash seed {seed}")
-def other_seed(request: pytest.FixtureRequest) -> Iterator[Elsewhere]:
-    elsewhere = Elsewhere(sys.executable, request.param)
+def other_seed(request: pytest.FixtureRequest) -> Iterator[ReplayProcess]:
+    other = ReplayProcess(sys.executable, request.param)
     try:
-        elsewhere.hello()
-        yield elsewhere
+        other.hello()
+        yield other
     finally:
-        elsewhere.close()
+        other.close()
 
 
 @pytest.fixture(scope="module", params=VERSIONS)
-def other_python(request: pytest.FixtureRequest) -> Iterator[Elsewhere]:
+def other_python(request: pytest.FixtureRequest) -> Iterator[ReplayProcess]:
     if request.param == "{}.{}".format(*sys.version_info[:2]):
         pytest.skip("it is this one")
     python = find_python(request.param)
     if python is None:
         pytest.skip("it is not on this machine")
-    elsewhere = Elsewhere(python, "random")
+    other = ReplayProcess(python, "random")
     try:
-        version, _ = elsewhere.hello()
+        version, _ = other.hello()
         assert version.startswith(request.param + "."), f"{python} is {version}"
-        yield elsewhere
+        yield other
     finally:
-        elsewhere.close()
+        other.close()
 
 
 def same(here: dict[str, Any], there: dict[str, Any]) -> None:
@@ -135,7 +137,7 @@ def same(here: dict[str, Any], there: dict[str, Any]) -> None:
 @settings.get_profile("slow properties")
 @given(entries=histories(), data=st.data())
 def test_pitfall_52_any_history_is_the_same_under_another_hash_seed(
-    other_seed: Elsewhere, entries: Entries, data: st.DataObject
+    other_seed: ReplayProcess, entries: Entries, data: st.DataObject
 ) -> None:
     cut_after = data.draw(st.integers(0, len(entries) - 1), label="snapshot after")
     same(account(entries, cut_after), other_seed.account(entries, cut_after))
@@ -144,7 +146,7 @@ def test_pitfall_52_any_history_is_the_same_under_another_hash_seed(
 @settings.get_profile("slow properties")
 @given(entries=histories(), data=st.data())
 def test_pitfall_52_any_history_is_the_same_in_another_python(
-    other_python: Elsewhere, entries: Entries, data: st.DataObject
+    other_python: ReplayProcess, entries: Entries, data: st.DataObject
 ) -> None:
     cut_after = data.draw(st.integers(0, len(entries) - 1), label="snapshot after")
     same(account(entries, cut_after), other_python.account(entries, cut_after))

@@ -1,4 +1,4 @@
-"""Kill the process that runs a host's member again and again, and print for how long nobody could write.
+"""Repeatedly kill the process that runs a machine's member, and print how long writes were unavailable.
 
 ``python tests opening [--kills 10] [--processes 8]``
 """

@@ -1,7 +1,7 @@
-"""One host of many processes that all write and hold locks, while the one that runs the member is killed over and over.
+"""The processes of one machine write and hold locks, while the process that runs the member is killed repeatedly.
 
-Each kill is one row: how long nobody could write. What must hold is checked at once: what was acknowledged is there,
-nobody who lives lost a session, a lock or a call.
+Each kill gives one row with the length of the write outage. Acknowledged writes must be kept, and no surviving process
+may lose a session, a lock or a call.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from opening.harness import HostProcess, ManyProcesses
 from support.safety import never
 from support.waiting import until
 
-#: The key all add to.
+#: The key that all processes increment.
 TOTAL = "total"
-#: Seconds between two writes of one process: to a key of its own, and to the one of all, for which they compete.
+#: Seconds between two writes of one process: to its own key, and to the contended key.
 EVERY, EVERY_TOTAL = 0.005, 0.2
-#: What each process shall have written, by and large, until the next kill.
+#: The average number of writes per process between two kills.
 WRITES = 50
 HEAD = ("kill", "from", "to", "nobody wrote ms", "some did not ms", "writes", "of all")
 
@@ -44,8 +44,8 @@ class Row(NamedTuple):
         return [*map(str, self[:3]), f"{self.nobody:.0f}", f"{self.some:.0f}", *map(str, self[5:])]
 
 
-class Heard:
-    """What the processes said was acknowledged."""
+class Acknowledgements:
+    """The acknowledgements that the processes have reported."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -92,7 +92,7 @@ class Campaign:
     def __init__(self, directory: Path, processes: int, options: dict[str, Any] | None = None) -> None:
         self.host = ManyProcesses(directory, options)
         self._processes = processes
-        self._heard = Heard()
+        self._acknowledged = Acknowledgements()
         self._sessions: dict[str, int] = {}
         self._kills = 0
 
@@ -104,7 +104,7 @@ class Campaign:
         self.host.__exit__(*error)
 
     def kill(self) -> Row:
-        """Kill the process that runs the member, and see all others go on."""
+        """Kill the process that runs the member, and check that all others continue."""
         before = self.host.member()
         moment = clock()
         before.kill()
@@ -112,22 +112,22 @@ class Campaign:
         del self._sessions[before.name]
         survivors = self.host.alive
         firsts = [
-            until(partial(self._heard.first_after, process.name, moment), f"a write by {process.name}")
+            until(partial(self._acknowledged.first_after, process.name, moment), f"a write by {process.name}")
             for process in survivors
         ]
         after = self.host.member()
-        enough = self._heard.writes() + WRITES * len(survivors)
-        until(lambda: self._heard.writes() >= enough or self._heard.errors, "all to go on writing")
+        enough = self._acknowledged.writes() + WRITES * len(survivors)
+        until(lambda: self._acknowledged.writes() >= enough or self._acknowledged.errors, "all to go on writing")
         self._check(survivors)
-        pause = self._heard.longest_pause(moment, max(firsts))
+        pause = self._acknowledged.longest_pause(moment, max(firsts))
         row = Row(
             self._kills,
             before.name,
             after.name,
             1000 * pause,
             1000 * (max(firsts) - moment),
-            self._heard.writes(),
-            self._heard.total(),
+            self._acknowledged.writes(),
+            self._acknowledged.total(),
         )
         self._add(1)
         return row
@@ -138,22 +138,25 @@ class Campaign:
         for process in survivors:
             process.call("rest")
         writing = {(process.name, key) for process in survivors for key in (TOTAL, f"own/{process.name}")}
-        until(lambda: writing <= self._heard.rested or self._heard.errors, "all to rest")
+        until(lambda: writing <= self._acknowledged.rested or self._acknowledged.errors, "all to rest")
         self._check(survivors)
         there, _ = survivors[0].call("entry", key=TOTAL, linearizable=True)
-        told = self._heard.total()
-        # What a killed process was in the middle of, or had not told, may be there or not.
-        never(not told <= there <= told + self._kills, f"{told} were acknowledged, {self._kills} killed, {there} there")
+        reported = self._acknowledged.total()
+        # Each killed process may have had one write in flight or not yet reported.
+        never(
+            not reported <= there <= reported + self._kills,
+            f"{reported} were acknowledged, {self._kills} killed, {there} there",
+        )
         for process in survivors:
             own = f"own/{process.name}"
             found = process.call("entry", key=own, linearizable=True)
             value = 0 if found is None else found[0]
-            told = self._heard.count[process.name, own]
-            never(value != told, f"{own} is {value}, and {told} times its one writer was told that it added 1")
+            reported = self._acknowledged.count[process.name, own]
+            never(value != reported, f"{own} is {value}, and {reported} times its one writer was told that it added 1")
 
     def _add(self, count: int) -> None:
         for process in self.host.launch(count):
-            process.on_seen = self._heard.take
+            process.on_seen = self._acknowledged.take
             process.wait_started()
             process.call("take", lock=f"lock/{process.name}")
             self._sessions[process.name] = process.call("session")[0]
@@ -161,7 +164,9 @@ class Campaign:
             process.call("count", key=TOTAL, every=EVERY_TOTAL)
 
     def _check(self, survivors: list[HostProcess]) -> None:
-        assert not self._heard.errors, f"a call of a living process failed: {self._heard.errors}\n{self.host.tails()}"
+        assert not self._acknowledged.errors, (
+            f"a call of a living process failed: {self._acknowledged.errors}\n{self.host.tails()}"
+        )
         for process in survivors:
             session, states = process.call("session")
             assert session == self._sessions[process.name], f"{process.name} lost its session\n{process.tail()}"
@@ -171,7 +176,7 @@ class Campaign:
 
 
 def run(directory: Path, kills: int, processes: int, options: dict[str, Any] | None = None) -> list[Row]:
-    """The whole of it; a row for each kill."""
+    """Run the campaign, and return a row for each kill."""
     with Campaign(directory, processes, options) as campaign:
         rows = [campaign.kill() for _ in range(kills)]
         campaign.finish()

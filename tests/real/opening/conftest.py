@@ -1,4 +1,4 @@
-"""Directories for one host's processes, and handles that end with their test."""
+"""Fixtures for a machine's data directory, and for handles that are stopped after the test."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ import pytest
 import coord
 from coord.opening import Opened
 
-#: A small log: a member that takes over reads all of its newest segment, also what is not written yet. Sessions outlast
-#: any test: a busy machine ends none, and whoever waits for the end of one is found.
+#: Small log segments, because a takeover reads the whole newest segment. Sessions outlast any test, so a busy machine
+#: expires none, and code that waits for an expiry fails the test.
 SMALL = coord.Options(wal_segment_bytes=64 << 10, session_ttl=300.0, default_timeout=60.0)
 
 
@@ -29,8 +29,8 @@ Opener = Callable[..., Opened]
 
 @pytest.fixture
 def opened(directory: Path) -> Iterator[Opener]:
-    """Opens `data` in the directory, as often as it is called. All of it stands for processes of one host: to the lock
-    two handles of one process are as two processes. Arguments: as for `coord.open`."""
+    """Return a function that calls `coord.open` on `directory / "data"`. Each handle stands for one process of a
+    machine, because the directory lock treats two handles like two processes."""
     made: list[Opened] = []
 
     def make(name: str | None = None, **arguments: Any) -> Opened:

@@ -1,4 +1,4 @@
-"""A process that forks, with coordinators in all moments of their lives at once; prints what became of its children.
+"""Forks while coordinators are in every state, and prints what the children observed.
 
 Run as a program, so that nothing of the test runner is forked: `python -m opening.forking DIRECTORY WAY ROUNDS`.
 """
@@ -18,20 +18,20 @@ from typing import Any
 import coord
 from support.waiting import MAX_WAIT
 
-#: No pause of the machine ends a session, or a call.
+#: Long timeouts, so that a busy machine ends no session or call.
 _OPTIONS = coord.Options(wal_segment_bytes=64 << 10, session_ttl=300.0, default_timeout=60.0)
-#: A child watches itself until it has used less than a tenth of so many seconds. One that spins never does.
+#: A child is idle once it uses less than 10 % of a core over this many seconds.
 _WATCHED_SECONDS = 0.1
 
 WAYS = ("os.fork", "fork", "forkserver", "spawn")
-#: What a child may inherit, each in a directory of its own: the moment of the parent's, and `on_fork`.
+#: The coordinators that a child inherits, each with its own directory: its state in the parent, and `on_fork`.
 CASES = [
     (moment, on_fork)
     for moment in ("not started", "idle", "writing", "holding a lock")
     for on_fork in ("raise", "attach")
 ]
 
-#: What a child finds when it uses them: for each, "attached" or the name of the error; and "spins" if it does after.
+#: The child's result for each case: "attached" or an error name. "spins" is appended if the child stays busy.
 Found = list[str]
 
 
@@ -111,7 +111,7 @@ def by_multiprocessing(way: str) -> Callable[[str], Found]:
 
 @contextmanager
 def writing(here: coord.Client) -> Iterator[None]:
-    """Other threads write all the time, and leave some for the children to start with."""
+    """Write continuously from two other threads."""
     over = threading.Event()
 
     def write(key: str) -> None:
@@ -131,7 +131,7 @@ def writing(here: coord.Client) -> Iterator[None]:
 
 @contextmanager
 def forker(directory: str) -> Iterator[list[coord.Client]]:
-    """What is inherited by the children: one for each of the `CASES`."""
+    """Yield the coordinators that children inherit, one for each of the `CASES`."""
     os.makedirs(directory, exist_ok=True)
     with ExitStack() as busy:
         made = []

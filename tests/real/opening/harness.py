@@ -1,5 +1,6 @@
-"""Hosts of several processes, each a real process with `coord.open`."""
+"""Machines with several real processes, each of which calls `coord.open`."""
 
+"""The processes of one machine, which share a directory. A context manager that kills them on exit."""
 from __future__ import annotations
 
 import os
@@ -9,8 +10,8 @@ from typing import Any
 from processes.harness import MemberProcess
 from support.waiting import until
 
-#: A small log: a member that takes over reads all of its newest segment, also what is not written yet. No pause of the
-#: machine ends a session, or a call.
+#: Small log segments, because a takeover reads the whole newest segment. Long timeouts, so that a busy machine ends no
+#: session or call.
 SMALL: dict[str, Any] = {"wal_segment_bytes": 64 << 10, "session_ttl": 300.0, "default_timeout": 50.0}
 
 
@@ -25,7 +26,7 @@ class HostProcess(MemberProcess):
 
 
 class ManyProcesses:
-    """The processes of one host, which share a directory. Used in a `with` statement: all end with it."""
+    """The processes of one machine, which share a directory. A context manager that kills them on exit."""
 
     process_class = HostProcess
 
@@ -70,11 +71,11 @@ class ManyProcesses:
         return [process for process in self.processes if process.alive]
 
     def running(self) -> list[HostProcess]:
-        """Those that run the member."""
+        """Return the processes that run the member."""
         return [process for process in self.alive if process.call("runs")]
 
     def member(self) -> HostProcess:
-        """The one that runs the member, once there is one."""
+        """Wait until exactly one process runs the member, and return it."""
 
         def only() -> HostProcess | None:
             running = self.running()

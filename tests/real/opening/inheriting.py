@@ -1,4 +1,4 @@
-"""A child that goes on with its parent's handles: config map, locks, candidates; prints what it finds.
+"""A forked child uses its parent's config map, locks and elections, and prints the results.
 
 Run as a program: `python -m opening.inheriting DIRECTORY`.
 """
@@ -36,7 +36,7 @@ def main(directory: str) -> None:
     assert hold is not None
     to_child, to_parent = os.pipe(), os.pipe()
     pid = os.fork()
-    # Whoever waits for the other one is told when that ends.
+    # Closing the unused end turns the exit of the other process into EOF.
     os.close(to_parent[1] if pid else to_child[1])
     if pid:
         os.read(to_parent[0], 1)

@@ -1,4 +1,4 @@
-"""The `coord` command and the workers of one host: whichever runs the member takes the commands, whatever happens."""
+"""The `coord` command reaches whichever worker runs the member, including after a takeover."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from coord.system.clock import clock
 from opening.harness import SMALL, ManyProcesses
 from support.waiting import MAX_WAIT, until
 
-#: Short leases, for who has to see one end; and elections that leave room for them.
+#: Short leases, for tests that wait for one to expire, and election timeouts to match.
 SHORT = {**SMALL, "heartbeat": 0.05, "election_timeout": [0.3, 0.6], "session_ttl": 3.0}
 
 
@@ -43,21 +43,21 @@ def test_every_command_reaches_the_member(host: ManyProcesses, directory: Path) 
 
 
 @pytest.mark.parametrize("mode", ["thread", "process"])
-def test_who_takes_the_member_over_takes_the_commands(host: ManyProcesses, mode: str) -> None:
+def test_commands_reach_the_new_member_after_a_takeover(host: ManyProcesses, mode: str) -> None:
     host.start(3, mode=mode)
-    for turn, number in enumerate((signal.SIGKILL, signal.SIGTERM)):
-        output("put", "turn", f"turn {turn}", "-d", str(host.data))
+    for iteration, number in enumerate((signal.SIGKILL, signal.SIGTERM)):
+        output("put", "turn", f"turn {iteration}", "-d", str(host.data))
         host.member().kill(number)
-        # What ends may take one more before it does; so this looks until there is an answer.
+        # The exiting process may still accept one command, so retry until there is a response.
         answered = partial(run, "get", "turn", "--linearizable", "-d", str(host.data))
-        until(lambda: answered().stdout == f"turn {turn}\n", "commands are taken again")  # noqa: B023
+        until(lambda: answered().stdout == f"turn {iteration}\n", "commands are taken again")  # noqa: B023
     for process in host.alive:
         process.kill(signal.SIGTERM)
     until(lambda: not [name for name in os.listdir(host.data) if name.startswith("control.sock")], "its last socket")
 
 
-def test_a_forked_child_keeps_nothing_of_it(host: ManyProcesses) -> None:
-    """Neither the socket, nor the right to it, nor what a command under way waits for."""
+def test_a_forked_child_keeps_no_control_socket(host: ManyProcesses) -> None:
+    """The child keeps neither the control socket, nor its lock, nor the connection of a running command."""
     host.start(2)
     at = ("-d", str(host.data))
     watching = Process("watch", "k", *at)
@@ -80,20 +80,20 @@ def test_a_forked_child_keeps_nothing_of_it(host: ManyProcesses) -> None:
 
 @pytest.mark.parametrize("host", [SHORT], indirect=True, ids=["short leases"])
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
-def test_what_a_program_holds_when_the_member_moves(host: ManyProcesses, directory: Path, number: int) -> None:
-    """It is ended first, or has all the time it was told of: nobody else is granted the lock before."""
+def test_a_programs_lock_stays_exclusive_during_a_takeover(host: ManyProcesses, directory: Path, number: int) -> None:
+    """The lock is granted again only after the program has been terminated or its lease has expired."""
     host.start(2)
-    ear, diary = LeaseProxy(directory, str(host.data)), Journal(directory / "diary")
-    holder = Process("lock", "run", "x", *ear.at, "--", *diary.command(0))
+    proxy, journal = LeaseProxy(directory, str(host.data)), Journal(directory / "diary")
+    holder = Process("lock", "run", "x", *proxy.at, "--", *journal.command(0))
     try:
-        pid = diary.wait_for("start").pid
+        pid = journal.wait_for("start").pid
         host.member().kill(number)
         other = host.member()
         other.call("put", key="k", value="served meanwhile")
         other.call("take", lock="x")
         assert is_gone(pid)
-        assert number == signal.SIGTERM or clock() >= ear.ends_at
+        assert number == signal.SIGTERM or clock() >= proxy.ends_at
         assert holder.process.wait(MAX_WAIT) is not None
     finally:
         holder.end(signal.SIGKILL)
-        ear.close()
+        proxy.close()

@@ -1,4 +1,4 @@
-"""Certain death: what a process of the member's own host held is granted to the next at once, not after its ttl."""
+"""The locks of a process that died on the member's own machine are released immediately, not after the TTL."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ from opening.harness import ManyProcesses
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
-#: Holders that are killed to see how long the next one waits.
-HEIRS = int(os.environ.get("COORD_HEIRS", "1"))
+#: The number of lock holders that are killed to measure the next waiter's delay.
+KILLS = int(os.environ.get("COORD_HEIRS", "1"))
 #: A session lasts longer than any test waits.
 OPTIONS = {"wal_segment_bytes": 64 << 10, "session_ttl": 5 * MAX_WAIT, "default_timeout": 50.0}
 
@@ -44,7 +44,7 @@ def host(shared: ManyProcesses) -> ManyProcesses:
     return shared
 
 
-def test_a_process_that_is_only_stopped_keeps_it(host: ManyProcesses) -> None:
+def test_a_paused_process_keeps_its_lock(host: ManyProcesses) -> None:
     one, other = host.others()
     one.call("take", lock="stopped")
     one.pause()
@@ -53,33 +53,33 @@ def test_a_process_that_is_only_stopped_keeps_it(host: ManyProcesses) -> None:
     assert one.call("holds")["stopped"]
 
 
-def test_what_a_dead_process_held_is_free(host: ManyProcesses) -> None:
-    """How long the heir waits is printed, not asserted."""
+def test_the_lock_of_a_dead_process_is_released(host: ManyProcesses) -> None:
+    """The waiter's delay is printed, not asserted."""
     waited = []
-    for _ in range(HEIRS):
+    for _ in range(KILLS):
         one, other = host.others()
         before = one.call("take", lock="dead")
-        heir = other.ask("take", lock="dead")
+        waiter = other.ask("take", lock="dead")
         until(partial(other.call, "waiting", lock="dead"), "the heir waits")
         moment = clock()
         os.kill(one.pid, signal.SIGKILL)
-        assert heir.result(MAX_WAIT) > before
+        assert waiter.result(MAX_WAIT) > before
         waited.append(1000 * (clock() - moment))
         one.close()
         other.call("give", lock="dead")
         host.start(1)
-    print(f"{HEIRS} holders killed: the lock passed on within {median(waited):.1f} ms, {max(waited):.1f} at worst")
+    print(f"{KILLS} holders killed: the lock passed on within {median(waited):.1f} ms, {max(waited):.1f} at worst")
 
 
-def test_also_if_it_ran_the_member(host: ManyProcesses) -> None:
-    holder, heir = host.member(), host.others()[0]
+def test_the_lock_is_released_if_its_holder_ran_the_member(host: ManyProcesses) -> None:
+    holder, waiter = host.member(), host.others()[0]
     before = holder.call("take", lock="member's")
     holder.kill()
-    assert heir.call("take", lock="member's") > before
+    assert waiter.call("take", lock="member's") > before
 
 
-def test_also_if_others_die_with_it(host: ManyProcesses) -> None:
-    """Nobody is there who could have watched."""
+def test_the_lock_is_released_if_holder_and_member_die_together(host: ManyProcesses) -> None:
+    """No surviving process was watching the holder."""
     member, others = host.member(), host.others()
     before = others[0].call("take", lock="both")
     for process in (others[0], member):
@@ -99,8 +99,8 @@ sys.stdin.read()
 """
 
 
-def test_also_if_it_had_said_good_bye(tmp_path: Path) -> None:
-    """It had no time to release anything. Its session lasts longer than this test waits."""
+def test_the_lock_is_released_if_its_holder_disconnected_before_exiting(tmp_path: Path) -> None:
+    """The client had no time to release its lock, and its session outlasts the test."""
     address = next(free_addresses())
     with coord.Node("a", bind=address, peers={"a": address}, registry=None) as node:
         child = subprocess.Popen([sys.executable, "-c", HOLDER, address], stdin=-1, stdout=-1)
@@ -118,12 +118,12 @@ sys.stdin.read()
 """
 
 
-def test_a_short_session_frees_what_was_held_on_another_host() -> None:
-    """No member can see that process die. How long the heir waits is printed, not asserted."""
+def test_a_short_session_releases_the_lock_of_a_remote_process() -> None:
+    """No member can observe that process's exit. The waiter's delay is printed, not asserted."""
     address = next(free_addresses())
     with coord.Node("a", bind=address, peers={"a": address}, registry=None) as node:
         waited = []
-        for _ in range(HEIRS):
+        for _ in range(KILLS):
             child = subprocess.Popen([sys.executable, "-c", FAR, address], stdin=-1, stdout=-1)
             assert child.stdout is not None and child.stdout.readline() == b"ready\n"
             child.kill()
@@ -132,15 +132,15 @@ def test_a_short_session_frees_what_was_held_on_another_host() -> None:
             waited.append(1000 * (clock() - moment))
             child.communicate()
             assert hold and hold.release() is None
-    print(f"{HEIRS} holders killed afar: the lock passed on within {median(waited):.0f} ms, {max(waited):.0f} at worst")
+    print(f"{KILLS} holders killed afar: the lock passed on within {median(waited):.0f} ms, {max(waited):.0f} at worst")
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What the system tells.
+# Exit notifications from the operating system.
 
 
 class Watched:
-    """Descriptors as a poller would have them, and who was told dead."""
+    """An `ExitWatcher` with a fake poller. Records the reported exits."""
 
     def __init__(self) -> None:
         self.ready: dict[int, Callable[[], None]] = {}
@@ -158,14 +158,14 @@ def sleeper() -> tuple[subprocess.Popen[bytes], ProcessIdentity]:
     return child, ProcessIdentity(own.host, child.pid, started)
 
 
-def test_whose_death_is_told() -> None:
+def test_the_exit_watcher_reports_only_dead_local_processes() -> None:
     child, process = sleeper()
     watched = Watched()
     descriptors = len(os.listdir("/proc/self/fd"))
     watched.deaths.watch(process)
     watched.deaths.watch(process)
     assert len(watched.ready) == 1 and not watched.dead
-    # A number that is used again; another system's; this very process.
+    # A reused pid, a process of another machine, an invalid pid, and this process.
     watched.deaths.watch(process._replace(started=process.started - 1))
     assert watched.dead == [process._replace(started=process.started - 1)]
     watched.deaths.watch(process._replace(host="elsewhere"))
@@ -175,7 +175,7 @@ def test_whose_death_is_told() -> None:
     watched.deaths.watch(own)
     assert len(watched.ready) == 1 and len(watched.dead) == 1
     child.kill()
-    # Dead, though its parent has not asked yet how it ended.
+    # A zombie counts as dead.
     os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
     (end,) = watched.ready.values()
     end()
@@ -207,9 +207,8 @@ def test_a_process_that_proc_hides_is_not_dead(monkeypatch: pytest.MonkeyPatch) 
     assert watched.dead == [process]
 
 
-def test_nobody_speaks_for_others(tmp_path: Path) -> None:
-    """A client that says it is of this system, and goes on with a line of its own for the book: by that the session of
-    somebody else would be ended."""
+def test_a_client_cannot_forge_a_registry_entry(tmp_path: Path) -> None:
+    """A client could append a forged line to the process registry, and so end the session of another client."""
     own = this_process()
     assert own is not None
     with coord.Node("a", data_dir=tmp_path / "d", options=coord.Options(wal_segment_bytes=64 << 10)) as node:
@@ -249,15 +248,15 @@ def test_a_process_that_was_never_seen_here_is_not_dead(tmp_path: Path) -> None:
         until(lambda: len(owners), "its death is noticed")
 
 
-def test_the_book_of_who_is_attached(tmp_path: Path) -> None:
+def test_the_process_registry_survives_a_restart_and_stays_small(tmp_path: Path) -> None:
     path = tmp_path / "clients"
     one, other = ProcessIdentity("host", 1, 10), ProcessIdentity("host", 2, 20)
-    book = ProcessRegistry(str(path))
-    assert book.begin() == set()
-    book.add("a~1", one)
-    book.add("a~2", one)
-    book.add("b~1", other)
-    assert book.of(one) == ["a~1", "a~2"]
+    registry = ProcessRegistry(str(path))
+    assert registry.begin() == set()
+    registry.add("a~1", one)
+    registry.add("a~2", one)
+    registry.add("b~1", other)
+    assert registry.of(one) == ["a~1", "a~2"]
     with path.open("a") as file:
         file.write("host 3 thirty c~1\nhost 4 4")  # not as it would be written; and cut off
     following = ProcessRegistry(str(path))

@@ -1,4 +1,4 @@
-"""Processes that fork while their member runs: the child hears of it, or attaches; the parent goes on as before."""
+"""A process forks while its member runs. The child raises ForkedError or attaches, and the parent is unaffected."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from opening.forking import WAYS, expected
 from support.checkout import search_path
 
-#: More of them find what is rare.
+#: More forks find rarer races.
 ROUNDS = int(os.environ.get("COORD_FORKS", "3"))
 
 
@@ -31,16 +31,16 @@ def run(program: str, *arguments: str) -> str:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_what_a_child_finds(tmp_path: Path, way: str) -> None:
+def test_a_child_attaches_or_raises_as_configured(tmp_path: Path, way: str) -> None:
     forked = way in ("os.fork", "fork")
-    # Who inherits nothing finds the same each time.
+    # A child that inherits nothing behaves the same in every round.
     rounds = ROUNDS if forked else 1
-    told = json.loads(run("-m opening.forking", str(tmp_path / "d"), way, str(rounds)))
+    reported = json.loads(run("-m opening.forking", str(tmp_path / "d"), way, str(rounds)))
     each = expected(forked)
-    assert told == {"found": [each] * rounds, "counts": [rounds * (what == "attached") for what in each]}
+    assert reported == {"found": [each] * rounds, "counts": [rounds * (what == "attached") for what in each]}
 
 
-def test_all_that_was_made_before_the_fork_is_good_in_the_child(tmp_path: Path) -> None:
+def test_objects_created_before_the_fork_work_in_the_child(tmp_path: Path) -> None:
     assert run("-m opening.inheriting", str(tmp_path / "d")).splitlines() == [
         "config: 1",
         "lock of the parent: None",

@@ -21,7 +21,7 @@ PAGE = read("deploy")
 SECTION = PAGE.partition("## From one machine to three")[2].partition("\n## ")[0]
 QUICK = coord.Options(heartbeat=0.05, election_timeout=(0.5, 1.0), session_ttl=3.0)
 #: The startup check ends only through answers.
-PATIENT = coord.Options(election_timeout=(60.0, 70.0), session_ttl=300.0)
+LONG_TIMEOUTS = coord.Options(election_timeout=(60.0, 70.0), session_ttl=300.0)
 #: Follows the application's call of `coord.open`: evaluates each line of its input, and prints the result.
 WORKER = """
 import sys
@@ -33,13 +33,13 @@ here.stop()
 
 
 class Worker:
-    def __init__(self, code: str, folder: Path, running: ExitStack, **variables: str) -> None:
-        folder.mkdir(exist_ok=True)
+    def __init__(self, code: str, directory: Path, running: ExitStack, **variables: str) -> None:
+        directory.mkdir(exist_ok=True)
         self.process = running.enter_context(
             subprocess.Popen(
                 [sys.executable, "-c", code + WORKER],
-                cwd=folder,
-                env=shell_variables(folder) | variables,
+                cwd=directory,
+                env=shell_variables(directory) | variables,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 text=True,
@@ -150,11 +150,11 @@ def test_a_contradicted_member_starts_only_after_the_remedy(directory: Path) -> 
         address = machines.others[0].cluster.members()[0].address
         assert "address of b" in machines.doctor("node", "--name node", f"--peers b={address}")["found"]
         with pytest.raises(coord.IdentityError, match="split brain"):
-            machines.open("node", options=PATIENT, mode="process", timeout=60)
+            machines.open("node", options=LONG_TIMEOUTS, mode="process", timeout=60)
 
         for name, other in zip("bc", machines.others, strict=True):
             other.stop(0.1)
             (directory / name).rename(directory / f"{name}.old")
             machines.open(name, join=True)
-        assert machines.open("node", options=PATIENT).config.get("kept", linearizable=True, timeout=60) == "yes"
+        assert machines.open("node", options=LONG_TIMEOUTS).config.get("kept", linearizable=True, timeout=60) == "yes"
         assert not machines.doctor("node")

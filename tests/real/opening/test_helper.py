@@ -1,4 +1,4 @@
-"""`mode="process"`: the member in a process of its own, beside the host's."""
+"""`mode="process"`: the member runs in a helper process."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from support.waiting import until
 
 
 def helper_of(one: coord.Client) -> int:
-    """The process in which the member runs."""
+    """Return the pid of the helper process."""
     member = one._backend._host.member
     assert isinstance(member, Helper) and member._process is not None
     return member._process.pid
@@ -44,7 +44,7 @@ def gone(pid: int) -> bool:
         return True
 
 
-def test_it_serves_and_ends_with_its_host(opened: Opener) -> None:
+def test_the_helper_serves_and_exits_with_its_handle(opened: Opener) -> None:
     one = opened("a", mode="process")
     pid = helper_of(one)
     assert pid != os.getpid()
@@ -58,7 +58,7 @@ def test_it_serves_and_ends_with_its_host(opened: Opener) -> None:
     assert again.config["k"] == 1
 
 
-def test_what_is_wrong_is_raised_here(opened: Opener) -> None:
+def test_startup_errors_are_raised_in_the_application(opened: Opener) -> None:
     opened("a", mode="process").stop()
     with pytest.raises(coord.IdentityError, match="belongs to member 'a', not 'b'"):
         opened("b", mode="process")
@@ -66,7 +66,7 @@ def test_what_is_wrong_is_raised_here(opened: Opener) -> None:
         opened("a", mode="fiber")
 
 
-def test_it_is_started_again_when_it_dies(opened: Opener) -> None:
+def test_a_dead_helper_is_restarted(opened: Opener) -> None:
     one = opened("a", mode="process")
     hold = one.lock("l").acquire()
     assert hold is not None
@@ -97,7 +97,7 @@ def computing() -> Iterator[None]:
         thread.join()
 
 
-def test_the_member_moves_out_of_a_busy_host(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_member_moves_out_of_a_busy_process(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host_member, "_CHECK_SECONDS", 0.05)
     monkeypatch.setattr(spawn, "why_noticeable", lambda: "")  # other tests may have left child processes
     one, other = opened("a"), opened("a")
@@ -134,7 +134,7 @@ def test_the_member_moves_only_after_a_running_command_has_ended(opened, monkeyp
         command.end()
 
 
-def test_it_stays_where_it_is_if_there_can_be_no_process(
+def test_the_member_stays_on_its_thread_if_no_helper_can_start(
     opened: Opener, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(host_member, "_CHECK_SECONDS", 0.05)
@@ -147,7 +147,7 @@ def test_it_stays_where_it_is_if_there_can_be_no_process(
     assert isinstance(one._backend._host.member, HostMember)
 
 
-def test_a_process_that_gets_no_member_ends(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unused_helper_exits(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
     """The data directory is lost while the member moves."""
     host = opened("a")._backend._host
     helper = host._make_helper()
@@ -157,20 +157,20 @@ def test_a_process_that_gets_no_member_ends(opened: Opener, monkeypatch: pytest.
     assert helper._over.is_set()
 
 
-def test_nobody_starts_one_just_to_find_that_there_is_one(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_helper_is_started_if_the_member_already_runs(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
     opened("a", mode="process").config["k"] = 1
     monkeypatch.setattr(Helper, "load", None)
     assert opened("a", mode="process").config["k"] == 1
 
 
-def test_it_is_python_though_the_host_is_not(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
-    """uWSGI says that it is the interpreter."""
+def test_the_helper_starts_if_sys_executable_is_not_python(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
+    """uWSGI sets `sys.executable` to its own binary."""
     monkeypatch.setattr(sys, "executable", "/usr/bin/uwsgi")
     assert opened("a", mode="process").config.get("x") is None
 
 
-def test_a_node_of_its_own(directory: Path) -> None:
-    """`coord.Node(mode="process")` is a node to whoever uses it, metrics included."""
+def test_a_node_in_process_mode(directory: Path) -> None:
+    """`coord.Node(mode="process")` behaves like any other node, metrics included."""
     registry = CollectorRegistry()
     with coord.Node(
         "a", data_dir=directory / "a", options=coord.Options(**SMALL), mode="process", registry=registry
@@ -190,7 +190,7 @@ def test_a_node_of_its_own(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM])
-def test_a_killed_host_takes_it_along(directory: Path, how: signal.Signals) -> None:
+def test_the_helper_exits_when_its_worker_is_killed(directory: Path, how: signal.Signals) -> None:
     with ManyProcesses(directory / "host", SMALL, mode="process") as host:
         first, second = host.start(2)
         member, other = (first, second) if first.call("runs") else (second, first)
@@ -203,8 +203,8 @@ def test_a_killed_host_takes_it_along(directory: Path, how: signal.Signals) -> N
         until(lambda: other.call("runs"), "the other one runs the member")
 
 
-def test_a_busy_host_deposes_nobody(opened: Opener) -> None:
-    """Its threads keep the interpreter for longer than an election takes."""
+def test_a_busy_application_causes_no_election(opened: Opener) -> None:
+    """The application's threads hold the GIL for longer than the election timeout."""
     options = coord.Options(heartbeat=0.04, election_timeout=(0.2, 0.4), **SMALL)
     one = opened("a", mode="process", options=options)
     term = one.status().term
@@ -212,7 +212,7 @@ def test_a_busy_host_deposes_nobody(opened: Opener) -> None:
 
     def compute() -> None:
         while not over.is_set():
-            sum(range(3_000_000))  # in C: nobody else runs before it is done
+            sum(range(3_000_000))  # holds the GIL until it returns
 
     threads = [threading.Thread(target=compute) for _ in range(4)]
     for thread in threads:
@@ -227,7 +227,7 @@ def test_a_busy_host_deposes_nobody(opened: Opener) -> None:
     assert one.status().term == term
 
 
-def test_arguments_as_bytes(tmp_path: Path) -> None:
+def test_the_member_config_survives_serialization(tmp_path: Path) -> None:
     keys = Keys("11" * 32, members={"a": "22" * 32})
     arguments = {
         "name": "a",
@@ -243,7 +243,7 @@ def test_arguments_as_bytes(tmp_path: Path) -> None:
     assert replace(decoded, keys=keys) == replace(config, registry=None)
 
 
-def test_this_process_lives() -> None:
+def test_this_process_can_be_opened() -> None:
     own = this_process()
     assert own is not None
     os.close(open_process(own))

@@ -14,6 +14,7 @@ import pytest
 
 import coord
 from opening.test_helper import gone
+from support.fork_server import run_forked
 from support.ports import free_port
 from support.waiting import until
 
@@ -58,6 +59,12 @@ def run(directory: Path, program: str, *, first: str = "", prefix: tuple[str, ..
     return done.stdout
 
 
+def check(directory: Path, program: str) -> None:
+    """Run `program`, which must succeed, from the fork server. This is cheaper than `run`."""
+    done = run_forked("-c", PRELUDE + dedent(program), directory)
+    assert done.returncode == 0, done.stderr
+
+
 def test_the_helper_ignores_the_environment_of_the_application(directory: Path) -> None:
     site = directory / "site"
     site.mkdir()
@@ -94,7 +101,7 @@ def test_a_faulty_log_handler_does_not_stop_the_helper(directory: Path, action: 
             here.config["k"] = 1
             assert here.status().role == "leader" and member_pid() == pid != os.getpid()
     """
-    run(directory, program)
+    check(directory, program)
 
 
 def test_a_dead_helper_causes_no_sigpipe(directory: Path) -> None:
@@ -105,7 +112,7 @@ def test_a_dead_helper_causes_no_sigpipe(directory: Path) -> None:
             os.kill(pid, signal.SIGKILL)
             until(lambda: logged("died"))
     """
-    run(directory, program)
+    check(directory, program)
 
 
 @pytest.mark.parametrize(
@@ -127,7 +134,7 @@ def test_the_executable_of_the_application_is_not_started_again(directory: Path,
             assert member_pid() == os.getpid() and not (place / "started").exists()
         assert logged({reason!r}), log
     """
-    run(directory, program)
+    check(directory, program)
 
 
 def test_under_gevent_the_member_runs_on_greenlets_without_a_helper(directory: Path) -> None:
@@ -221,7 +228,7 @@ def test_the_member_stays_if_the_application_could_notice_a_move(
             compute_until(lambda: logged({reason!r}) or member_pid() != os.getpid())
             assert member_pid() == os.getpid()
     """
-    run(directory, program)
+    check(directory, program)
 
 
 @linux
@@ -232,7 +239,7 @@ def test_a_metrics_port_alone_does_not_keep_the_member(directory: Path) -> None:
             compute_until(lambda: logged("stays on its thread") or member_pid() != os.getpid())
             assert member_pid() != os.getpid()
     """
-    run(directory, program)
+    check(directory, program)
 
 
 @linux
@@ -259,4 +266,4 @@ def test_the_member_moves_only_after_the_children_of_the_application_are_gone(di
             assert member_pid() == os.getpid() and os.wait() == (child, 0)
             compute_until(lambda: member_pid() != os.getpid())
     """
-    run(directory, program)
+    check(directory, program)

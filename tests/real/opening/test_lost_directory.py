@@ -1,4 +1,4 @@
-"""A data directory that is deleted or moved while it is in use: another process may then take itself for the member."""
+"""A data directory is deleted or moved while in use, which would let a second process run the same member."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
 
-def test_all_that_share_it_let_go(directory: Path, opened: Opener) -> None:
+def test_all_handles_lose_their_locks(directory: Path, opened: Opener) -> None:
     one, other = opened(), opened()
     holds = [one.lock("one's").acquire(), other.lock("other's").acquire()]
     shutil.rmtree(directory / "data")
     until(lambda: not any(hold and hold.held() for hold in holds), "both have let go")
-    # What begins anew there is another group, so nobody who was there before may take it for the old one.
+    # A new member in that directory forms another group, which the old handles must not mistake for theirs.
     late = opened()
     assert late.lock("one's").acquire()
     for before in (one, other):
@@ -27,7 +27,7 @@ def test_all_that_share_it_let_go(directory: Path, opened: Opener) -> None:
             before.config.put("x", 1, timeout=MAX_WAIT)
 
 
-def test_a_node_stops_and_starts_again_where_it_is_put_back(directory: Path) -> None:
+def test_a_node_stops_and_restarts_once_the_directory_is_back(directory: Path) -> None:
     path = directory / "data"
     with coord.Node("a", data_dir=path, options=SMALL, registry=None) as node:
         node.config["x"] = 1
@@ -41,8 +41,8 @@ def test_a_node_stops_and_starts_again_where_it_is_put_back(directory: Path) -> 
         assert node.config["x"] == 1
 
 
-def test_a_group_of_several_goes_on(directory: Path, opened: Opener) -> None:
-    """What the host's processes hold is safe in the group, and they reach it through the other members."""
+def test_a_group_of_three_continues(directory: Path, opened: Opener) -> None:
+    """The group keeps the locks of that machine's processes, which attach to other members."""
     peers = dict(zip("abc", free_addresses(), strict=False))
     here = {name: opened(name, data_dir=directory / name, bind=peers[name], peers=peers) for name in "abc"}
     hold = here["a"].lock("job").acquire(timeout=MAX_WAIT)

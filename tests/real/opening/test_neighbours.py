@@ -1,4 +1,4 @@
-"""Members of one host, each with a directory of its own: when one is killed, another takes its lock at once."""
+"""Members on one machine, with separate directories. When one is killed, the others release its locks immediately."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from coord.wire.peer_messages import MemberAlive
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
-#: Without the neighbours' help, nobody would wait for so long.
+#: Sessions outlast the test, so only a neighbour can release a lock.
 OPTIONS = coord.Options(wal_segment_bytes=64 << 10, session_ttl=5 * MAX_WAIT, default_timeout=MAX_WAIT)
 
 MEMBER = """
@@ -51,8 +51,8 @@ Killed = Callable[..., None]
 class Neighbours:
     """Members b and c in this process, and a, which is to die, in one of its own."""
 
-    def __init__(self, folder: Path, stack: ExitStack, options: coord.Options) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, stack: ExitStack, options: coord.Options) -> None:
+        self.directory = directory
         self.peers = dict(zip("abc", free_addresses(), strict=False))
         self.nodes = [
             stack.enter_context(coord.Node(name, **self.settings(name), registry=None, options=options))
@@ -60,7 +60,7 @@ class Neighbours:
         ]
 
     def settings(self, name: str) -> dict[str, object]:
-        return {"bind": self.peers[name], "peers": self.peers, "data_dir": str(self.folder / name)}
+        return {"bind": self.peers[name], "peers": self.peers, "data_dir": str(self.directory / name)}
 
     def start(self, make: str, lock: str = "", ttl: float = 5 * MAX_WAIT) -> subprocess.Popen[bytes]:
         settings = repr({"name": "a", "registry": None, **self.settings("a")})
@@ -76,31 +76,31 @@ class Neighbours:
 
 
 @pytest.fixture
-def short_folder() -> Iterator[Path]:
+def short_directory() -> Iterator[Path]:
     """A Unix socket's path has 107 bytes at most."""
     with tempfile.TemporaryDirectory(prefix="coord-") as path:
         yield Path(path)
 
 
 @pytest.mark.parametrize("make", ["Node", "open"])
-def test_what_a_killed_member_held_is_free(short_folder: Path, make: str) -> None:
-    """Also what a client in its process held, which only its own directory tells of."""
+def test_the_lock_of_a_killed_member_is_released(short_directory: Path, make: str) -> None:
+    """With `open`, the holder is a client, which only the dead member's directory lists."""
     with ExitStack() as stack:
-        neighbours = Neighbours(short_folder, stack, OPTIONS)
+        neighbours = Neighbours(short_directory, stack, OPTIONS)
         child = neighbours.start(make, "nightly")
-        heir = neighbours.nodes[0].lock("nightly")
-        assert heir.acquire(blocking=False) is None
+        waiter = neighbours.nodes[0].lock("nightly")
+        assert waiter.acquire(blocking=False) is None
         child.kill()
         child.communicate()
-        assert heir.acquire(timeout=MAX_WAIT), "nobody vouched for its death"
+        assert waiter.acquire(timeout=MAX_WAIT), "nobody vouched for its death"
 
 
-def test_what_its_programs_rely_on_is_kept_until_their_lease_is_over(short_folder: Path) -> None:
-    """There is no lock-delay that would keep the lock from the heir."""
+def test_a_programs_lock_is_kept_until_its_lease_expires(short_directory: Path) -> None:
+    """There is no lock-delay, so only the lease protects the program."""
     with ExitStack() as stack:
-        neighbours = Neighbours(short_folder, stack, replace(OPTIONS, session_ttl=6.0))
+        neighbours = Neighbours(short_directory, stack, replace(OPTIONS, session_ttl=6.0))
         child = neighbours.start("Node", ttl=6.0)
-        program = stack.enter_context(HoldClient(address_in(str(short_folder / "a")), name="nightly", lock_delay=0))
+        program = stack.enter_context(HoldClient(address_in(str(short_directory / "a")), name="nightly", lock_delay=0))
         program.expect("held")
         program.expect("lease")
         child.kill()
@@ -111,7 +111,7 @@ def test_what_its_programs_rely_on_is_kept_until_their_lease_is_over(short_folde
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What a member does when it sees another die.
+# The reaction of a member to a neighbour's death.
 
 OWN = this_process()
 HERE = Identity("b", 2, 7, 9)
@@ -119,7 +119,7 @@ SESSION = 0xABCD
 
 
 class Witness:
-    """A member's part that sees deaths, without the member."""
+    """A `DeadOwners` with a fake member."""
 
     def __init__(self) -> None:
         self.proposed: list[bytes] = []
@@ -152,21 +152,21 @@ def left(tmp_path: Path) -> Path:
     return tmp_path / "a"
 
 
-def test_it_ends_the_session_that_the_dead_one_had(left: Path) -> None:
+def test_the_session_of_the_dead_member_is_closed(left: Path) -> None:
     witness = Witness()
     witness.sees_die(left)
     (entry,) = witness.proposed
     assert command_checks.decode(entry[ENTRY_OVERHEAD_BYTES:])[:2] == (commands.CLOSE_SESSION, SESSION)
 
 
-def test_the_session_of_its_next_process_goes_on(left: Path) -> None:
+def test_the_session_of_the_restarted_member_stays_open(left: Path) -> None:
     witness = Witness()
     witness.sessions["a"] = SESSION + 1
     witness.sees_die(left)
     assert not witness.proposed
 
 
-def test_who_cannot_read_what_it_promised_does_nothing(left: Path, tmp_path: Path) -> None:
+def test_nothing_is_closed_if_the_lease_file_is_unreadable(left: Path, tmp_path: Path) -> None:
     witness = Witness()
     for directory, incarnation in ((left, 2), (tmp_path / "gone", 1), ("no\0path", 1), ("", 1)):
         witness.sees_die(directory, incarnation)
@@ -175,7 +175,7 @@ def test_who_cannot_read_what_it_promised_does_nothing(left: Path, tmp_path: Pat
     assert not witness.proposed
 
 
-def test_it_waits_until_the_promised_leases_are_over(left: Path) -> None:
+def test_the_session_is_closed_only_after_the_leases_expire(left: Path) -> None:
     witness = Witness()
     promises, ends_at = LeaseFile(str(left)), clock() + MAX_WAIT
     promises.write(ends_at, 0.0)
@@ -190,13 +190,13 @@ def test_it_waits_until_the_promised_leases_are_over(left: Path) -> None:
     assert len(witness.proposed) == 1
 
 
-def test_it_looks_after_those_that_were_attached(left: Path) -> None:
-    """But a member's name in that list, which is no owner of one process, ends nothing."""
+def test_the_clients_of_the_dead_member_are_watched(left: Path) -> None:
+    """A member's name in the registry does not identify one process, so its session stays open."""
     assert OWN is not None
     dead = OWN._replace(pid=(1 << 22) - 1)
-    book = ProcessRegistry(str(left / CLIENTS))
+    registry = ProcessRegistry(str(left / CLIENTS))
     for owner in ("web~1", "c"):
-        book.add(owner, dead)
+        registry.add(owner, dead)
     witness = Witness()
     witness.sessions = {"web~1": 5, "c": 6}
     witness.sees_die(left)

@@ -1,4 +1,4 @@
-"""`coord.open` in one process: arguments, roles, errors, what is left behind. Two handles stand for two processes."""
+"""`coord.open` in one process: arguments, roles, errors and cleanup. Two handles stand for two processes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from opening.conftest import SMALL, Opener
 from support.waiting import MAX_WAIT, until
 
 #: How often a member starts and stops.
-LIVES = int(os.environ.get("COORD_LIVES", "20"))
+STARTS = int(os.environ.get("COORD_LIVES", "20"))
 
 
 def runs(one: Opened) -> bool:
@@ -39,10 +39,10 @@ def runs(one: Opened) -> bool:
     return one._backend._host.member is not None
 
 
-# -- what it is
+# -- basics
 
 
-def test_a_lazy_one_starts_at_its_first_use(opened: Opener, directory: Path) -> None:
+def test_a_lazy_handle_starts_at_its_first_use(opened: Opener, directory: Path) -> None:
     lazy = opened("a", lazy=True)
     led: list[str] = []
     states: list[str] = []
@@ -63,7 +63,7 @@ def test_a_lazy_one_starts_at_its_first_use(opened: Opener, directory: Path) -> 
         config["k"] = 1
 
 
-def test_a_lazy_one_starts_once_for_all_threads(opened: Opener) -> None:
+def test_a_lazy_handle_starts_once_for_all_threads(opened: Opener) -> None:
     lazy, together = opened("a", lazy=True), threading.Barrier(8)
 
     def use(number: int) -> int:
@@ -76,9 +76,7 @@ def test_a_lazy_one_starts_once_for_all_threads(opened: Opener) -> None:
     assert len(lazy.config.items("k/")) == 8
 
 
-def test_a_read_waits_for_a_start_that_another_thread_has_begun(
-    opened: Opener, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_read_waits_for_a_start_in_another_thread(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
     lazy, begun, go, start = opened("a", lazy=True), threading.Event(), threading.Event(), Loop.start
 
     def start_slowly(loop: Loop, timeout: float) -> None:
@@ -92,13 +90,13 @@ def test_a_read_waits_for_a_start_that_another_thread_has_begun(
         first = threads.submit(lazy.config.get, "k", "none")
         assert begun.wait(MAX_WAIT)
         second = threads.submit(lazy.config.get, "k", "none")
-        # It is to wait; an error would come at once.
+        # The second read must wait. An error would be raised immediately.
         wait([second], 0.3)
         go.set()
         assert (first.result(MAX_WAIT), second.result(MAX_WAIT)) == ("none", "none")
 
 
-def test_a_lazy_one_that_was_stopped_does_not_start(opened: Opener, directory: Path) -> None:
+def test_a_stopped_lazy_handle_does_not_start(opened: Opener, directory: Path) -> None:
     lazy = opened("a", lazy=True)
     lazy.stop()
     with pytest.raises(coord.ClosedError):
@@ -106,7 +104,7 @@ def test_a_lazy_one_that_was_stopped_does_not_start(opened: Opener, directory: P
     assert not (directory / "data").exists()
 
 
-def test_a_lazy_one_stopped_while_it_starts_leaves_nothing_running(opened: Opener) -> None:
+def test_a_lazy_handle_stopped_during_its_start_leaves_nothing_running(opened: Opener) -> None:
     lazy = opened("a", lazy=True)
     make = lazy._backend._make_member
 
@@ -122,7 +120,7 @@ def test_a_lazy_one_stopped_while_it_starts_leaves_nothing_running(opened: Opene
     assert runs(opened("a")), "nobody else has the directory"
 
 
-def test_a_lazy_one_that_cannot_start_says_so_and_tries_again(opened: Opener, directory: Path) -> None:
+def test_a_lazy_handle_reports_a_failed_start_and_retries(opened: Opener, directory: Path) -> None:
     (directory / "data").write_text("no directory")
     lazy = opened("a", lazy=True)
     with pytest.raises(coord.CoordError):
@@ -152,7 +150,7 @@ def test_a_group_of_one_needs_no_name_and_no_port(opened: Opener) -> None:
     assert first.name == f"{socket.gethostname()[:40]}-{os.getpid()}"
 
 
-def test_each_has_a_session_of_its_own(opened: Opener) -> None:
+def test_each_handle_has_its_own_session(opened: Opener) -> None:
     first, second = opened("a"), opened("a")
     assert first.session.id != second.session.id
     hold = first.lock("l").acquire(timeout=5)
@@ -172,13 +170,13 @@ def test_a_process_may_choose_its_name(opened: Opener) -> None:
         opened("a", process="web 1")
 
 
-def test_a_long_name_is_cut(opened: Opener) -> None:
+def test_a_long_name_is_truncated(opened: Opener) -> None:
     first = opened("n" * 63)
     assert first.name == f"{'n' * 54}"[: 54 - len(f"-{os.getpid()}")] + f"-{os.getpid()}"
     assert first.status().leader == "n" * 63
 
 
-def test_it_takes_the_arguments_of_a_node() -> None:
+def test_open_takes_the_arguments_of_a_node() -> None:
     mine = inspect.signature(coord.open).parameters
     assert set(inspect.signature(coord.Node).parameters) <= set(mine)
     assert {name for name, parameter in mine.items() if parameter.default is inspect.Parameter.empty} == {"data_dir"}
@@ -211,7 +209,7 @@ def test_every_running_handle_shows_the_members_metrics(opened: Opener) -> None:
 # -- takeover
 
 
-def test_another_takes_over_at_once_and_keeps_what_it_holds(opened: Opener) -> None:
+def test_another_handle_takes_over_and_keeps_its_locks(opened: Opener) -> None:
     first, second, third = opened("a"), opened("a"), opened("a")
     for number in range(20):
         first.config[f"k/{number}"] = number
@@ -253,7 +251,7 @@ def test_a_call_in_the_middle_of_a_takeover_only_waits(opened: Opener) -> None:
     assert second.config["n"] == len(done) == done[-1]
 
 
-def test_who_comes_later_after_all_have_stopped_finds_the_data(opened: Opener, directory: Path) -> None:
+def test_data_survives_a_stop_of_all_handles(opened: Opener, directory: Path) -> None:
     first = opened("a")
     first.config["x"] = 1
     first.stop()
@@ -262,9 +260,8 @@ def test_who_comes_later_after_all_have_stopped_finds_the_data(opened: Opener, d
     assert runs(second) and second.config["x"] == 1
 
 
-def test_all_that_stop_together_end_their_sessions(opened: Opener) -> None:
-    """Also if the one that runs the member goes first, as it may when a service is restarted; here the other's work
-    takes a while to stop."""
+def test_handles_that_stop_together_close_their_sessions(opened: Opener) -> None:
+    """The process that runs the member stops first, while the other one still waits for its leader hook."""
     first, second = opened("a"), opened("a")
     begun, told, gone = threading.Event(), threading.Event(), threading.Event()
 
@@ -290,7 +287,7 @@ def test_all_that_stop_together_end_their_sessions(opened: Opener) -> None:
     assert again.election("e").leader() is None
 
 
-def test_a_host_that_is_taken_into_a_group(opened: Opener, directory: Path) -> None:
+def test_a_machine_joins_an_existing_group(opened: Opener, directory: Path) -> None:
     addresses = {name: f"ipc://{directory}/{name}" for name in "ab"}
     options = replace(SMALL, heartbeat=0.05, election_timeout=(0.3, 0.6))
     first = opened("a", bind=addresses["a"], peers={"a": addresses["a"]}, options=options)
@@ -329,7 +326,7 @@ def test_other_arguments_than_the_first_are_refused(
     first.config["x"] = 1
 
 
-def test_a_file_in_the_way(opened: Opener, directory: Path) -> None:
+def test_a_file_at_the_data_dir_path_is_an_error(opened: Opener, directory: Path) -> None:
     (directory / "data").write_text("mine")
     with pytest.raises(coord.ConfigurationError, match="a file is in the way"):
         opened("a")
@@ -341,14 +338,14 @@ def test_a_directory_that_cannot_be_made(opened: Opener) -> None:
         opened("a", data_dir="/proc/coord")
 
 
-def test_a_node_in_the_directory_serves_nobody(opened: Opener, directory: Path) -> None:
+def test_open_fails_if_a_node_uses_the_directory(opened: Opener, directory: Path) -> None:
     says = f"locked by process {os.getpid()}, which did not accept connections"
     with coord.Node("a", data_dir=directory / "data", registry=None), pytest.raises(coord.Unavailable, match=says):
         opened("a", timeout=0.3)
     assert runs(opened("a"))
 
 
-def test_after_stop(opened: Opener) -> None:
+def test_calls_after_stop_raise(opened: Opener) -> None:
     first = opened("a")
     first.stop()
     first.stop()
@@ -357,7 +354,7 @@ def test_after_stop(opened: Opener) -> None:
             act()
 
 
-def test_a_broken_disk_is_not_tried_over_and_over(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restarts_on_a_broken_disk_back_off(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
     first, second, third = opened("a"), opened("a"), opened("a")
     tries: list[float] = []
     broken = True
@@ -376,7 +373,7 @@ def test_a_broken_disk_is_not_tried_over_and_over(opened: Opener, monkeypatch: p
     with pytest.raises(coord.Unavailable, match="this process could not run the member: the disk is broken") as caught:
         second.config.get("x", linearizable=True, timeout=1.0)
     assert "nothing is listening at this address" in str(caught.value)
-    # Each rests twice as long every time, so however long that took they are few; else they were a hundred a second.
+    # The backoff doubles each time. Without it, there would be a hundred attempts per second.
     assert len(tries) <= 20
     with pytest.raises(coord.StorageError, match="the disk is broken"):
         opened("a")
@@ -385,7 +382,7 @@ def test_a_broken_disk_is_not_tried_over_and_over(opened: Opener, monkeypatch: p
     until(lambda: runs(second) != runs(third), "one of them to be done with starting it")
 
 
-def test_a_member_that_ends_by_itself_is_run_again(opened: Opener) -> None:
+def test_a_failed_member_is_restarted(opened: Opener) -> None:
     first, second = opened("a"), opened("a")
     hold = first.lock("l").acquire(timeout=5)
     host = first._backend._host
@@ -418,7 +415,9 @@ def test_a_path_that_is_too_long_gets_a_short_socket(opened: Opener, directory: 
     assert not path.exists() and not Path(f"{path}.lock").exists()
 
 
-def test_so_does_a_folder_without_sockets(opened: Opener, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_file_system_without_sockets_gets_a_short_socket(
+    opened: Opener, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """As one that a virtual machine shares with its host."""
     real = socket.socket.bind
 
@@ -435,12 +434,12 @@ def test_so_does_a_folder_without_sockets(opened: Opener, directory: Path, monke
     assert output("get", "x", "-d", str(directory / "data")) == "1\n"
 
 
-def test_a_path_that_is_no_text_gets_a_short_socket(directory: Path) -> None:
+def test_a_path_that_is_not_utf_8_gets_a_short_socket(directory: Path) -> None:
     path = os.path.join(str(directory), os.fsdecode(b"\xff"))
     assert attach_address(path).startswith(f"ipc:///tmp/coord-{os.getuid()}/")
 
 
-def test_where_there_is_no_place_for_a_short_one(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unsafe_directory_for_short_sockets_is_rejected(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     taken = directory / "taken"
     monkeypatch.setattr(socket_paths, "_USER_DIRECTORY", str(taken))
     deep = f"{directory}/{'d' * 100}"
@@ -457,7 +456,7 @@ def test_where_there_is_no_place_for_a_short_one(directory: Path, monkeypatch: p
 
 
 def _keep(taken: Path) -> None:
-    """Others may read it."""
+    """Leave the directory readable by other users."""
 
 
 def _file(taken: Path) -> None:
@@ -466,16 +465,14 @@ def _file(taken: Path) -> None:
 
 
 def _link(taken: Path) -> None:
-    """Somebody else's link to a directory that would do."""
+    """Replace the path with a symbolic link to a suitable directory."""
     taken.unlink()
     private = taken.parent / "private"
     private.mkdir(mode=0o700)
     taken.symlink_to(private)
 
 
-def test_other_ways_to_write_the_path_are_the_same_directory(
-    opened: Opener, directory: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_equivalent_paths_share_one_member(opened: Opener, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     first = opened("a")
     (directory / "link").symlink_to(directory / "data")
     monkeypatch.chdir(directory)
@@ -485,15 +482,15 @@ def test_other_ways_to_write_the_path_are_the_same_directory(
     assert opened("a").status().leader == "a"
 
 
-# -- at the same time, and again and again
+# -- concurrent and repeated starts
 
 
-def test_two_that_start_at_the_same_time(directory: Path, opened: Opener) -> None:
-    for turn in range(LIVES // 4):
+def test_concurrent_opens_start_one_member(directory: Path, opened: Opener) -> None:
+    for iteration in range(STARTS // 4):
         started: list[Opened] = []
         errors: list[BaseException] = []
         # Not even the directory's parents are there.
-        path = directory / f"{turn}" / "p" / "data"
+        path = directory / f"{iteration}" / "p" / "data"
         start = partial(_start, threading.Barrier(3), partial(opened, "a", data_dir=path), started, errors)
         threads = [threading.Thread(target=start) for _ in range(3)]
         for thread in threads:
@@ -502,8 +499,8 @@ def test_two_that_start_at_the_same_time(directory: Path, opened: Opener) -> Non
             thread.join()
         assert not errors
         assert sorted(runs(one) for one in started) == [False, False, True]
-        started[0].config["x"] = turn
-        assert [one.config["x"] for one in started] == [turn] * 3
+        started[0].config["x"] = iteration
+        assert [one.config["x"] for one in started] == [iteration] * 3
         for one in started:
             one.stop()
 
@@ -518,8 +515,8 @@ def _start(
         errors.append(error)
 
 
-@pytest.mark.parametrize(("mode", "lives"), [("thread", LIVES), ("process", LIVES // 10)])
-def test_nothing_is_left_of_many_starts_and_stops(directory: Path, opened: Opener, mode: str, lives: int) -> None:
+@pytest.mark.parametrize(("mode", "starts"), [("thread", STARTS), ("process", STARTS // 10)])
+def test_repeated_starts_and_stops_leak_nothing(directory: Path, opened: Opener, mode: str, starts: int) -> None:
     def counts() -> tuple[int, int, list[str]]:
         names = [name for name in os.listdir(directory / "data") if "attach" in name]
         return threading.active_count(), len(os.listdir("/proc/self/fd")), names
@@ -527,12 +524,12 @@ def test_nothing_is_left_of_many_starts_and_stops(directory: Path, opened: Opene
     keeper = opened("a", mode=mode)
     until(lambda: not [thread for thread in threading.enumerate() if thread.name == "coord-log"], "the log to be quiet")
     before = counts()
-    for _ in range(lives):
+    for _ in range(starts):
         opened("a", mode=mode).stop()
     until(lambda: counts() == before, "nothing to be left of those that only attach")
     keeper.stop()
     alone = counts()
-    for _ in range(lives):
+    for _ in range(starts):
         opened("a", mode=mode).stop()
     until(lambda: counts() == alone, "nothing to be left of those that run the member")
     assert alone[0] < before[0] and alone[1] < before[1] and alone[2] == []

@@ -1,6 +1,6 @@
-"""A process that begins a new life under its old number, and one that lives on after it gave the directory away.
+"""A process that restarts under its old pid, and a process that keeps running after it has released the directory.
 
-Sessions last longer than any test, so nobody gets a lock by waiting.
+Sessions outlast the tests, so no lock is released by expiry.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ sys.stdin.read()
 """
 
 
-def run(path: Path, lives: int, *before: str) -> subprocess.Popen[str]:
+def run(path: Path, starts: int, *before: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [*before, sys.executable, "-c", HOLDER, str(path), str(lives)],
+        [*before, sys.executable, "-c", HOLDER, str(path), str(starts)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         env={**os.environ, "PYTHONPATH": search_path()},
@@ -38,27 +38,27 @@ def run(path: Path, lives: int, *before: str) -> subprocess.Popen[str]:
     )
 
 
-def said(process: subprocess.Popen[str]) -> str:
+def read_line(process: subprocess.Popen[str]) -> str:
     assert process.stdout is not None
     return process.stdout.readline()
 
 
 @pytest.mark.parametrize("alone", [True, False], ids=["which runs the member", "which is attached"])
-def test_a_process_that_calls_exec_has_its_lock_at_once(directory: Path, opened: Opener, alone: bool) -> None:
+def test_a_process_gets_its_lock_back_after_exec(directory: Path, opened: Opener, alone: bool) -> None:
     if not alone:
         opened("a")
     process = run(directory / "data", 3)
-    assert [said(process) for _ in range(3)] == ["True\n"] * 3
+    assert [read_line(process) for _ in range(3)] == ["True\n"] * 3
     process.communicate()
 
 
-def test_so_has_one_whose_container_starts_again(directory: Path) -> None:
+def test_a_process_gets_its_lock_back_after_a_container_restart(directory: Path) -> None:
     container = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
     if subprocess.run([*container, "true"], capture_output=True, check=False).returncode:
         pytest.skip("only root can make a container here")
     for _ in range(2):
         process = run(directory / "data", 1, *container)
-        assert said(process) == "True\n"
+        assert read_line(process) == "True\n"
         process.kill()
         process.communicate()
 
@@ -79,8 +79,8 @@ sys.stdin.read()
 """
 
 
-def test_work_that_goes_on_keeps_its_lock_from_another_process(directory: Path) -> None:
-    """Its process has given the directory away, so the lock on that proves nothing."""
+def test_a_running_leader_hook_keeps_its_lock_after_stop(directory: Path) -> None:
+    """The process has released the directory, so the directory lock does not prove that it has exited."""
     process = subprocess.Popen(
         [sys.executable, "-c", GIVES_AWAY, str(directory / "data")],
         stdin=subprocess.PIPE,
@@ -89,7 +89,7 @@ def test_work_that_goes_on_keeps_its_lock_from_another_process(directory: Path) 
         env={**os.environ, "PYTHONPATH": search_path()},
         text=True,
     )
-    assert said(process) == "gave it away\n"
+    assert read_line(process) == "gave it away\n"
     node = coord.Node("a", data_dir=directory / "data", registry=None, options=SMALL)
     with node, pytest.raises(coord.LockTimeout), node.election("boss").lead(timeout=0.5):
         pytest.fail("two lead")

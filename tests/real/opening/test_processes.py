@@ -1,4 +1,4 @@
-"""Hosts of several real processes: killed, stopped, paused, forked, started all at once.
+"""Machines with several real processes, which are killed, terminated, paused, forked and started concurrently.
 
 The long form of the first: `python tests opening --kills 10 --processes 8`, with sessions as short as they are by
 default. COORD_ROUNDS=20 makes the others longer.
@@ -36,14 +36,14 @@ def test_the_member_is_killed_while_all_write_and_hold_locks(directory: Path) ->
 
 
 def test_processes_that_start_at_the_same_time(directory: Path) -> None:
-    for turn in range(ROUNDS):
-        with ManyProcesses(directory / f"host-{turn}", SMALL, name="web") as host:
+    for iteration in range(ROUNDS):
+        with ManyProcesses(directory / f"host-{iteration}", SMALL, name="web") as host:
             processes = host.start(4)
             member = host.member()
-            told = {process.name: process.call("who") for process in processes}
-            assert sorted(role for _, role in told.values()) == ["client", "client", "client", "leader"]
-            assert told[member.name] == [f"web-{member.pid}", "leader"]
-            assert len({name for name, _ in told.values()}) == 4
+            reported = {process.name: process.call("who") for process in processes}
+            assert sorted(role for _, role in reported.values()) == ["client", "client", "client", "leader"]
+            assert reported[member.name] == [f"web-{member.pid}", "leader"]
+            assert len({name for name, _ in reported.values()}) == 4
             assert (host.data / "LOCK").read_text().strip() == str(member.pid)
             for number, process in enumerate(processes):
                 process.call("put", key=f"k/{number}", value=number)
@@ -74,16 +74,16 @@ def test_sigterm_hands_over_and_leaves_nothing(host: ManyProcesses) -> None:
 def test_a_process_that_starts_during_a_takeover(host: ManyProcesses) -> None:
     with host:
         host.start(2)
-        for turn in range(ROUNDS):
+        for iteration in range(ROUNDS):
             member = host.member()
             launched = host.launch(1)
-            if turn % 2:
+            if iteration % 2:
                 until(launched[0].tail, "it to begin")
             member.kill()
             launched[0].wait_started()
-            launched[0].call("put", key="k", value=turn)
+            launched[0].call("put", key="k", value=iteration)
             host.member()
-            assert {process.call("entry", key="k", linearizable=True)[0] for process in host.alive} == {turn}
+            assert {process.call("entry", key="k", linearizable=True)[0] for process in host.alive} == {iteration}
 
 
 def test_a_paused_process_keeps_the_member(host: ManyProcesses) -> None:
@@ -108,7 +108,7 @@ def test_a_paused_process_keeps_the_member(host: ManyProcesses) -> None:
         assert member.call("runs")
         assert others[0].call("session")[0] == session
         assert others[0].call("holds") == {"l": True}
-        # One that is killed while it is paused lets go all the same.
+        # Killing a paused process also releases the directory.
         member.pause()
         until(lambda: others[0].call("home") is None, "the silence to be seen")
         member.kill()
@@ -117,14 +117,14 @@ def test_a_paused_process_keeps_the_member(host: ManyProcesses) -> None:
         assert host.member() in others
 
 
-def test_a_forked_child_keeps_nothing_of_it(host: ManyProcesses) -> None:
+def test_a_forked_child_does_not_keep_the_member(host: ManyProcesses) -> None:
     with host:
         host.start(2)
         member = host.member()
         (other,) = host.others()
-        child, *told = member.call("fork")
+        child, *reported = member.call("fork")
         try:
-            assert told == ["ForkedError", "ForkedError"]
+            assert reported == ["ForkedError", "ForkedError"]
             member.call("put", key="k", value=1)
             member.kill()
             other.call("put", key="k", value=2)
@@ -133,7 +133,7 @@ def test_a_forked_child_keeps_nothing_of_it(host: ManyProcesses) -> None:
             os.kill(child, signal.SIGKILL)
 
 
-def test_an_unreadable_identity_is_said_and_a_repaired_one_taken(host: ManyProcesses) -> None:
+def test_a_damaged_identity_file_is_reported_until_it_is_repaired(host: ManyProcesses) -> None:
     with host:
         host.start(3)
         member = host.member()
@@ -152,14 +152,14 @@ def test_an_unreadable_identity_is_said_and_a_repaired_one_taken(host: ManyProce
         host.processes.remove(late)
         late.close()
         tries = sum(process.tail().count("failed to start in this process") for process in others)
-        # Each rests twice as long every time; else there were a hundred a second.
+        # The backoff doubles each time. Without it, there would be a hundred attempts per second.
         assert tries < 20
         identity.write_bytes(whole)
         others[0].call("put", key="k", value=2, timeout=60)
         assert others[1].call("entry", key="k", linearizable=True)[0] == 2
 
 
-def test_who_cannot_write_leaves_the_member_to_who_can(host: ManyProcesses) -> None:
+def test_a_process_that_cannot_write_leaves_the_member_to_another(host: ManyProcesses) -> None:
     with host:
         host.start(3)
         member = host.member()
@@ -179,7 +179,7 @@ def test_who_cannot_write_leaves_the_member_to_who_can(host: ManyProcesses) -> N
 
 
 def _says(process: HostProcess, what: str) -> bool:
-    """Whether that is part of why it cannot answer."""
+    """Return whether the error of a read contains `what`."""
     with pytest.raises(coord.Unavailable) as caught:
         process.call("entry", key="k", linearizable=True, timeout=0.3)
     return what in str(caught.value)
@@ -221,20 +221,20 @@ class Hosts:
         """The host whose member leads."""
 
         def leader() -> str | None:
-            told = {process.call("status")["leader"] for process in self.alive}
-            return told.pop() if len(told) == 1 else None
+            reported = {process.call("status")["leader"] for process in self.alive}
+            return reported.pop() if len(reported) == 1 else None
 
         name: str = until(leader, "a leader all agree on")
         return name
 
-    def at_home(self) -> bool:
+    def attached_locally(self) -> bool:
         """Whether all processes are attached to their own host's member."""
         return all((process.call("home") or "").endswith("attach.sock") for process in self.alive)
 
 
 @pytest.fixture(scope="module")
 def group() -> Iterator[Hosts]:
-    """Each test leaves it as it was, but for what was written and is held."""
+    """A shared group. Tests may leave keys and locks behind, but must restore its processes."""
     with tempfile.TemporaryDirectory(prefix="coord") as path, Hosts(Path(path), 2) as hosts:
         yield hosts
 
@@ -245,7 +245,7 @@ def test_three_hosts_of_two_processes(group: Hosts) -> None:
         process.call("take", lock=f"l/{number}")
     for process in group.alive:
         assert {f"k/{number}" for number in range(6)} <= process.call("everything").keys()
-    for turn in range(2):
+    for iteration in range(2):
         leading = group.leading()
         host = group.hosts[leading]
         holding = {process: process.call("holds") for process in group.alive}
@@ -254,18 +254,18 @@ def test_three_hosts_of_two_processes(group: Hosts) -> None:
         member.kill()
         del holding[member]
         for process in group.alive:
-            process.call("put", key="k", value=turn, timeout=60)
+            process.call("put", key="k", value=iteration, timeout=60)
         print(f"the leading member's process killed: all have written after {1000 * (clock() - began):.0f} ms")
         assert host.member() in host.alive
-        until(group.at_home, "all to come back to their own host's member")
-        assert {process.call("entry", key="k", linearizable=True)[0] for process in group.alive} == {turn}
+        until(group.attached_locally, "all to come back to their own host's member")
+        assert {process.call("entry", key="k", linearizable=True)[0] for process in group.alive} == {iteration}
         assert {process: process.call("holds") for process in holding} == holding
         host.start(1)
     for host in group.hosts.values():
         assert len(host.running()) == 1
 
 
-def test_a_paused_member_is_left_until_it_goes_on(group: Hosts) -> None:
+def test_workers_use_a_remote_member_while_theirs_is_paused(group: Hosts) -> None:
     paused_host = next(host for name, host in group.hosts.items() if name != group.leading())
     member = paused_host.member()
     (other,) = paused_host.others()
@@ -274,12 +274,12 @@ def test_a_paused_member_is_left_until_it_goes_on(group: Hosts) -> None:
     other.call("put", key="k", value=1, timeout=60)
     assert not other.call("runs")
     member.resume()
-    until(group.at_home, "all to come back")
+    until(group.attached_locally, "all to come back")
     assert member.call("runs") and not other.call("runs")
     assert other.call("entry", key="k", linearizable=True)[0] == 1
 
 
-def test_a_whole_host_is_down_and_the_others_go_on(group: Hosts) -> None:
+def test_the_group_continues_without_a_whole_machine(group: Hosts) -> None:
     group.alive[0].call("put", key="k", value=0, timeout=60)
     name = group.leading()
     down = group.hosts.pop(name)

@@ -108,7 +108,7 @@ def test_watches_and_memberships_end_at_stop_and_handles_can_be_used_again(opene
     assert barrier.enter() and barrier.leave()
 
 
-def test_only_candidates_that_volunteered_before_the_start_stand_again(opened: Opener) -> None:
+def test_only_candidates_that_volunteered_before_the_start_campaign_again(opened: Opener) -> None:
     here = opened(lazy=True)
     early, late, resigned, closed = (here.election(name) for name in ("early", "late", "resigned", "closed"))
     for election in (early, resigned, closed):
@@ -127,7 +127,7 @@ def test_only_candidates_that_volunteered_before_the_start_stand_again(opened: O
             closed.volunteer()
 
 
-def test_a_candidate_stands_again_only_after_the_work_of_the_previous_run(opened: Opener) -> None:
+def test_a_candidate_campaigns_again_only_after_the_work_of_the_previous_run(opened: Opener) -> None:
     here = opened(lazy=True)
     election, finish = here.election("e", lock_delay=0.0), threading.Event()
     terms: Queue[coord.Leadership] = Queue()

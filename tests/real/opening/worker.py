@@ -1,4 +1,4 @@
-"""One process of a host, told what to do by lines of JSON, as `processes.member` is."""
+"""A `coord.open` worker that executes JSON requests, like `processes.member`."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ import coord
 from coord.opening import Opened
 from processes.member import Served, say, serve
 
-#: However a test ends, what it forked does not live longer.
+#: A forked child exits after this long, even if the test fails.
 _CHILD_SECONDS = 120
 
 
 class Worker(Served):
-    """What a test may ask of the process: each method is one request."""
+    """The requests that a test can send, one per method."""
 
     def __init__(self, opened: coord.Client) -> None:
         super().__init__(opened)
@@ -74,7 +74,7 @@ class Worker(Served):
         return {lock: hold.held() and not hold.lost.is_set() for lock, hold in self._holds.items()}
 
     def count(self, key: str, every: float) -> None:
-        """Add one over and over, until `rest`; tell when each was acknowledged, and when it is over."""
+        """Increment `key` until `rest` is called. Reports each acknowledgement, and the end."""
         threading.Thread(target=self._count, args=(key, every), daemon=True).start()
 
     def _count(self, key: str, every: float) -> None:
@@ -90,8 +90,7 @@ class Worker(Served):
         say(seen=[key, 0, 0])
 
     def fork(self) -> list[Any]:
-        """Fork; the child's number, and what the parent's handle and an open of its own gave there. The child lives
-        on."""
+        """Fork a child that keeps running. Returns its pid, and the errors that the inherited handle raised there."""
         reading, writing = os.pipe()
         child = os.fork()
         if child == 0:
@@ -108,16 +107,16 @@ class Worker(Served):
             return [child, *json.loads(pipe.read())]
 
     def _in_child(self) -> list[str]:
-        told = []
+        reported = []
         for act in (self._opened.config.snapshot, self._opened.status):
             try:
                 act()
             except coord.CoordError as error:
-                told.append(type(error).__name__)
+                reported.append(type(error).__name__)
             else:
-                told.append("nothing was raised")
+                reported.append("nothing was raised")
         self._opened.stop()
-        return told
+        return reported
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""Groups of real member processes: started by exec, asked over pipes, killed by pid."""
+"""Groups of real member processes, which are controlled over pipes and killed by pid."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ Process = subprocess.Popen[bytes] | ForkedProcess
 
 
 class MemberGone(Exception):
-    """The process died before it answered: what it was asked may have happened or not."""
+    """The process died before it replied, so the outcome of the request is unknown."""
 
 
 class MemberProcess:
-    """One member, through all its processes: it may be killed and started again on the same directory."""
+    """One member across restarts: it may be killed and started again on the same directory."""
 
     def __init__(self, name: str, peers: dict[str, str], directory: Path, options: dict[str, Any]) -> None:
         self.name = name
@@ -45,16 +45,16 @@ class MemberProcess:
             "data_dir": str(self.data_dir),
             "options": options,
         }
-        #: Told (member, number of its process, key, revision, value) for each change a member has seen.
+        #: Called with (member, process number, key, revision, value) for each change that the member has seen.
         self.on_seen: Callable[[str, int, str, int, Any], None] = lambda *seen: None
         #: What the process runs.
         self.script = Path(__file__).with_name("member.py")
-        #: What runs the interpreter, if not the system directly.
+        #: A command that wraps the interpreter, such as `unshare`.
         self.prefix: list[str] = []
         #: Whether to start from the fork server, which saves importing coord. Ignored if there is a `prefix`.
         self.forked = False
         self.starts = 0
-        #: The last of its processes whose output has ended.
+        #: The number of the last process whose output has ended.
         self._ended = 0
         self._numbers = itertools.count()
         self._lock = threading.Lock()
@@ -94,7 +94,7 @@ class MemberProcess:
         self._listener.start()
 
     def wait_started(self) -> None:
-        """Until it serves; raises what kept it from starting."""
+        """Wait until the member serves. Raises the error that prevented its start."""
         self._started.result(MAX_WAIT)
 
     def start(self) -> None:
@@ -105,7 +105,7 @@ class MemberProcess:
         future: Future[Any] = Future()
         with self._lock:
             process = self._process
-            # A dying process may still take a question when all it ever said has been read.
+            # A dying process may still accept a request after all its output has been read.
             if process is None or self._ended == self.starts:
                 raise MemberGone(self.name)
             assert process.stdin is not None
@@ -120,7 +120,7 @@ class MemberProcess:
         return future
 
     def call(self, do: str, **arguments: Any) -> Any:
-        """Ask, and wait for the answer. Raises what the call raised there, or MemberGone."""
+        """Send a request and return its result. Raises the member's exception, or MemberGone."""
         try:
             return self.ask(do, **arguments).result(MAX_WAIT)
         except FutureTimeout as error:
@@ -135,15 +135,15 @@ class MemberProcess:
         return self.log.read_text(errors="replace")[-4000:]
 
     def kill(self, signal_number: int = signal.SIGKILL) -> None:
-        """End this member's process, now, and collect what it said."""
-        # First out of everybody's sight, so that nobody asks a process that is about to die again and again.
+        """Send a signal, wait for the process to exit, and read its remaining output."""
+        # Clear `_process` first, so that other threads stop sending requests to the dying process.
         process, self._process = self._process, None
         assert process is not None
         process.send_signal(signal_number)
         self._collect(process)
 
     def orphan(self) -> int:
-        """Close its input, as the end of this process would; its exit code."""
+        """Close the process's stdin, as the exit of this process would, and return its exit code."""
         process, self._process = self._process, None
         assert process is not None
         self._collect(process)
@@ -159,7 +159,7 @@ class MemberProcess:
         os.kill(self.pid, signal.SIGCONT)
 
     def copy_data(self, to: Path) -> None:
-        """Its directory, but for the sockets of a killed process."""
+        """Copy the data directory, without the sockets that a killed process left behind."""
         shutil.copytree(self.data_dir, to, symlinks=True, ignore=shutil.ignore_patterns("*.sock"))
 
     def close(self) -> None:
@@ -169,7 +169,7 @@ class MemberProcess:
 
     def _collect(self, process: Process) -> None:
         assert process.stdin is not None
-        # What is still in its buffer nobody will read.
+        # Flushing fails if the process has exited.
         with self._lock, contextlib.suppress(OSError):
             process.stdin.close()
         process.wait(MAX_WAIT)
@@ -182,7 +182,7 @@ class MemberProcess:
             for line in lines:
                 # The last line of a killed process may be cut short.
                 if line.endswith(b"\n"):
-                    self._take(json.loads(line), number)
+                    self._dispatch(json.loads(line), number)
         if not self._started.done():
             self._started.set_exception(MemberGone(f"{self.name} died at start:\n{self.tail()}"))
         with self._lock:
@@ -191,25 +191,25 @@ class MemberProcess:
         for future in calls.values():
             future.set_exception(MemberGone(self.name))
 
-    def _take(self, said: dict[str, Any], number: int) -> None:
-        if "seen" in said:
-            self.on_seen(self.name, number, *said["seen"])
-        elif "started" in said:
-            self._started.set_result(said["started"])
-        elif "call" not in said:
-            self._started.set_exception(_error(said))
+    def _dispatch(self, response: dict[str, Any], number: int) -> None:
+        if "seen" in response:
+            self.on_seen(self.name, number, *response["seen"])
+        elif "started" in response:
+            self._started.set_result(response["started"])
+        elif "call" not in response:
+            self._started.set_exception(_error(response))
         else:
-            future = self._calls.pop(said["call"])
-            if "error" in said:
-                future.set_exception(_error(said))
+            future = self._calls.pop(response["call"])
+            if "error" in response:
+                future.set_exception(_error(response))
             else:
-                future.set_result(said["result"])
+                future.set_result(response["result"])
 
 
-def _error(said: dict[str, Any]) -> Exception:
-    if not said["error"]:
-        return AssertionError(f"raised in the member: {said['text']}")
-    error = getattr(coord, said["error"])(said["text"])
+def _error(response: dict[str, Any]) -> Exception:
+    if not response["error"]:
+        return AssertionError(f"raised in the member: {response['text']}")
+    error = getattr(coord, response["error"])(response["text"])
     assert isinstance(error, Exception)
     return error
 
@@ -256,7 +256,7 @@ class Group:
         return [member for member in self.members.values() if member.alive]
 
     def leader(self, *, of: MemberProcess | None = None) -> MemberProcess:
-        """The leader, once there is one that a live member (`of`: that one) knows and that knows it too."""
+        """Wait for a leader that is known to itself and to a live member (to `of`, if given), and return it."""
         deadline = time.monotonic() + MAX_WAIT
         while time.monotonic() < deadline:
             for asked in [of] if of is not None else self.alive:
@@ -273,7 +273,7 @@ class Group:
         return [member for member in self.alive if member is not leader]
 
     def settled(self) -> list[dict[str, Any]]:
-        """Every live member's status, once all have applied the same."""
+        """Wait until all live members have the same applied index, and return their statuses."""
         deadline = time.monotonic() + MAX_WAIT
         while True:
             found = [member.call("status") for member in self.alive]

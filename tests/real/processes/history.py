@@ -1,7 +1,7 @@
-"""What was written, acknowledged and seen, and what may not be: the judge of the tests that kill processes.
+"""The checker of the tests that kill processes: it compares writes, acknowledgements and reads.
 
-Each value is written once. A write is acknowledged, refused (certainly no effect) or unknown; later on it is there, not
-there, or either.
+Each value is written once. An acknowledged write must be present later, a rejected one must be absent, and one with an
+unknown outcome may be either.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class Key:
 
 
 class History:
-    """Safe for use by any thread. Raises AssertionError at the first thing that may not be."""
+    """Thread-safe. Raises AssertionError at the first violation."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -33,7 +33,7 @@ class History:
         self.acknowledged = self.refused = self.unknown = self.seen = 0
 
     def attempt(self, key: str, value: Any) -> None:
-        """About to be written."""
+        """Record a write that is about to be sent."""
         with self._lock:
             attempted = self._keys.setdefault(key, Key()).attempted
             assert value not in attempted, "each value is written once"
@@ -48,18 +48,18 @@ class History:
             self.acknowledged += 1
 
     def refuse(self, key: str, value: Any) -> None:
-        """The writer was told that it certainly had no effect."""
+        """Record a write that definitely had no effect."""
         with self._lock:
             self._keys[key].refused.add(value)
             self.refused += 1
 
     def doubt(self) -> None:
-        """The writer was told that nobody knows, or told nothing."""
+        """Count a write whose outcome is unknown."""
         with self._lock:
             self.unknown += 1
 
     def floor(self, key: str) -> int:
-        """The newest revision acknowledged by now: a linearizable read that begins now finds it, or a newer one."""
+        """Return the newest acknowledged revision. A linearizable read that starts now must not be older."""
         with self._lock:
             return self._keys[key].acknowledged if key in self._keys else 0
 

@@ -1,7 +1,7 @@
-"""A member in a process of its own, told what to do by lines of JSON on its standard input.
+"""A member process that executes requests, which arrive as JSON lines on stdin.
 
-It answers on standard output, each line whole before the next begins: what the process said before it was killed is
-there to be read afterwards. It ends with its input, so it never outlives the test that started it.
+Responses are written to stdout unbuffered, so they can still be read after the process is killed. The process exits at
+the end of its input, so it never outlives the test that started it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def say(**line: Any) -> None:
 
 
 class Served:
-    """What a test may ask of the member: each method is one request."""
+    """The requests that a test can send, one per method."""
 
     def __init__(self, node: coord.Node) -> None:
         self._node = node
@@ -73,13 +73,14 @@ class Served:
         self._node.cluster.transfer_leadership(to, timeout=timeout)
 
     def hold_interpreter(self, seconds: float) -> None:
-        """Do not let go of the interpreter, as a long call of some extension does not."""
+        """Hold the GIL, as a long call into a C extension does."""
         ctypes.PyDLL(None).usleep(int(seconds * 1_000_000))
 
     def pace(self, key: str, every: float) -> dict[str, Any]:
-        """Write `key` again each `every` seconds, until `rest`. Returns when each write was acknowledged (seconds of
-        the clock all processes share), and what went wrong. A write waits for the one before it, not for its turn
-        when that is past."""
+        """Write `key` every `every` seconds, one write at a time, until `rest` is called.
+
+        Returns the errors, and the `time.monotonic()` of each acknowledgement.
+        """
         acknowledged, errors, number = [], [], 0
         due = time.monotonic()
         while not self._rest.wait(max(0.0, due - time.monotonic())):
@@ -98,7 +99,7 @@ class Served:
         self._rest.set()
 
     def look(self, keys: list[str], every: float) -> None:
-        """Read `keys` from the local copy over and over, until the process ends; tell each change seen."""
+        """Poll `keys` in the local copy until the process exits, and report each change."""
         threading.Thread(target=self._look, args=(keys, every), daemon=True).start()
 
     def _look(self, keys: list[str], every: float) -> None:

@@ -1,7 +1,7 @@
-"""How long writes stop when the leader goes, with default options: measured and printed, asserted only to end.
+"""Measures and prints how long writes pause after the loss of the leader, with default options.
 
-A writer in another member writes every 5 ms; the gap is the longest time between two acknowledgements. COORD_ROUNDS=20
-takes the leader away twenty times in each way, once without it.
+Another member writes every 5 ms, and the gap is the longest time between two acknowledgements. The test asserts only
+that writes resume. COORD_ROUNDS=20 repeats each kind of failure twenty times.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def stop(leader: MemberProcess) -> None:
 
 
 def wait_written(member: MemberProcess, key: str, more: int) -> None:
-    """Until the paced writer has got so much further."""
+    """Wait until the paced writer has completed `more` further writes."""
     deadline = time.monotonic() + MAX_WAIT
     found = member.call("entry", key=key)
     goal = (found[0] if found else 0) + more
@@ -54,8 +54,8 @@ def longest_gap(paced: dict[str, Any], since: float) -> float:
     return max(later - earlier for earlier, later in pairwise(times) if later > since)
 
 
-def take_away(group: Group, way: Callable[[MemberProcess], None], key: str) -> float:
-    """Take the leader away under load, and bring it back. The gap, in seconds."""
+def fail_over(group: Group, way: Callable[[MemberProcess], None], key: str) -> float:
+    """Make the leader fail under load, and bring it back. Returns the write gap in seconds."""
     leader = group.leader()
     writer = next(member for member in group.alive if member is not leader)
     paced: Future[Any] = writer.ask("pace", key=key, every=EVERY_SECONDS)
@@ -73,11 +73,11 @@ def take_away(group: Group, way: Callable[[MemberProcess], None], key: str) -> f
     return gap
 
 
-def test_writes_go_on_without_the_leader(tmp_path: Path) -> None:
+def test_writes_resume_after_the_leader_is_killed_paused_or_stopped(tmp_path: Path) -> None:
     with Group(tmp_path, forked=True) as group:
         for way in (kill, pause, stop):
-            gaps = [take_away(group, way, f"paced/{way.__name__}/{number}") for number in range(ROUNDS)]
-            # The one that was away has caught up, and nobody disagrees.
+            gaps = [fail_over(group, way, f"paced/{way.__name__}/{number}") for number in range(ROUNDS)]
+            # The former leader has caught up, and all replicas match.
             check_states(group.settled())
             milliseconds = sorted(1000 * gap for gap in gaps)
             print(

@@ -1,4 +1,4 @@
-"""kill -9 while writes go on: nothing acknowledged is lost, nothing is read that was not written.
+"""kill -9 under load: no acknowledged write is lost, and no read returns a value that was not written.
 
 COORD_ROUNDS=20 runs the full form, 1000 acknowledged writes in each round.
 """
@@ -22,7 +22,7 @@ LOOK_SECONDS = 0.002
 
 
 def victims(round_number: int, group: Group, rng: random.Random) -> list[MemberProcess]:
-    """In turn: the leader, everybody, a follower, anybody."""
+    """Return, in rotation: the leader, all members, a follower, or a random member."""
     kind = round_number % 4
     if kind == 1:
         return list(group.members.values())
@@ -80,6 +80,6 @@ def test_kill_9_loses_nothing(tmp_path: Path) -> None:
 
 
 def test_a_member_dies_with_its_parent(tmp_path: Path) -> None:
-    """No test leaves a process behind, whatever becomes of it."""
+    """The harness must not leave a process behind, even if the test process dies."""
     with Group(tmp_path, "a") as group:
         assert group["a"].orphan() == 0

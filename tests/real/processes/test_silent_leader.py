@@ -1,4 +1,4 @@
-"""A leader that says nothing: one whose interpreter is busy leads on, one that is stopped is not waited for."""
+"""A silent leader keeps leading if it only holds the GIL, and is replaced early if its process is stopped."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from pathlib import Path
 from processes.harness import Group
 from support.waiting import until
 
-#: Far longer than what happens here, so that no noise of the machine deposes anybody. A follower asks after a fifth.
+#: Long enough that a busy machine causes no election. A follower probes the leader after a fifth of the timeout.
 TIMEOUT = (15.0, 30.0)
 BUSY_SECONDS = 5.0
 
 
-def test_a_busy_leader_leads_on_and_a_stopped_one_is_replaced(tmp_path: Path) -> None:
+def test_a_busy_leader_stays_and_a_stopped_one_is_replaced(tmp_path: Path) -> None:
     with Group(tmp_path, forked=True, election_timeout=TIMEOUT, session_ttl=60.0) as group:
         leader = group.leader()
         leader.call("put", key="k", value=1)

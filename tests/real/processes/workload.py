@@ -1,4 +1,4 @@
-"""Writers and readers on a group whose members come and go, each with a thread here, all reporting to one history."""
+"""Writer and reader threads that use a group while its members are killed, and record one shared history."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from support.waiting import MAX_WAIT
 
 WRITERS = 6
 READERS = 2
-#: Every so many writes of a writer, one goes to the key it writes over and over.
+#: Every Nth write of a writer overwrites the same key.
 AGAIN = 4
 CALL_SECONDS = 8.0
 
 
 class Workload:
-    """Runs from `with` to the end of the block; `check` raises what any of its threads ran into."""
+    """Runs during a `with` block. `check` raises the first error of any of its threads."""
 
     def __init__(self, group: Group, history: History, seed: int) -> None:
         self._group = group
@@ -83,7 +83,7 @@ class Workload:
     def _some_member(self, rng: random.Random) -> MemberProcess | None:
         alive = self._group.alive
         if not alive:
-            # All are down: whoever took them down brings them back.
+            # All members are down until the test restarts them.
             time.sleep(0.01)
             return None
         return rng.choice(alive)

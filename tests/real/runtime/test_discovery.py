@@ -1,4 +1,4 @@
-"""Members from a text: what each form means, what is refused; name servers that are slow, short of names, or wrong."""
+"""Peer lists as strings: valid and invalid forms, and DNS servers that are slow, incomplete or wrong."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_lists_and_patterns(text: str, expected: dict[str, str]) -> None:
         ("dns+srv://_coord._tcp.example", "requires SRV records, which Python's standard library cannot query. Use"),
     ],
 )
-def test_what_is_refused_says_why(text: str, words: str) -> None:
+def test_invalid_lists_are_rejected_with_a_reason(text: str, words: str) -> None:
     with pytest.raises(ConfigurationError) as refused:
         read(text)
     assert str(refused.value).startswith("peers")
@@ -98,14 +98,14 @@ def test_from_the_environment() -> None:
         read("env:BAD", environment={"BAD": "x"})
 
 
-# The DNS: what it says is made up here, but for one look at this host's own.
+# DNS. All responses are simulated.
 
 
 WANTED = DnsName("app.internal", 7400, 3, "peers")
 HOSTS = ["app-0.app.internal", "app-1.app.internal", "app-2.app.internal"]
 
 
-def test_reading_asks_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_parsing_makes_no_dns_query(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*arguments: object, **more: object) -> None:
         raise AssertionError("a name server was asked")
 
@@ -129,8 +129,8 @@ def test_a_name_with_an_address_for_each() -> None:
     assert asked == ["app.internal"]
 
 
-def test_it_waits_until_all_are_known() -> None:
-    """The pods of a new group are made one after the other: the first must not found a group of its own."""
+def test_resolve_waits_until_all_members_are_listed() -> None:
+    """The pods of a new group are created one by one, and the first must not bootstrap a group of its own."""
     answers: list[list[str] | OSError] = [OSError("not yet"), HOSTS[:1], HOSTS[:2], HOSTS]
 
     def look_up(host: str) -> list[str]:
@@ -158,7 +158,7 @@ def test_names_that_cannot_be_members(hosts: list[str], words: str) -> None:
 @pytest.mark.parametrize(
     ("hosts", "words"), [(HOSTS[:2], "it lists app-0.app.internal, app-1.app.internal"), ([], "it lists none")]
 )
-def test_too_few_in_time(hosts: list[str], words: str) -> None:
+def test_resolve_times_out_with_too_few_members(hosts: list[str], words: str) -> None:
     with pytest.raises(Unavailable, match=f"did not list 3 members within 1 s: {words}. Configure DNS"):
         resolve(WANTED, 1.0, lambda host: hosts)
 
@@ -179,8 +179,8 @@ def test_a_name_server_that_never_answers_does_not_hold_up_the_start() -> None:
     assert time.monotonic() - began < 30.0, "it waited for the name server, not for its own time"
 
 
-def test_host_names_are_what_the_reverse_records_say(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of every address once, whatever its family; one without a record of its own is an error, never a number."""
+def test_host_names_come_from_reverse_records(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each host is listed once, whatever its address family. An address without a reverse record is an error."""
     reverse = {"10.0.0.1": "APP-0.app", "10.0.0.2": "app-1.app", "fd00::1": "app-0.app"}
     addresses = list(reverse)
 
@@ -203,10 +203,10 @@ def test_host_names_are_what_the_reverse_records_say(monkeypatch: pytest.MonkeyP
         resolve(WANTED, 1.0)
 
 
-# A node takes all of it.
+# `coord.Node` accepts every form.
 
 
-def test_a_node_is_told_by_a_text() -> None:
+def test_a_node_accepts_peers_as_a_string() -> None:
     node = coord.Node("a", bind="ipc:///tmp/never-bound", peers="a=ipc:///tmp/never-bound", registry=None)
     assert node._backend._addresses == {"a": "ipc:///tmp/never-bound"}
     pods = coord.Node("app-1", bind="ipc:///tmp/never-bound", peers="app-{0..2}.app:7400", registry=None)
@@ -241,13 +241,13 @@ def test_a_node_resolves_when_it_starts(monkeypatch: pytest.MonkeyPatch) -> None
         node.stop()
 
 
-def test_find_does_both(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_find_parses_and_resolves(monkeypatch: pytest.MonkeyPatch) -> None:
     assert find("app-{0..2}.app:7400") == PODS
     monkeypatch.setattr(peer_list, "resolve", resolved_to(ABC))
     assert find("dns+tcp://app.internal:7400?members=3") == ABC
 
 
-def test_the_command_line_takes_the_same_texts(tmp_path: Path) -> None:
+def test_the_command_line_accepts_the_same_strings(tmp_path: Path) -> None:
     parser = argparse.ArgumentParser()
     add_arguments(parser)
 

@@ -9,8 +9,8 @@ import pytest
 from coord.system import forks
 
 
-def test_a_fork_gives_back_only_what_it_took(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What another thread's fork has taken stays locked until that is done."""
+def test_a_fork_releases_only_the_locks_that_it_acquired(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A lock that another thread's fork has acquired stays locked until that fork is done."""
     monkeypatch.setattr(forks, "_LOCK_WAIT_SECONDS", 0.01)
     guard = forks.ForkGuard()
 
@@ -29,7 +29,7 @@ def test_a_fork_gives_back_only_what_it_took(monkeypatch: pytest.MonkeyPatch) ->
         assert other.submit(guard.lock.acquire, blocking=False).result()
 
 
-def test_nobody_is_kept_alive_by_being_remembered() -> None:
+def test_the_registry_keeps_no_object_alive() -> None:
     living: forks.WeakOrderedSet[forks.ForkGuard] = forks.WeakOrderedSet()
     one, other = forks.ForkGuard(), forks.ForkGuard()
     living.add(one)

@@ -1,10 +1,9 @@
-"""Who logs never waits for a handler, and nothing said is lost but what is counted as dropped."""
+"""Logging never blocks on a handler, and every dropped message is counted."""
 
 from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -12,15 +11,15 @@ import pytest
 import coord
 from coord.system import logs
 from coord.system.logs import REPEATS_MAX, WAITING_MAX, Log
-from support.waiting import MAX_WAIT
+from support.waiting import MAX_WAIT, until
 
 
 class Slow(logging.Handler):
-    """Takes nothing until it is let go."""
+    """Blocks until `gate` is set."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.said: list[str] = []
+        self.messages: list[str] = []
         self.records: list[logging.LogRecord] = []
         self.gate = threading.Event()
         self.entered = threading.Event()
@@ -28,7 +27,7 @@ class Slow(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         self.entered.set()
         assert self.gate.wait(MAX_WAIT)
-        self.said.append(record.getMessage())
+        self.messages.append(record.getMessage())
         self.records.append(record)
 
 
@@ -43,20 +42,20 @@ def handler() -> Iterator[Slow]:
     logger.removeHandler(handler)
 
 
-def test_nobody_waits_for_a_blocked_handler(handler: Slow) -> None:
+def test_logging_does_not_wait_for_a_blocked_handler(handler: Slow) -> None:
     log = Log("coord.test")
     log.warning("first")
     assert handler.entered.wait(MAX_WAIT)
     for number in range(10):
         log.warning("number %d", number)
-    assert handler.said == []
+    assert handler.messages == []
     handler.gate.set()
     logs.flush(MAX_WAIT)
-    assert handler.said == ["first", *(f"number {number}" for number in range(10))]
+    assert handler.messages == ["first", *(f"number {number}" for number in range(10))]
     assert not any(thread.name == "coord-log" for thread in threading.enumerate())
 
 
-def test_what_is_too_much_is_dropped_and_counted(handler: Slow) -> None:
+def test_excess_messages_are_dropped_and_counted(handler: Slow) -> None:
     log = Log("coord.test")
     log.warning("first")
     assert handler.entered.wait(MAX_WAIT)
@@ -64,11 +63,11 @@ def test_what_is_too_much_is_dropped_and_counted(handler: Slow) -> None:
         log.error("number %d", number)
     handler.gate.set()
     logs.flush(MAX_WAIT)
-    assert len(handler.said) == WAITING_MAX + 2
-    assert "7 messages were dropped because a log handler was too slow." in handler.said
+    assert len(handler.messages) == WAITING_MAX + 2
+    assert "7 messages were dropped because a log handler was too slow." in handler.messages
 
 
-def test_a_record_tells_where_it_was_said_and_what_was_raised(handler: Slow) -> None:
+def test_a_record_has_its_origin_and_exception(handler: Slow) -> None:
     handler.gate.set()
     try:
         raise ValueError("wrong")
@@ -81,7 +80,7 @@ def test_a_record_tells_where_it_was_said_and_what_was_raised(handler: Slow) -> 
     assert record.exc_info and str(record.exc_info[1]) == "wrong"
 
 
-def test_a_record_has_fields_for_handlers_that_write_more_than_the_message(handler: Slow) -> None:
+def test_a_record_has_structured_fields(handler: Slow) -> None:
     handler.gate.set()
     Log("coord.test").warning("%s: hears %s", "a", "b", peer="b")
     logs.flush(MAX_WAIT)
@@ -89,7 +88,9 @@ def test_a_record_has_fields_for_handlers_that_write_more_than_the_message(handl
     assert (vars(record)["node"], vars(record)["peer"]) == ("a", "b")
 
 
-def test_an_operator_reads_who_leads_and_what_was_lost_and_why(handler: Slow, caplog: pytest.LogCaptureFixture) -> None:
+def test_leader_session_and_lock_changes_are_logged_with_reasons(
+    handler: Slow, caplog: pytest.LogCaptureFixture
+) -> None:
     handler.gate.set()
     caplog.set_level(logging.INFO, "coord")
     with coord.Node("a", registry=None) as node:
@@ -106,7 +107,7 @@ def test_an_operator_reads_who_leads_and_what_was_lost_and_why(handler: Slow, ca
     assert said("coord.locks", "node", "lock", "token", "reason") == [["a", "nightly", token, "closed"]]
 
 
-def test_what_is_said_again_and_again_is_left_out_and_counted(handler: Slow, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_messages_are_suppressed_and_counted(handler: Slow, monkeypatch: pytest.MonkeyPatch) -> None:
     handler.gate.set()
     monkeypatch.setattr(logs, "REPEAT_SECONDS", 1e9)
     log = Log("coord.test")
@@ -115,15 +116,15 @@ def test_what_is_said_again_and_again_is_left_out_and_counted(handler: Slow, mon
         log.warning("number %d", number)
     logs.flush(MAX_WAIT)
     late = [f"left out: late by {number / 10} s" for number in range(REPEATS_MAX)]
-    assert [text for text in handler.said if "late" in text] == late
-    assert len(handler.said) == REPEATS_MAX + REPEATS_MAX + 7, "numbers that differ say something else"
+    assert [text for text in handler.messages if "late" in text] == late
+    assert len(handler.messages) == REPEATS_MAX + REPEATS_MAX + 7, "numbers that differ say something else"
     monkeypatch.setattr(logs, "REPEAT_SECONDS", 0.0)  # the time is over
     log.warning("%s: late by %.1f s", "left out", 9.0)
     logs.flush(MAX_WAIT)
-    assert handler.said[-1] == "left out: late by 9.0 s (7 similar messages suppressed)"
+    assert handler.messages[-1] == "left out: late by 9.0 s (7 similar messages suppressed)"
 
 
-def test_what_is_below_the_level_costs_nothing(handler: Slow) -> None:
+def test_messages_below_the_level_reach_no_handler(handler: Slow) -> None:
     logging.getLogger("coord.test").setLevel(logging.ERROR)
     Log("coord.test").warning("unheard")
     assert not handler.entered.is_set()
@@ -152,8 +153,5 @@ def test_the_exception_of_a_watch_callback_is_escaped(caplog: pytest.LogCaptureF
 
     with coord.Node(registry=None) as node, node.config.watch("k", callback=callback):
         node.config["k"] = "\x1b[2J"
-        deadline = time.monotonic() + MAX_WAIT
-        while "ValueError: " not in caplog.text:
-            assert time.monotonic() < deadline
-            time.sleep(0.01)
+        until(lambda: "ValueError: " in caplog.text, "the exception is logged")
     assert "ValueError: \\x1b[2J" in caplog.text

@@ -1,19 +1,18 @@
-"""The end of a process that stopped nothing: it says good-bye all the same, and does not take long over it."""
+"""A process that exits without calling `stop()` still closes its sessions."""
 
 from __future__ import annotations
 
-import os
 import signal
 import subprocess
-import sys
 import threading
 from pathlib import Path
 
 import pytest
 
 import coord
+from support.fork_server import run_forked
 
-#: A member on a thread and one in a process of its own; however slow the machine is, both have the time to stop.
+#: One member on a thread and one in a helper process. The raised shutdown timeout allows for a slow machine.
 MODES = ("thread", "process")
 BEGIN = """
 import os, signal, sys, threading, time
@@ -24,7 +23,7 @@ heres = [coord.open(mode, data_dir=os.path.join(sys.argv[1], mode), mode=mode, o
 holds = [here.lock("l").acquire() for here in heres]
 print(*(here.session.id for here in heres), flush=True)
 """.replace("MODES", str(MODES))
-#: How it ends, and its exit code.
+#: The last statements of each program, and its exit code.
 ENDINGS = {
     "falls off the end": ("", 0),
     "sys.exit": ("sys.exit(3)", 3),
@@ -55,7 +54,7 @@ ENDINGS |= {
         signal.SIGTERM,
     ),
 }
-#: No good-bye is said.
+#: Exits that skip the exit handlers.
 DEATHS = {
     "SIGTERM": ("os.kill(os.getpid(), signal.SIGTERM); time.sleep(60)", -signal.SIGTERM),
     "SIGKILL": ("os.kill(os.getpid(), signal.SIGKILL)", -signal.SIGKILL),
@@ -64,14 +63,7 @@ DEATHS = {
 
 
 def end(directory: Path, code: str, status: int) -> subprocess.CompletedProcess[str]:
-    done = subprocess.run(
-        [sys.executable, "-c", BEGIN + code, str(directory)],
-        capture_output=True,
-        text=True,
-        env={**os.environ, "PYTHONPATH": str(Path(coord.__file__).parent.parent)},
-        timeout=100,
-        check=False,
-    )
+    done = run_forked("-c", BEGIN + code, directory)
     assert done.returncode == status, done.stderr
     return done
 
@@ -82,7 +74,7 @@ def open_after(directory: Path, mode: str) -> coord.Client:
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
-def test_it_says_good_bye(tmp_path: Path, ending: str) -> None:
+def test_sessions_are_closed_at_exit(tmp_path: Path, ending: str) -> None:
     done = end(tmp_path, *ENDINGS[ending])
     assert ("Traceback" in done.stderr) is (ending == "an exception"), done.stderr
     for mode, session in zip(MODES, done.stdout.split(), strict=True):
@@ -92,7 +84,7 @@ def test_it_says_good_bye(tmp_path: Path, ending: str) -> None:
             assert here.lock("l").acquire(blocking=False), mode
 
 
-def test_a_handler_for_sigterm_takes_the_main_thread(tmp_path: Path) -> None:
+def test_stop_on_sigterm_requires_the_main_thread(tmp_path: Path) -> None:
     refused: list[str] = []
 
     def begin() -> None:
@@ -111,8 +103,8 @@ def test_a_handler_for_sigterm_takes_the_main_thread(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("death", DEATHS)
-def test_whoever_comes_next_finds_it_dead(tmp_path: Path, death: str) -> None:
-    """Long before its session runs out."""
+def test_the_next_process_releases_the_locks_of_a_dead_one(tmp_path: Path, death: str) -> None:
+    """The lock is released long before the session would expire."""
     done = end(tmp_path, *DEATHS[death])
     assert not done.stderr
     for mode in MODES:

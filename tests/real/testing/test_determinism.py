@@ -1,4 +1,4 @@
-"""The same seed tells the same story in every process, under every hash seed and every Python."""
+"""A seed produces the same trace in every process, under every hash seed and Python version."""
 
 from __future__ import annotations
 
@@ -18,32 +18,32 @@ from simulation.case import Case
 from simulation.knobs import draw
 from support.checkout import search_path
 
-#: These between them have leases, snapshots, five members, rot and slow disks, and do not take long.
-_ALIKE = (1, 4, 7)
-_ASKED = f"from simulation.case import Case; print(*[Case(seed).trace_hash() for seed in {_ALIKE}])"
+#: Short runs that together cover leases, snapshots, five members, bit rot and slow disks.
+_SEEDS = (1, 4, 7)
+_PROGRAM = f"from simulation.case import Case; print(*[Case(seed).trace_hash() for seed in {_SEEDS}])"
 
 
 @functools.cache
-def _told_here() -> list[str]:
-    return [Case(seed).trace_hash() for seed in _ALIKE]
+def _local_hashes() -> list[str]:
+    return [Case(seed).trace_hash() for seed in _SEEDS]
 
 
-def _told_by(python: str, hash_seed: str, *path: str) -> list[str]:
+def _hashes_from(python: str, hash_seed: str, *path: str) -> list[str]:
     search = search_path(*path)
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": search, "PYTHONDONTWRITEBYTECODE": "1"}
-    told = subprocess.run(
-        [python, "-c", _ASKED], env=environment, capture_output=True, text=True, check=False, timeout=110
+    result = subprocess.run(
+        [python, "-c", _PROGRAM], env=environment, capture_output=True, text=True, check=False, timeout=110
     )
-    assert told.returncode == 0, told.stderr
-    return told.stdout.split()
+    assert result.returncode == 0, result.stderr
+    return result.stdout.split()
 
 
-def test_the_same_seed_tells_the_same_story_in_every_process() -> None:
-    drawn = [draw(seed) for seed in _ALIKE]
+def test_a_seed_gives_the_same_trace_in_another_process() -> None:
+    drawn = [draw(seed) for seed in _SEEDS]
     assert any(knobs.options["lease_reads"] for knobs in drawn) and any(knobs.members == 5 for knobs in drawn)
     assert any(knobs.hardware.sync_time for knobs in drawn) and any(knobs.rot_every < 100 for knobs in drawn)
-    told = _told_by(sys.executable, "1", *filter(None, sys.path))
-    assert told == _told_here()
+    result = _hashes_from(sys.executable, "1", *filter(None, sys.path))
+    assert result == _local_hashes()
 
 
 def _other_python() -> str | None:
@@ -55,13 +55,13 @@ def _other_python() -> str | None:
         found = [shutil.which(f"python3.{minor}"), *sorted(map(str, home.glob(f"3.{minor}.*/bin/python3")))]
         for python in filter(None, found):
             asked = [python, "-c", "import sys; print(sys.version_info[:2])"]
-            told = subprocess.run(asked, capture_output=True, text=True, check=False, timeout=60)
-            if told.stdout.strip() == f"(3, {minor})":
+            result = subprocess.run(asked, capture_output=True, text=True, check=False, timeout=60)
+            if result.stdout.strip() == f"(3, {minor})":
                 return python
     return None
 
 
-def test_another_python_tells_the_same_story(tmp_path: Path) -> None:
+def test_a_seed_gives_the_same_trace_in_another_python(tmp_path: Path) -> None:
     python = _other_python()
     if python is None:
         pytest.skip("there is no other Python here")
@@ -77,10 +77,10 @@ def test_another_python_tells_the_same_story(tmp_path: Path) -> None:
         shutil.copy(source, tmp_path / "msgpack")
     shutil.copytree(Path(cronsim.__file__).parent, tmp_path / "cronsim")
     installed = str(Path(coord.__file__).parents[1])
-    assert _told_by(python, "7", str(tmp_path), installed) == _told_here(), python
+    assert _hashes_from(python, "7", str(tmp_path), installed) == _local_hashes(), python
 
 
-STORY = """
+SCENARIO = """
 import coord, sys
 from coord.testing import Group
 
@@ -114,10 +114,10 @@ print("\\n".join(lines))
 """
 
 
-def tell(seed: int, hash_seed: int) -> str:
+def trace_of(seed: int, hash_seed: int) -> str:
     path = str(Path(coord.__file__).parent.parent)
     done = subprocess.run(
-        [sys.executable, "-c", STORY, str(seed)],
+        [sys.executable, "-c", SCENARIO, str(seed)],
         capture_output=True,
         text=True,
         env={**os.environ, "PYTHONPATH": path, "PYTHONHASHSEED": str(hash_seed), "PYTHONWARNINGS": "error"},
@@ -128,9 +128,9 @@ def tell(seed: int, hash_seed: int) -> str:
     return done.stdout
 
 
-def test_a_group_in_virtual_time_tells_the_same_story_in_every_process() -> None:
-    story = tell(1, 1)
-    assert "told Event" in story
-    assert len(story.splitlines()) > 1000
-    assert tell(1, 2) == story
-    assert tell(2, 1) != story
+def test_a_virtual_group_gives_the_same_trace_in_every_process() -> None:
+    trace = trace_of(1, 1)
+    assert "told Event" in trace
+    assert len(trace.splitlines()) > 1000
+    assert trace_of(1, 2) == trace
+    assert trace_of(2, 1) != trace

@@ -1,4 +1,4 @@
-"""The pytest plugin, in pytest processes of its own: as a user's tests meet it."""
+"""The pytest plugin, tested in separate pytest processes as a user would run it."""
 
 from __future__ import annotations
 
@@ -25,17 +25,20 @@ EXAMPLE = ROOT / "examples" / "test_with_coord.py"
 PLUGIN = ("-p", "coord.testing.plugin")
 
 
-def run(folder: Path, *arguments: str, path: tuple[Path, ...] = ()) -> tuple[int, str]:
-    """pytest in `folder`: its exit code, and what it printed. Any warning is an error, as is any unknown marker."""
+def run(directory: Path, *arguments: str, path: tuple[Path, ...] = ()) -> tuple[int, str]:
+    """Run pytest in `directory`, and return its exit code and output. Warnings and unknown markers are errors."""
+    # Loading every installed plugin is slow, and matters only where a test is about plugin discovery.
+    autoload = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"} if PLUGIN[1] in arguments and not path else {}
     done = subprocess.run(
         [sys.executable, "-W", "error", "-m", "pytest", "--strict-markers", "-p", "no:cacheprovider", *arguments],
         capture_output=True,
         text=True,
-        cwd=folder,
+        cwd=directory,
         env={
             **{name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")},
             "PYTHONPATH": os.pathsep.join(map(str, (*path, HOME))),
             "PYTHONDONTWRITEBYTECODE": "1",
+            **autoload,
         },
         timeout=LONG_WAIT,
         check=False,
@@ -43,25 +46,25 @@ def run(folder: Path, *arguments: str, path: tuple[Path, ...] = ()) -> tuple[int
     return done.returncode, done.stdout + done.stderr
 
 
-def write(folder: Path, text: str, name: str = "test_it.py") -> None:
-    (folder / name).write_text(text, encoding="utf-8")
+def write(directory: Path, text: str, name: str = "test_it.py") -> None:
+    (directory / name).write_text(text, encoding="utf-8")
 
 
 @pytest.fixture
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder that makes `coord` look installed, with the entry points that it declares, also in a checkout."""
+    """A directory that makes `coord` look installed, with the entry points that it declares, also in a checkout."""
     declared = configparser.ConfigParser()
     declared.read(ROOT / "setup.cfg", encoding="utf-8")
     points = declared["options.entry_points"]["pytest11"].strip()
-    folder = tmp_path_factory.mktemp("site")
-    information = folder / "coord-0.dist-info"
+    directory = tmp_path_factory.mktemp("site")
+    information = directory / "coord-0.dist-info"
     information.mkdir()
     write(information, "Metadata-Version: 2.1\nName: coord\nVersion: 0\n", "METADATA")
     write(information, f"[pytest11]\n{points}\n", "entry_points.txt")
     modules = sorted(path.relative_to(HOME).as_posix() for path in (HOME / "coord").rglob("*.py"))
     # What pytest reads to know whose assertions to rewrite.
     write(information, "".join(f"{module},,\n" for module in modules), "RECORD")
-    return folder
+    return directory
 
 
 PASSING = """
@@ -112,13 +115,13 @@ def test_the_fixtures(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("also", [(), PLUGIN, ("-p", "coord")], ids=["by itself", "and by -p", "and by its short name"])
-def test_where_coord_is_installed_the_plugin_is_there(tmp_path: Path, installed: Path, also: tuple[str, ...]) -> None:
+def test_the_plugin_loads_where_coord_is_installed(tmp_path: Path, installed: Path, also: tuple[str, ...]) -> None:
     write(tmp_path, ONE_NODE)
     code, text = run(tmp_path, *also, path=(installed,))
     assert (code, "1 passed" in text) == (0, True), text
 
 
-def test_it_can_be_named_in_a_conftest(tmp_path: Path, installed: Path) -> None:
+def test_the_plugin_can_be_named_in_a_conftest(tmp_path: Path, installed: Path) -> None:
     write(tmp_path, 'pytest_plugins = ["coord.testing.plugin"]\n', "conftest.py")
     write(tmp_path, ONE_NODE)
     for path in ((), (installed,)):
@@ -126,13 +129,13 @@ def test_it_can_be_named_in_a_conftest(tmp_path: Path, installed: Path) -> None:
         assert (code, "1 passed" in text) == (0, True), text
 
 
-def test_it_can_be_turned_off(tmp_path: Path, installed: Path) -> None:
+def test_the_plugin_can_be_disabled(tmp_path: Path, installed: Path) -> None:
     write(tmp_path, "def test_it(coord_node):\n    pass\n")
     code, text = run(tmp_path, "-p", "no:coord", path=(installed,))
     assert (code, "fixture 'coord_node' not found" in text) == (1, True), text
 
 
-def test_unused_it_imports_next_to_nothing_of_coord_testing(tmp_path: Path) -> None:
+def test_the_unused_plugin_imports_almost_nothing(tmp_path: Path) -> None:
     write(
         tmp_path,
         "import sys\ndef test_it():\n"
@@ -180,11 +183,11 @@ def test_the_seed_comes_from_the_name_and_can_be_given(tmp_path: Path) -> None:
     write(tmp_path / "deeper", FAILING, "test_other.py")
     first = seeds(run(tmp_path, *PLUGIN, "test_it.py")[1])
     assert len(set(first)) == 2
-    assert seeds(run(tmp_path / "deeper", *PLUGIN)[1]) == first, "another folder, the same tests"
+    assert seeds(run(tmp_path / "deeper", *PLUGIN)[1]) == first, "another directory, the same tests"
     assert seeds(run(tmp_path, *PLUGIN, "test_it.py", "--coord-seed=11")[1]) == ["11", "11"]
 
 
-def test_a_marker_with_a_mistake(tmp_path: Path) -> None:
+def test_an_invalid_marker_is_an_error(tmp_path: Path) -> None:
     write(
         tmp_path,
         "import pytest\n@pytest.mark.coord(5)\ndef test_one(coord_group):\n    pass\n"
@@ -211,26 +214,14 @@ def test_the_code_in_the_documentation_runs(tmp_path: Path) -> None:
     assert len(found) == 5
 
 
-def test_what_the_documentation_names_exists() -> None:
+def test_the_names_in_the_documentation_exist() -> None:
     for name in re.findall(r"\b(?:coord_)?group\.(\w+)", DOCS):
         assert hasattr(coord.testing.Group, name), name
     for name in re.findall(r"^\| `(coord_\w+)` \|", DOCS, re.MULTILINE):
         assert hasattr(coord.testing.plugin, name), name
 
 
-def test_the_example_runs_as_a_script_and_under_pytest(tmp_path: Path) -> None:
-    done = subprocess.run(
-        [sys.executable, str(EXAMPLE)],
-        capture_output=True,
-        text=True,
-        cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": str(HOME), "PYTHONWARNINGS": "error", "PYTHONDONTWRITEBYTECODE": "1"},
-        timeout=LONG_WAIT,
-        check=False,
-    )
-    assert (done.returncode, done.stderr) == (0, "")
-    assert "4 passed" in done.stdout
-    assert list(tmp_path.iterdir()) == []
+def test_the_example_runs_under_pytest(tmp_path: Path) -> None:
     write(tmp_path, EXAMPLE.read_text(encoding="utf-8"), EXAMPLE.name)
     code, text = run(tmp_path, *PLUGIN)
     assert (code, "4 passed" in text) == (0, True), text

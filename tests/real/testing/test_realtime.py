@@ -1,4 +1,4 @@
-"""A group in real time: threads, and nothing else of this machine."""
+"""A group in real time uses threads, but no sockets or files."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_calls_from_many_threads_while_leaders_die(group: Group) -> None:
     assert counted <= group["a"].config["n"] <= 60
 
 
-def test_a_call_that_waits_hears_that_its_node_was_killed(group: Group) -> None:
+def test_a_waiting_call_fails_when_its_node_is_killed(group: Group) -> None:
     leader = group.leader()
     for name in group.names:
         if name != leader.name:
@@ -94,7 +94,7 @@ def test_a_call_that_waits_hears_that_its_node_was_killed(group: Group) -> None:
             read.result(MAX_WAIT)
 
 
-def test_futures_of_a_killed_node_are_answered(group: Group) -> None:
+def test_the_futures_of_a_killed_node_complete(group: Group) -> None:
     follower = group.followers()[0]
     futures = [follower.config.put_async("k", number) for number in range(500)]
     group.kill(follower)
@@ -117,19 +117,19 @@ def test_a_disk_with_a_sync_thread_and_snapshots() -> None:
         assert group["b"].config.get("k4", linearizable=True) == 99
 
 
-def test_a_paused_thread_stands_still(group: Group) -> None:
+def test_a_paused_member_runs_no_iteration(group: Group) -> None:
     follower = group.followers()[0]
     group.pause(follower)
-    turns = follower._caller.running_loop().engine.counters.iterations
+    iterations = follower._caller.running_loop().engine.counters.iterations
     group.leader().config["k"] = 1
-    assert follower._caller.running_loop().engine.counters.iterations == turns
+    assert follower._caller.running_loop().engine.counters.iterations == iterations
     with pytest.raises(coord.Unavailable):
         follower.config.get("k", linearizable=True, timeout=0.05)
     group.resume(follower)
     group.wait_until(lambda: follower.config.get("k") == 1)
 
 
-def test_closing_returns_soon_with_everybody_cut_off_and_calls_waiting() -> None:
+def test_close_returns_with_all_members_partitioned_and_calls_waiting() -> None:
     with Group() as group:
         nodes = [group[name] for name in group.names]
         group.leader()

@@ -1,4 +1,4 @@
-"""A group in virtual time: nothing takes long, the same seed tells the same story, and nothing waits for ever."""
+"""A group in virtual time: timeouts take no real time, runs are deterministic, and no call waits forever."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_run_lets_time_pass_and_ends_what_has_a_ttl(group: Group) -> None:
         group.run(-1)
 
 
-def test_what_is_planned_happens_in_the_middle_of_a_call(group: Group) -> None:
+def test_a_planned_action_runs_in_the_middle_of_a_call(group: Group) -> None:
     leader = group.leader()
     group.delay = 1.0
     group.after(0.5, group.kill, leader)
@@ -67,13 +67,13 @@ def test_what_is_planned_happens_in_the_middle_of_a_call(group: Group) -> None:
         leader.config["k"] = 1
 
 
-def test_what_is_planned_and_goes_wrong_is_not_lost(group: Group) -> None:
+def test_the_error_of_a_planned_action_is_raised(group: Group) -> None:
     group.after(1.0, group.resume, "a")
     with pytest.raises(RuntimeError, match="'a' is not paused"):
         group.run(2.0)
 
 
-def test_a_member_behind_a_cut_gets_its_answer_when_the_cut_heals(group: Group) -> None:
+def test_a_partitioned_member_gets_its_reply_after_healing(group: Group) -> None:
     follower = group.followers()[0]
     group.partition([follower])
     group.after(3.0, group.heal)
@@ -94,7 +94,7 @@ def test_a_call_to_a_paused_member_waits_until_it_is_resumed(group: Group) -> No
     assert follower.status().applied_index > 0
 
 
-def test_a_paused_member_takes_no_turn(group: Group) -> None:
+def test_a_paused_member_runs_no_iteration(group: Group) -> None:
     follower = group.followers()[0]
     group.pause(follower)
     term = group.leader().status().term
@@ -186,7 +186,7 @@ def test_watches_with_and_without_a_timeout(group: Group, monkeypatch: pytest.Mo
         next(group["a"].config.watch("never"))
 
 
-def test_updates_that_meet(group: Group) -> None:
+def test_conflicting_updates(group: Group) -> None:
     """One is in the middle of its function when the other writes."""
     calls = []
 
@@ -229,7 +229,7 @@ def test_a_stop_without_a_majority_returns(group: Group) -> None:
     assert group.now - started_at < 8
 
 
-def test_a_node_of_an_earlier_life_leaves_the_later_one_alone(group: Group) -> None:
+def test_an_old_node_does_not_affect_the_restarted_member(group: Group) -> None:
     old = group.leader()
     # As a disk that failed would have it.
     old._caller.running_loop().engine.fail(coord.StorageError("made up"))
@@ -287,7 +287,7 @@ def test_no_thread_is_started(group: Group) -> None:
     assert [thread.name for thread in threading.enumerate() if thread.name.startswith("coord")] == []
 
 
-def test_what_is_only_for_virtual_time_says_so() -> None:
+def test_virtual_time_methods_raise_in_real_time() -> None:
     with Group(members=1) as group:
         with pytest.raises(RuntimeError, match=r"run\(\) requires virtual time.*wait_until"):
             group.run(1)

@@ -1,6 +1,5 @@
 """Machines with several real processes, each of which calls `coord.open`."""
 
-"""The processes of one machine, which share a directory. A context manager that kills them on exit."""
 from __future__ import annotations
 
 import os

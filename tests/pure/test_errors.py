@@ -1,4 +1,4 @@
-"""The tree of exceptions is the contract of what users catch."""
+"""The exception hierarchy, which is part of the public API."""
 
 from __future__ import annotations
 

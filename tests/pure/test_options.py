@@ -1,4 +1,4 @@
-"""Options that cannot work are refused at construction, with a text that leads to some that do."""
+"""Invalid options are rejected at construction, with a message that suggests valid ones."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Is a history possible? By trying every order: slow, simple, and owing nothing to the checkers.
+"""Decides whether a history is possible by trying every order. Slow, simple, and independent of the checkers.
 
-Writes get revisions in their order: each the one it was told, else any between its neighbours' that agrees with what
-others were told of it. Tokens of locks likewise.
+Writes get increasing revisions. A write that returned a revision keeps it. Any other write gets a revision between
+those of its neighbours that agrees with what reads returned. Lock tokens are assigned in the same way.
 """
 
 from __future__ import annotations

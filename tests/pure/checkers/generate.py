@@ -1,4 +1,4 @@
-"""Histories as a correct group makes them, at random; and ways to spoil them, each of which makes a known anomaly."""
+"""Generates random histories of a correct group, and injects known anomalies into them."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Histories of a config map made by hand, with what the checkers must say of each.
+"""Hand-written histories of a config map, with the expected verdict of each checker.
 
-`== name`, then `expect:` an anomaly or ok, as the revision checks say; `search:` what the search says, where the two
-differ; `changes:` the log, if it is known; `vanish:` keys the group may end; then lines of `checkers.text`.
+A case starts with `== name`. `expect:` gives the anomaly that the revision checks report, or ok. `search:` gives the
+verdict of the search if it differs. `changes:` gives the log if it is known, and `vanish:` the keys that may expire.
+The operations follow in the format of `checkers.text`.
 """
 
 from __future__ import annotations

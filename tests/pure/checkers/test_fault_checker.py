@@ -1,4 +1,4 @@
-"""The judge itself: a history it must let pass, and one change to it for each thing it must not."""
+"""The checker of the fault runs accepts a correct history, and rejects each kind of violation."""
 
 from __future__ import annotations
 

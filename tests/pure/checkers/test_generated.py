@@ -1,4 +1,4 @@
-"""Histories of a correct group pass every check; spoiled in a known way they fail, and the anomaly is named."""
+"""Histories of a correct group pass every check, and each injected anomaly is reported by name."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recording, writing down and loading."""
+"""Recording, saving and loading histories."""
 
 from __future__ import annotations
 

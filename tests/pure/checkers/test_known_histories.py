@@ -1,4 +1,4 @@
-"""Histories made by hand: the checkers say what is known of each, by name."""
+"""The checkers return the expected verdict for each hand-written history."""
 
 from __future__ import annotations
 

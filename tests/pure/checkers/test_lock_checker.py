@@ -1,4 +1,4 @@
-"""The judge of locks: a scenario it must let pass, and one change to it for each thing it must not."""
+"""The checker of the lock campaigns accepts a correct scenario, and rejects each kind of violation."""
 
 from __future__ import annotations
 

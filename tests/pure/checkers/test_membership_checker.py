@@ -1,4 +1,4 @@
-"""The judge itself: what it must let pass, and one change to it for each thing it must not."""
+"""The checkers of the membership campaigns accept correct runs, and reject each kind of violation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The judge itself: what it must let pass, and what it must not."""
+"""The checker of process histories accepts correct histories, and rejects each kind of violation."""
 
 from __future__ import annotations
 

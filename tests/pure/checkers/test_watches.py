@@ -1,4 +1,4 @@
-"""Watches: by hand, and what a correct one tells of a random log, with something left out, told twice, exchanged."""
+"""The watch checker, on hand-written cases and on random logs with omitted, duplicated or swapped events."""
 
 from __future__ import annotations
 

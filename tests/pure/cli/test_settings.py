@@ -1,4 +1,4 @@
-"""Where `coord node` takes its settings from, and what it refuses."""
+"""The sources of the settings of `coord node`, and their validation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`coord wal dump|verify`: says what is there, finds every damage, changes nothing."""
+"""`coord wal dump` and `coord wal verify` show a log and detect corruption without changing any file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node counts about itself."""
+"""A node's internal counters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The lease of a session, as arithmetic."""
+"""The validity and renewal times of a session's lease."""
 
 from __future__ import annotations
 

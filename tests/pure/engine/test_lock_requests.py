@@ -1,6 +1,6 @@
-"""What a member asks of locks, event by event: whatever comes between, one outcome is told, and nothing is left behind.
+"""Lock requests, event by event: in any order of events, a request has exactly one outcome and leaks nothing.
 
-The replica here is a fake whose every step the test decides; numbering, machine and lease are the real ones.
+The replica is a fake that the test controls. The numbering, the state machine and the lease are real.
 """
 
 from __future__ import annotations

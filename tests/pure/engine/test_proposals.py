@@ -1,4 +1,4 @@
-"""Numbering and Outbox: in order and exactly once, whatever gets lost, doubled, or led by somebody else meanwhile."""
+"""`Numbering` and `Outbox` deliver in order and exactly once, despite losses, duplicates and leader changes."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Coverage-guided fuzzing of everything that reads hostile bytes: `python tests fuzz TARGET`.
+"""Coverage-guided fuzzing of all code that reads untrusted bytes: `python tests fuzz TARGET`.
 
-It needs atheris, which nothing else does, and ends at the first failure, with the input that caused it as a line for
-`corpus.txt`, where it belongs once that is fixed.
+Requires atheris. It stops at the first failure and prints the input as a line. Add that line to `corpus.txt` with the
+fix.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What one input may cost: a member that stands still for longer, or takes more, harms its host and its group."""
+"""Limits on the time and memory that one input may cost. Exceeding them harms the application and the group."""
 
 from __future__ import annotations
 

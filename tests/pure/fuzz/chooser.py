@@ -1,4 +1,4 @@
-"""Choices taken from the fuzzer's bytes, in order: equal bytes make equal choices, a small change another story."""
+"""Derives choices from the fuzzer's bytes. Equal bytes give equal choices, and a small change gives a new scenario."""
 
 from __future__ import annotations
 

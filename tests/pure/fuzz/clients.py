@@ -1,7 +1,7 @@
-"""Target `clients`: whatever clients and other members ask of a leader, it goes on, and what it answers can be read.
+"""Target `clients`: a leader survives any request from clients and members, and its responses can be decoded.
 
-The bytes are choices: a message or command of the golden samples, with some of its fields replaced. What is asked for
-is done: entries commit at once and are applied. At the end the state, however it came about, can be kept and read back.
+The bytes select messages and commands from the golden samples, and replace some of their fields. Entries are committed
+and applied immediately. The final state must survive a snapshot and a restore.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Target `core`: whatever members say, in whatever state this one is, it is ignored, obeyed, or the member halts.
+"""Target `core`: in any state, the Raft core ignores a message, processes it, or halts.
 
-The bytes are the choices of the forger of `raft.test_hostile`, who lies near the truth. Each message goes over the wire
-first, so only what a decoder lets through arrives; and what the core answers can be sent. In the end it starts again on
-what it has written.
+The bytes drive the forger of `raft.test_hostile`, which picks values close to the valid ones. Each message is encoded
+and decoded first, so the core sees only what a decoder accepts, and each response must be encodable. Finally the member
+restarts from its disk.
 """
 
 from __future__ import annotations

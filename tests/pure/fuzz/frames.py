@@ -1,7 +1,7 @@
-"""Target `frames`: what arrives from other members, clients and homes is a message as it is written, or a `BadFrame`.
+"""Target `frames`: any frame from a member or a client decodes to a well-formed message or raises `BadFrame`.
 
-The first byte says who reads it, and whether lengths and checksums are made to fit first, as a sender with a bug or a
-grudge would.
+The first byte selects the decoder, and whether lengths and checksums are repaired first, as a buggy or malicious sender
+would do.
 """
 
 from __future__ import annotations

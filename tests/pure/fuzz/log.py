@@ -1,7 +1,8 @@
-"""Target `log`: a member starts on whatever a log holds, or says why not; and what it then writes, it can read again.
+"""Target `log`: a member starts on any log or reports an error, and can read back what it then writes.
 
-The first byte says whether there is a snapshot beside the log, whether the log has two segments, and whether checksums,
-seeds and numbers of records are made to fit first: rot ends at the first checksum, a writer with a bug goes further.
+The first byte selects whether there is a snapshot, whether the log has two segments, and whether checksums, seeds and
+record numbers are repaired first. Corruption is caught by the first checksum, but data from a buggy writer gets
+further.
 """
 
 from __future__ import annotations

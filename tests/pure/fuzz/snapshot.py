@@ -1,7 +1,7 @@
-"""Target `snapshot`: a state is read back whole or refused; and one that is taken can be worked with, and cut again.
+"""Target `snapshot`: a state is restored completely or rejected, and a restored state works and can be saved again.
 
-The first byte says whether the rest is a state, or the whole file that one is kept in, and whether lengths and hashes
-are made to fit first.
+The first byte selects whether the rest is a state or a whole snapshot file, and whether lengths and hashes are repaired
+first.
 """
 
 from __future__ import annotations

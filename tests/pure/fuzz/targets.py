@@ -1,7 +1,7 @@
-"""The targets by name, and what of `coord` each is to get to the bottom of: only there the fuzzer looks where it came.
+"""The fuzzing targets by name, each with the modules of `coord` whose coverage guides the fuzzer.
 
-Each is a module of this folder with `run`, which takes bytes and raises on anything but what is documented, and
-`seeds`, to begin from.
+A target is a module in this directory. Its `run` takes bytes and raises on any undocumented behaviour, and its `seeds`
+returns the initial inputs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What the fuzzer found, told so that one sees what happened."""
+"""Readable regression tests for bugs that the fuzzer found."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every target with its seeds, with what the fuzzer once found or kept, and with a few changes of those: no atheris."""
+"""Runs every fuzzing target on its seeds, its corpus, and a few mutations of both. Does not need atheris."""
 
 from __future__ import annotations
 

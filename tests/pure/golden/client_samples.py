@@ -1,4 +1,4 @@
-"""One of each message between a client and its home, every field different from its default."""
+"""One sample of each message between a client and a member, with every field different from its default."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""One of everything that is written down: commands, batches, a membership, a data directory, control frames.
+"""One sample of each serialized format: commands, batches, a membership, a data directory and control frames.
 
-Together they are what the golden files hold, and what reading a golden file has to give again. Frames between members
-have their samples in `test_wire`.
+The golden files contain these samples, and must decode to them. The samples of frames between members are in
+`wire.test_peer_codec`.
 """
 
 from __future__ import annotations

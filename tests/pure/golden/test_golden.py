@@ -1,8 +1,7 @@
-"""Every format as it is written today, byte by byte: what is on disks and on the way must be read by the next release.
+"""Compares every disk and wire format with its golden file, because the next release must be able to read them.
 
-A golden file fails this test when somebody changes a format, on purpose or not. Before a release: accept the change
-with `pytest tests/pure/golden --rewrite`, and read the diff. After one: the files of that version stay as they are, for
-reading; the new version gets new ones. See CONTRIBUTING.md.
+Any change of a format fails this test. If the format is unreleased, run `pytest tests/pure/golden --rewrite` and review
+the diff. The files of a released version never change: add files for a new version. See CONTRIBUTING.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Random histories of commands, for the tests: what a group of careless and broken members might commit."""
+"""Random histories of commands, including the invalid commands that buggy members might commit."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A second opinion on the replicated state: the same rules, written a second time, with plain dicts and lists.
+"""A reference implementation of the replicated state machine, with plain dicts and lists.
 
-Slow and literal on purpose. It takes commands as tuples of (name, field, ...), never bytes, and shares no code with
-what it judges; only the numbers of the replies are the same.
+It is deliberately slow and literal. It takes commands as tuples of (name, field, ...), and shares only the reply codes
+with the real machine.
 """
 
 from __future__ import annotations

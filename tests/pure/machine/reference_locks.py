@@ -1,6 +1,6 @@
-"""A second opinion on the lock table: the rules of locks, written a second time, with plain dicts and lists.
+"""A reference implementation of the lock table, with plain dicts and lists.
 
-Slow and literal on purpose. It shares no code with what it judges; only the numbers of the replies are the same.
+It is deliberately slow and literal, and shares only the reply codes with the real table.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Commands made, read and refused: any bytes at all may be in the log."""
+"""Encoding, decoding and rejecting commands. The log may contain arbitrary bytes."""
 
 from __future__ import annotations
 

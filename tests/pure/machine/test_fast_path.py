@@ -1,4 +1,4 @@
-"""The short path for plain puts against the general one: after every entry, whatever it is, both machines are equal."""
+"""The fast path for plain puts and the general path produce equal states after every entry."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a watch can resume from, and where that ends."""
+"""The change history from which a watch resumes, and its limits."""
 
 from __future__ import annotations
 

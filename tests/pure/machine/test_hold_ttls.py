@@ -1,4 +1,4 @@
-"""Holds with a ttl in the replicated state, and how their holders count."""
+"""Holds with a TTL in the replicated state, and how their holders compute the expiry."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Renewing a key, deleting a prefix and comparing a value: beside intents, snapshots, caches and rights."""
+"""Renewing a key, deleting a prefix and comparing a value, with intents, snapshots, caches and permissions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the commands of the lock table mean, one rule at a time. Their mixtures are judged in test_lock_table."""
+"""The lock commands, one rule at a time. `test_lock_table` checks their combinations."""
 
 from __future__ import annotations
 

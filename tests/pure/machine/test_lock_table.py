@@ -1,6 +1,6 @@
-"""The lock table over random histories: what must be true after every step, and what other threads see of it.
+"""The invariants of the lock table over random histories, and its consistency for other threads.
 
-What single commands mean is in test_lock_commands.
+`test_lock_commands` tests the individual commands.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What commands mean, one rule at a time. The reference (test_reference) judges their mixtures."""
+"""The commands of the state machine, one rule at a time. `test_reference` checks their combinations."""
 
 from __future__ import annotations
 

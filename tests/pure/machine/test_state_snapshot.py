@@ -1,4 +1,4 @@
-"""Snapshots: whole or refused, equal on all members, and seen by watches as what changed."""
+"""Snapshots are restored completely or rejected, are equal on all members, and reach watches as changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The value codec: exact both ways, or refused with the path to what is wrong."""
+"""The value codec round-trips a value exactly, or rejects it with the path to the invalid part."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a member asks after a silent leader: it scales with the options."""
+"""The time after which a member probes a silent leader scales with the options."""
 
 from __future__ import annotations
 

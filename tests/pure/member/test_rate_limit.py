@@ -1,4 +1,4 @@
-"""How much of a client's frames is looked at, and when."""
+"""The rate limit on a client's frames."""
 
 from __future__ import annotations
 

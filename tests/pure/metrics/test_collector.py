@@ -1,4 +1,4 @@
-"""What Prometheus sees of nodes, and that a host's own page survives anything a node does."""
+"""The series that the collector exports. No failure of a node breaks the application's own metrics page."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames for the properties: messages with every field at its limits, and all that can happen to their bytes."""
+"""Hypothesis strategies for messages with extreme field values, and for corrupting their bytes."""
 
 from __future__ import annotations
 

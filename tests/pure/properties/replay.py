@@ -1,7 +1,7 @@
-"""The machine in another process, of another Python or another hash seed: what it makes of the same entries.
+"""Replays entries on the state machine in another process, with another Python version or hash seed.
 
-Run as a script it answers one line of JSON with one line of JSON, until its input ends. It needs nothing of `coord` but
-the machine, which imports nothing but msgpack; so an interpreter without the other libraries will do.
+As a script, it answers each JSON line with a JSON line until its input ends. It imports only the state machine, so the
+interpreter needs only msgpack.
 """
 
 from __future__ import annotations

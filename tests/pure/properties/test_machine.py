@@ -1,8 +1,7 @@
-"""The replicated state under any history, hostile commands among them: the same hash, replies, changes and snapshot
-bytes, whether a snapshot came in between or not.
+"""For any history, a snapshot and restore at any point changes no hash, reply, change or snapshot byte.
 
-`tests/pure/machine/test_reference` holds some fixed histories against a reference; here they are drawn, and broken in
-places. `tests/real/properties` asks other Pythons for the same.
+`tests/pure/machine/test_reference` compares fixed histories with a reference. Here they are generated, and include
+corrupt commands. `tests/real/machine/test_determinism` repeats them on other Python versions.
 """
 
 from __future__ import annotations

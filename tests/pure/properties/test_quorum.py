@@ -1,7 +1,7 @@
-"""Quorums in every small group, against subsets tried one after the other.
+"""Quorums of every small group, compared with an enumeration of subsets.
 
-`tests/pure/raft/test_quorum` draws larger groups at random; here nothing small is left out, and what is asked about
-times (a leader's contact with its majority) is asked here too.
+`tests/pure/raft/test_quorum` samples larger groups. This file is exhaustive for small groups, and also covers the time
+of a leader's last contact with a majority.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A member's directory with any harm done to it, several kinds at once: a start refuses, or finds a promised state.
+"""With any combination of damage to a data directory, a member refuses to start or recovers an acknowledged state.
 
-`tests/simulated/storage/test_every_byte` does every single one; here they come together: bytes changed, sectors zeroed
-or exchanged, stale bytes in the wrong place, files cut, swapped, removed or renamed.
+`tests/simulated/storage/test_every_byte` tries each kind of damage alone. The kinds are changed bytes, zeroed or
+swapped sectors, misplaced stale bytes, and truncated, swapped, removed or renamed files.
 """
 
 from __future__ import annotations

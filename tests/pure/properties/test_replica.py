@@ -1,4 +1,4 @@
-"""A member that is sent anything at all: what it cannot believe is counted once, changes nothing, and it works on."""
+"""A member counts each invalid frame once, changes no state because of it, and keeps working."""
 
 from __future__ import annotations
 

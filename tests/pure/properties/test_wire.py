@@ -1,7 +1,7 @@
-"""Frames: every message at its limits there and back, and nothing believed of what was damaged on the way.
+"""Every message round-trips with extreme field values, and no corrupt frame is accepted.
 
-`test_wire` tries every single cut and every single flipped bit of one sample of each message; here messages and
-damage are drawn, several kinds of damage at once among them.
+`wire.test_peer_codec` tries every truncation and bit flip of one sample per message. Here both the messages and the
+damage are generated, including several kinds of damage together.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The batch's encoding: what is made is read back, and nothing else passes for one."""
+"""Batches round-trip through their encoding, and invalid bytes are rejected."""
 
 from __future__ import annotations
 

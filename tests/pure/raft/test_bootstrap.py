@@ -1,4 +1,4 @@
-"""The agreement of seeds on their founders; and the room that the longest names take."""
+"""Seeds agree on the initial members, and a bootstrap record has room for the longest names."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""Who is told of a commit, and when: by the next append if there is one, and in any case soon."""
+"""Followers learn of a commit with the next append, or after a short delay if there is none."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Promises of the core that no pitfall is named after."""
+"""Guarantees of the Raft core that are not covered by a numbered pitfall."""
 
 from __future__ import annotations
 

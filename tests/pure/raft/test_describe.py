@@ -1,4 +1,4 @@
-"""The notation of traces has words for all that a member can say or do."""
+"""The trace notation covers every message and command."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A follower's side of `coord.raft.follower_commit`. The simulation's stories cover the leader's conditions."""
+"""A follower's side of `coord.raft.follower_commit`. The simulation's scenarios cover the leader's conditions."""
 
 import pytest
 

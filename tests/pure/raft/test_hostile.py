@@ -1,7 +1,7 @@
-"""No message, from whomever and in whatever state, makes the core raise: it is ignored, obeyed, or it halts the member.
+"""No message makes the Raft core raise, in any state. The core ignores the message, processes it, or halts.
 
-Any field may have any value that fits on the wire. Hypothesis draws the fields blindly, and finds the smallest story; a
-seeded forger draws them near the member's own numbers, where they hurt most.
+A field may have any value that the wire format allows. Hypothesis draws arbitrary values and shrinks failures. A seeded
+forger draws values close to the member's own, which reach more branches.
 """
 
 from __future__ import annotations

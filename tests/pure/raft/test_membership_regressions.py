@@ -1,6 +1,6 @@
-"""Counter-examples to the changes of members, each a story with the end that it ought to have.
+"""Regression tests for membership changes, each a scenario with its correct outcome.
 
-Those marked as expected to fail show what is known and not mended, with the reason; the marks are strict.
+A strict xfail marks a known defect, and gives the reason.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Section 5 of the Raft paper, one test for each sentence that can be put to a member."""
+"""Section 5 of the Raft paper, with one test for each testable statement."""
 
 from __future__ import annotations
 

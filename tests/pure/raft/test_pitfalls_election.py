@@ -1,4 +1,4 @@
-"""Pitfalls 1 to 12: elections and terms. Each test fails in a core that makes the mistake."""
+"""Pitfalls 1 to 12: elections and terms. Each test fails if the core has that bug."""
 
 from __future__ import annotations
 

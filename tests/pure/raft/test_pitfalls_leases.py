@@ -1,4 +1,4 @@
-"""Pitfalls 30 to 35: reads, leases, leadership handed over. Each test fails in a core that makes the mistake."""
+"""Pitfalls 30 to 35: reads, leases and leadership transfer. Each test fails if the core has that bug."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pitfalls 13 to 25: replication and membership. Each test fails in a core that makes the mistake."""
+"""Pitfalls 13 to 25: replication and membership. Each test fails if the core has that bug."""
 
 from __future__ import annotations
 

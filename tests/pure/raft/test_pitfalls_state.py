@@ -1,4 +1,4 @@
-"""Pitfalls 36 to 54, as far as they are the core's: its disk, its identity, snapshots and proposals."""
+"""The pitfalls from 36 to 54 that concern the Raft core: persistence, identity, snapshots and proposals."""
 
 from __future__ import annotations
 

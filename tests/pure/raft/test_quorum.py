@@ -1,4 +1,4 @@
-"""Quorum arithmetic against a second opinion: an algorithm too dumb to be wrong (pitfall 18)."""
+"""Quorum arithmetic, compared with a naive reference algorithm (pitfall 18)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The table of roles: each change it allows happens, every other is a bug that is caught."""
+"""Every allowed role transition occurs, and every other transition fails an assertion."""
 
 from __future__ import annotations
 

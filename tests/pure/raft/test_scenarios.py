@@ -1,7 +1,7 @@
-"""Golden conversations of a small group: `scenarios/*.txt` hold what to do and everything the members then say and do.
+"""Golden traces of a small group. `scenarios/*.txt` contain the inputs, and all resulting messages and commands.
 
-A line "a -> b ..." is a message as it arrives; "LOST" marks one that does not. The indented lines below are what its
-receiver does about it. After an intended change: `pytest --rewrite`, then read the diff.
+A line "a -> b ..." is a delivered message, and "LOST" marks a dropped one. The indented lines below it show the
+receiver's reaction. After an intended change, run `pytest --rewrite` and review the diff.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Who a member pulls a snapshot from, at what pace, and what goes on meanwhile (pitfalls 26, 53)."""
+"""Snapshot transfer: the choice of source, the rate, and replication meanwhile (pitfalls 26 and 53)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A client's engine, message by message, against a home whose every word the test decides, in its own time."""
+"""A client's engine, message by message, against a scripted member in virtual time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Side calls, message by message: which calls may go that way, and what becomes of one that is not answered there."""
+"""Inline calls, message by message: which calls are eligible, and what happens to an unanswered one."""
 
 from types import SimpleNamespace
 

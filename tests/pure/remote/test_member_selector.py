@@ -1,4 +1,4 @@
-"""Where a client looks for a home: in which order, how soon, and what it says when there is none."""
+"""The order and timing in which a client tries members, and its error if none is reachable."""
 
 from __future__ import annotations
 

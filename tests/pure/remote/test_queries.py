@@ -1,4 +1,4 @@
-"""A client's questions: each answered once, asked again where that does no harm, and never without bound."""
+"""A client's queries are answered once, retried only if idempotent, and limited in number."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a client is told of keys, message by message: in order and without a gap, whatever is lost, repeated or late."""
+"""A client's watches deliver in order and without gaps, despite lost, duplicated or late messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The shape of the sources: who may import whom, what never appears, how long things may get."""
+"""Rules for the source tree: import directions, forbidden constructs, and size limits."""
 
 from __future__ import annotations
 

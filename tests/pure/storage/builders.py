@@ -1,4 +1,4 @@
-"""What the storage tests build again and again: batches, Persists, snapshots, a storage over a disk in memory."""
+"""Builders for the storage tests: batches, `Persist` commands, snapshots, and a storage on an in-memory disk."""
 
 from __future__ import annotations
 

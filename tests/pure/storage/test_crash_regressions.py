@@ -1,4 +1,4 @@
-"""What the crash-point runner has found, each told as briefly as it can be."""
+"""Minimal regression tests for bugs that the crash-point runner found."""
 
 from __future__ import annotations
 

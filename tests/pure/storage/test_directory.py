@@ -1,4 +1,4 @@
-"""The data directory: whose it is, and that only one process has it."""
+"""The identity of a data directory, and its lock against other processes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The snapshot that a clean stop leaves behind: taken when it pays, and never at the cost of anything else."""
+"""A clean stop takes a final snapshot if that is worthwhile, and if it delays or endangers nothing else."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The log on disk: what is written comes back, old segments go, damage is told from a torn tail."""
+"""The log on disk: reading back writes, deleting old segments, and distinguishing corruption from a torn tail."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The disk in memory forgets what a real one may, and nothing else."""
+"""The in-memory disk loses exactly the data that a real disk may lose in a crash."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pitfalls others fell into, by number (those of storage; 49 is in test_processes)."""
+"""The known pitfalls of storage, by number. Pitfall 49 is in `tests/real/storage/test_processes.py`."""
 
 from __future__ import annotations
 

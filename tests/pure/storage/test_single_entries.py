@@ -1,4 +1,4 @@
-"""Reading records of one entry the short way: whatever a log holds, what is found is the same as without it."""
+"""The fast path for single-entry records recovers the same result as the general path, for any log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Snapshot files: verified before use, two kept, written by other threads, never trusted when they do not check out."""
+"""Snapshot files: verification before use, retention of the last two, and writing on other threads."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whoever waits for coord gets the interpreter sooner, and the host's setting is back when nobody does."""
+"""The switch interval is lowered while a thread waits for coord, and restored when none does."""
 
 import math
 import sys

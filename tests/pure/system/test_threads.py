@@ -1,4 +1,4 @@
-"""`LoopFuture` is a `concurrent.futures.Future` in all but its cost, whoever waits and from whatever moment on."""
+"""`LoopFuture` behaves like a `concurrent.futures.Future` for any number of waiters, whenever they start to wait."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames between clients and homes: what goes in comes out, and nothing else is believed."""
+"""Frames between clients and members round-trip, and invalid frames are rejected."""
 
 from __future__ import annotations
 

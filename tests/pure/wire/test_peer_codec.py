@@ -1,4 +1,4 @@
-"""Frames: every message there and back, and nothing believed that should not be. Their bytes: `golden`."""
+"""Frames between members round-trip, and invalid frames are rejected. `golden` tests their exact bytes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What may be used in which version of the protocol, and who is too old, or too new, for a group."""
+"""The features of each protocol version, and the rejection of members that are too old or too new."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""What a history of clients may look like: the judge of the fault runs.
+"""Checks the histories that the clients of a fault run recorded.
 
-The revision of a write is its place in the one order all members share. So the judge first builds the log of all
-changes from what watches told and writes returned, and then holds everything against it. Each `check_*` raises
-AssertionError at what may not be, and returns how much it looked at.
+A write's revision is its position in the order that all members share. The checker first builds the log of all changes
+from watch events and write results, and then compares every call with that log. Each `check_*` function raises
+AssertionError at a violation, and returns the number of items that it checked.
 """
 
 from __future__ import annotations

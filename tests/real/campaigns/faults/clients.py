@@ -1,7 +1,7 @@
-"""Clients in a member's own process: threads that write, read and watch a handful of keys, and record all of it.
+"""Client threads in a member's process that write, read and watch a few keys, and record every call.
 
-Every value is written once. The keys change every few seconds, in all processes together, as they share a clock: no key
-has a history too long to search.
+Every value is written once. All processes share a clock and switch to new keys every few seconds, so that each key's
+history is short enough to search.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""A disk that fails when told to, and what a power cut leaves of it.
+"""A disk that fails on demand, and a simulated power cut.
 
-`FaultyDisk` stands between a member and the real files. It also keeps a journal, outside the member's directory, of
-what was written and what was synced: after the process was killed, `cut_power` takes back what no sync had covered,
-which the page cache would otherwise still show.
+`FaultyDisk` wraps a member's real files. It keeps a journal of writes and syncs outside the data directory. After the
+process was killed, `cut_power` discards unsynced data, which the page cache would otherwise preserve.
 """
 
 from __future__ import annotations

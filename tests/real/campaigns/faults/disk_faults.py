@@ -1,4 +1,4 @@
-"""Disks that are full, fail, are slow or hang, and files that rot."""
+"""Scenarios with full, failing, slow and hanging disks, and with corrupt files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One group under one fault: members, their network and disks, their clients, and what is measured."""
+"""The harness of a fault run: the members with their network, disks and clients, and the measurements."""
 
 from __future__ import annotations
 

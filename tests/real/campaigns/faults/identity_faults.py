@@ -1,4 +1,4 @@
-"""Members that are not whom they claim to be: wiped, of another group, or there twice."""
+"""Scenarios with a member that was wiped, belongs to another group, or runs twice."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A member process as in `processes.member`, with clients of its own and a disk that fails when told to."""
+"""A member process like `processes.member`, with its own clients and a disk that fails on demand."""
 
 from __future__ import annotations
 

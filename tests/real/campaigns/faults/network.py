@@ -1,8 +1,8 @@
-"""The networks a group of members may live on, and how they are cut: one interface, made of what is permitted here.
+"""Three networks for a group, with one interface for partitioning them.
 
-`Namespaces`: each member in a network namespace of its own, all joined by a router that eats what it is told to eat;
-needs root. `Proxies`: all on loopback, with a proxy on each member's way to each other; needs nothing, and can also
-delay and slow down. `Plain`: loopback as it is.
+`Namespaces` puts each member in its own network namespace, behind a router that drops packets. It needs root. `Proxies`
+uses loopback with a proxy for each pair of members. It needs no privileges, and can also add latency and limit
+bandwidth. `Plain` is loopback without faults.
 """
 
 from __future__ import annotations

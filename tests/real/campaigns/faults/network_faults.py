@@ -1,4 +1,4 @@
-"""Networks that are cut, in every shape, and networks that are merely bad."""
+"""Scenarios with partitions of every shape, and with slow or lossy networks."""
 
 from __future__ import annotations
 

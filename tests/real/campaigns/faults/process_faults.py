@@ -1,4 +1,4 @@
-"""Processes that die, and processes that stand still."""
+"""Scenarios with killed and paused processes."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""A TCP proxy between members that is told to be a bad network: it stalls, delays, is slow, or cuts connections.
+"""A TCP proxy between members that stalls, delays, throttles or resets connections on demand.
 
-One thread serves all links. A link is one member's way to another, and all its connections; what is sent back on them
-takes the same way. TCP neither loses nor doubles bytes, so a link that is cut holds them until it is healed, and says
-nothing meanwhile: the ends see a connection that stands and a peer that is silent.
+One thread serves all links. A link carries all connections from one member to another, in both directions. TCP neither
+loses nor duplicates bytes, so a partitioned link buffers them until it is healed. Meanwhile, both ends see an open
+connection and a silent peer.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What the clients of one process did and saw, as lines of JSON that outlive the process; and reading them back.
+"""Writes and reads the history of one process's clients, as JSON lines that outlive the process.
 
-A call is two lines, one before it is made and one after it returned, so that of a killed process one knows what was
-under way. Times are those of `coord.system.clock`, which all processes of one machine share.
+Each call has one line from before it starts and one from after it returns, so the file of a killed process shows which
+calls were in flight. Times come from `coord.system.clock`, which all processes of a machine share.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""What a scenario is, how one is run, and the row it makes in the table.
+"""Registers and runs fault scenarios, and formats their results as a table.
 
-A scenario is a function that does something bad to a group under load, and says what must go on meanwhile. Before it
-the group works; after it the network is healed, all members that may serve must serve again, and the whole history is
-judged.
+A scenario is a function that injects a fault into a group under load, and asserts what must keep working. Afterwards
+the network is healed, every eligible member must serve again, and the whole history is checked.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The same history for the checkers of `coord.testing`, which know nothing of this judge and share no code with it."""
+"""Runs the same history through the checkers of `coord.testing`, which share no code with `checker`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Several faults, one after the other, on one group: what runs every time, in place of a group for each."""
+"""Scenarios that inject several faults in sequence into one group, which is cheaper than a group per fault."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Real processes under real faults: those that run every time, or all with COORD_FAULTS=all.
+"""Real processes under real faults: the series of faults, or every scenario with COORD_FAULTS=all.
 
-`python tests faults` runs them all and prints a table. COORD_FAULTS_NETWORK=proxies does without network
-namespaces even where they are permitted.
+`python tests faults` runs every scenario and prints a table. COORD_FAULTS_NETWORK=proxies avoids network namespaces
+even where they are permitted.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The tools of the fault runs: what they break is broken, and nothing else."""
+"""The fault injection tools: the faulty disk, the proxy, the partitions and the recorder."""
 
 from __future__ import annotations
 

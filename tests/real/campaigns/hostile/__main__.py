@@ -1,4 +1,4 @@
-"""Attack a group in all ways there are, or those with all WORDs in their names, and print the table.
+"""Run all attacks, or those with all WORDs in their names, against a test group, and print a table.
 
 ``python tests hostile [--seconds N] [WORD ...]``
 """

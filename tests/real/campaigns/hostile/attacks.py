@@ -1,7 +1,6 @@
-"""What is done to a member by who can reach its port, or has a valid key too.
+"""Attacks on a member, by a peer that can only reach its port or that also has a valid key.
 
-``python attacks.py JSON`` runs one, in a process of its own, until its input ends or its time is over, and prints what
-was sent.
+``python attacks.py JSON`` runs one attack until its input ends or its time is up, and prints what it sent.
 """
 
 from __future__ import annotations

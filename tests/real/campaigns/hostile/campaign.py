@@ -1,4 +1,4 @@
-"""A group of three under attack, its honest clients writing all the while, and what came of it."""
+"""Attacks a group of three while legitimate clients write, and measures the effect."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A member, or an honest client, in a process of its own, with keys; asked over pipes like `processes.member`."""
+"""A member or a legitimate client with keys, in its own process, controlled over pipes like `processes.member`."""
 
 from __future__ import annotations
 

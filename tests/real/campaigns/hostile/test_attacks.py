@@ -1,6 +1,6 @@
-"""A group of member processes under several attacks at once: it goes on, and says what it refused.
+"""A group of member processes keeps serving under simultaneous attacks, and counts what it rejected.
 
-How long its clients wait meanwhile is measured by ``python tests hostile``.
+``python tests hostile`` measures the effect on latency.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Run everything there is about locks on real processes, or what has all WORDs in its name, and print the tables.
+"""Run all lock campaigns and measurements, or those with all WORDs in their names, and print the tables.
 
 ``python tests locks [--quick] [WORD ...]``
 """

@@ -1,6 +1,6 @@
-"""One group, one lock, and one fault after the other at random: what is done, and the row it makes in the table.
+"""Injects a random sequence of faults into a group whose members contend for one lock.
 
-A campaign is repeatable as to what it does, not as to when.
+The seed fixes the sequence of faults, but not their timing.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""What may be, of a lock and a file that many processes fought over while some of them were killed, stopped or cut off.
+"""Checks a lock, and the file that it protects, after its contenders were killed, paused or partitioned.
 
-The order is that of the log (`campaigns.locks.truth`); the file and the contenders' notes are held against it. Each
-`check_*` raises AssertionError at a violation, and returns how much it checked. Times are only compared where one comes
-after the other whatever the machine does; how long things took is measured, and judged by those who asked.
+The log defines the order of events (`campaigns.locks.truth`). The file and the contenders' records are compared with
+it. Each `check_*` function raises AssertionError at a violation, and returns the number of items that it checked. Times
+are compared only where their order is causal. Durations are returned for the caller to assess.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Threads of a member that contend for one lock, and under it change a counter in a file that all processes share.
+"""Threads that contend for one lock, and increment a counter in a shared SQLite file while they hold it.
 
-Each hold is one read-modify-write: the counter is read when the lock is got, and written, one more, when the work is
-done. Both go through a guard, each in one transaction with the check of the token. A contender writes whether it still
-holds or not: to refuse it is up to the guard.
+A holder reads the counter when it acquires the lock, and writes the next value when its work is done. Both accesses
+check the fencing token in the same transaction. A contender writes even if it has lost the lock, so that the guard must
+reject the write.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A group of member processes that contend for one lock, and what may be done to them."""
+"""A group of member processes that contend for one lock, with the operations that faults need."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""What a lock costs, measured on real processes: commands, hand-offs, waiting, and how punctual a timeout is.
+"""Measures locks on real processes: log entries, hand-overs, idle cost, and the accuracy of timeouts.
 
-What is a matter of counting is asserted here; what is a matter of time is returned, for whoever asked to judge.
+Counts are asserted here. Durations are returned for the caller to assess.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A member process as in `processes.member`, whose threads contend for a lock, or try what a test wants to measure."""
+"""A member process like `processes.member`, whose threads contend for a lock or run a measurement."""
 
 from __future__ import annotations
 

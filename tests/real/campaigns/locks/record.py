@@ -1,6 +1,6 @@
-"""What the contenders of all processes noted, read back: lines of JSON that outlive the process that wrote them.
+"""Reads the JSON lines that the contenders of all processes recorded.
 
-Times are those of `coord.system.clock`, which all processes of one machine share.
+Times come from `coord.system.clock`, which all processes of a machine share.
 """
 
 from __future__ import annotations

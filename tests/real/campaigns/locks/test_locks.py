@@ -1,7 +1,6 @@
-"""Locks on real processes under real faults: a part of it every time, all of it with COORD_FAULTS=all.
+"""Locks on real processes under real faults: a short campaign, or all campaigns with COORD_FAULTS=all.
 
-`python tests locks` runs all of it and prints the tables. Of what took how long, only that is asserted
-which a busy machine does not break: bounds in seconds have some room here, and are counted exactly there.
+`python tests locks` runs them all and checks the exact time bounds. These tests add a margin for a busy machine.
 """
 
 from __future__ import annotations

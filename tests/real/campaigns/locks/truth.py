@@ -1,4 +1,4 @@
-"""The one order of what happened to a lock: the group's log, applied again, entry by entry."""
+"""Replays the group's log to obtain the authoritative order of a lock's grants and releases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a campaign is, how one is run and judged, and the row it makes in the table."""
+"""Runs and checks a membership campaign, and formats its result as a table row."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What may never be of a crowd of clients: a lock that another holds, changes left out of a watch, lost additions.
+"""Safety checks for many clients: no lock with two holders, no gap in a watch, and no lost increment.
 
-Histories go to the judge of the fault runs (`faults.judge`). Each `check_*` raises AssertionError at what may not be,
-and returns how much it looked at.
+`campaigns.faults.checker` checks the histories. Each `check_*` function raises AssertionError at a violation, and
+returns the number of items that it checked.
 """
 
 from __future__ import annotations

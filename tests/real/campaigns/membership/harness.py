@@ -1,4 +1,4 @@
-"""A group whose members come and go, and processes full of clients: what is done to them, noted with its time."""
+"""A group with changing membership, and processes with many clients. Each action is recorded with its time."""
 
 from __future__ import annotations
 

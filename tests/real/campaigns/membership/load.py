@@ -1,7 +1,6 @@
-"""The load of a campaign: the clients of the fault runs, on a member or on a client of a group, with time to wait.
+"""The load of a campaign: the clients of the fault runs, on a member or a remote client, with long timeouts.
 
-A call waits so long that only a group that does not serve makes it fail; what it raised all the same is noted with its
-text, beside the history.
+A call therefore fails only if the group stops serving. Any exception is recorded with its message, next to the history.
 """
 
 from __future__ import annotations

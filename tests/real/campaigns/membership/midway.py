@@ -1,6 +1,4 @@
-"""Faults in the middle of a change of members: whoever leads dies, whoever joins stands still or is slow, whoever goes
-does not hear of it.
-"""
+"""Faults during a membership change: a killed leader, a paused or slow joiner, and a removed member that is down."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""What people do wrong with the members of a group, on real processes under load: each has its error, with a name and a
-text that says the way back, and the group goes on.
+"""Misuses the membership API on real processes under load.
+
+Each case must raise a specific error that names the remedy, and the group must keep serving.
 """
 
 from __future__ import annotations

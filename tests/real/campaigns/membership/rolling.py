@@ -1,4 +1,4 @@
-"""Every member of a group is replaced, one after the other, while it works."""
+"""Replaces every member of a group under load, one at a time."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""How well a group served its clients: what failed and why, how long nothing was written, who kept what it had.
+"""Availability checks: which calls failed and why, the longest gap between writes, and lost sessions or locks.
 
-A busy machine may be to blame for what is found here; so it is no finding, as those of the judges are
-(`campaigns.judge`).
+A busy machine can cause these failures, so they do not count as safety violations (see `support.retries`).
 """
 
 from __future__ import annotations

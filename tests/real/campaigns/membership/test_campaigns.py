@@ -1,6 +1,6 @@
-"""Campaigns: those that are short every time, all of them with COORD_FAULTS=all.
+"""Membership campaigns: the short ones, or all with COORD_FAULTS=all.
 
-`python tests membership` runs all of them and prints the tables.
+`python tests membership` runs them all and prints the tables.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a campaign found wrong, told again as small as it can be."""
+"""Minimal regression tests for bugs that the membership campaigns found."""
 
 from __future__ import annotations
 

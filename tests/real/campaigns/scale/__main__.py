@@ -1,7 +1,6 @@
-"""Measure what a large state and a long log cost, or what has all WORDs in its name, and print the table.
+"""Measure the cost of a large state and a long log, and print a table. WORDs select measurements by name.
 
-``python tests scale [--small] [--keys N] [WORD ...]``: about five minutes with the million keys that it
-takes when nothing is said.
+``python tests scale [--small] [--keys N] [WORD ...]`` takes about five minutes with the default of a million keys.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""What a large state and a long log cost, measured on members in processes of their own.
+"""Measures the cost of a large state and a long log on member processes.
 
-Facts are asserted here: that states are equal, that a snapshot was taken, or went from one to another. Times are only
-returned.
+Each measurement asserts that states are equal, and that a snapshot was taken or transferred. Times are only returned.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""A member in a process of its own that knows how long each turn of its loop took.
+"""A member process that times each iteration of its loop.
 
-Told what to do by lines of JSON on its standard input, it answers each with one on standard output, and ends with its
-input.
+It reads commands as JSON lines from stdin, writes one response line for each to stdout, and exits when stdin closes.
 """
 
 from __future__ import annotations

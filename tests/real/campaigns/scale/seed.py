@@ -1,6 +1,6 @@
-"""Data directories of members that have seen much: a large state in a snapshot, or a long log after one.
+"""Creates data directories with a large snapshot, or with a long log after a snapshot.
 
-Made through the storage itself, in seconds: to put a million keys through a group takes minutes.
+Writing through the storage layer takes seconds. Writing a million keys through a group would take minutes.
 """
 
 from __future__ import annotations

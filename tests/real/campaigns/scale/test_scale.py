@@ -1,4 +1,4 @@
-"""Every figure of `python tests scale`, with small numbers: it can be measured, and what is always true is true."""
+"""Runs each measurement of `python tests scale` at a small size, and resumes an interrupted snapshot transfer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checkers of the shard scenarios find what they are meant to find."""
+"""The checkers of the shard scenarios detect each kind of violation."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What a busy host costs the group when its leader lives there, on a thread and in a process of its own.
+"""Measure how a CPU-bound application slows down the group that it leads, in thread mode and in process mode.
 
-``python tests starved [--seconds 60] [--turns 5] [--mode process] [WORD ...]``: loads that have all of
-these words in their names.
+``python tests starved [--seconds 60] [--turns 5] [--mode process] [WORD ...]`` runs the loads that have all WORDs in
+their names.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A member's host that keeps its interpreter busy, in a process of its own, told what to do by lines of JSON."""
+"""A member process whose application holds the GIL on demand. It takes commands as JSON lines."""
 
 from __future__ import annotations
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import itertools
 import random
 from base64 import b64decode
+from functools import cache
 from types import SimpleNamespace
 
 import pytest
 
 from coord.errors import Unavailable
+from coord.etcd import lock_state
 from coord.etcd.kv import Pair
 from coord.etcd.layout import to_json
 from coord.etcd.lock_reads import read_for
@@ -17,6 +19,12 @@ from coord.etcd.lock_state import DELAY, WAITING, WATCHED_MAX, LockClaim, LockSt
 from coord.etcd.waiters import Waiters
 
 PREFIX = b"/lock/"
+
+
+@pytest.fixture(autouse=True)
+def decode_each_pair_once(monkeypatch):
+    """Decoding the same JSON values at every step would take most of the time."""
+    monkeypatch.setattr(lock_state, "_claim", cache(lock_state._claim))
 
 
 class Lock:

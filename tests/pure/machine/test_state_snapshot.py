@@ -489,8 +489,8 @@ def test_encoding_and_reading_a_large_state_let_others_go_on() -> None:
     assert state.digest() == machine.state_hash
 
 
-@pytest.mark.parametrize("seed", range(20))
-def test_members_that_cut_at_one_index_make_equal_bytes_whatever_each_went_through(seed: int) -> None:
+@pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(5, 20))])
+def test_snapshots_at_one_index_have_equal_bytes_regardless_of_earlier_restores(seed: int) -> None:
     """One applies everything; others are restored on the way, some of them again and again, from each other."""
     rng = random.Random(seed)
     members = [Machine(WIDE) for _ in range(4)]

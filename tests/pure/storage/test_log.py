@@ -272,7 +272,7 @@ def small_log(*, clean: bool) -> MemoryDisk:
 
 
 @pytest.mark.parametrize("clean", [True, False])
-@pytest.mark.parametrize("mask", [0x01, 0x80])
+@pytest.mark.parametrize("mask", [0x01, pytest.param(0x80, marks=pytest.mark.slow)])
 def test_every_flipped_bit_is_detected(clean: bool, mask: int) -> None:
     """In every byte of the log, not merely every 64th: never silent. Torn at most in the last, unmarked record."""
     good = open_storage(small_log(clean=clean)).recover()

@@ -25,13 +25,26 @@ def check_due_times(timetable, due, instants):
         assert timetable.latest(t) == max(each for each in due if each <= t), period_key(t)
 
 
+@pytest.fixture(params=[2 * 3600, pytest.param(300, marks=pytest.mark.slow)], ids=["sparse", "dense"])
+def sample(request):
+    """Return a function that lists the instants to check: every five minutes within three hours of the clock change,
+    and at the parameter's interval elsewhere."""
+
+    def instants(start, end, change):
+        start, end = int(start), int(end)
+        return [t for t in range(start, end, 300) if abs(t - change) <= 3 * 3600 or (t - start) % request.param == 0]
+
+    return instants
+
+
 @pytest.mark.parametrize("case", dst_cases.CASES, ids=lambda case: case.id)
-def test_daylight_saving_follows_debian_cron(case):
+def test_daylight_saving_follows_debian_cron(case, sample):
     timetable = Timetable(case.when, dst_cases.ZONE)
     before = timetable.latest(case.start)
     assert before <= case.start
     edges = [due + offset for due in case.due for offset in (-0.5, 0, 0.5)]
-    instants = [*range(int(case.start), int(case.due[-1]), 300), *edges[:-2]]
+    change = min(dst_cases.CHANGES.values(), key=lambda change: abs(change - case.start))
+    instants = [*sample(case.start, case.due[-1], change), *edges[:-2]]
     check_due_times(timetable, [before, *case.due], instants)
 
 
@@ -42,9 +55,9 @@ def test_daylight_saving_follows_debian_cron(case):
         ("2026-10-24 00:30", "2026-10-25 00:30", "2026-10-26 01:30"),
     ],
 )
-def test_a_skipped_or_repeated_time_is_due_once(due):
+def test_a_skipped_or_repeated_time_is_due_once(due, sample):
     due = list(map(utc, due))
-    check_due_times(Timetable("30 2 * * *", "Europe/Berlin"), due, range(int(due[0]), int(due[-1]), 300))
+    check_due_times(Timetable("30 2 * * *", "Europe/Berlin"), due, sample(due[0], due[-1], change=due[1]))
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import threading
 import pytest
 
 import coord
-from coord.calls.local_view import _unanswered
+from coord.calls.local_view import _membership_timeout_error
 from coord.member.membership_requests import MembershipRequest
 from coord.raft.progress import REPLICATE
 from coord.raft.roles import LEADER
@@ -45,9 +45,9 @@ def test_a_follower_whose_disk_takes_longer_than_a_heartbeat_is_probed_once_and_
 def test_who_asks_the_leader_itself_hears_what_stood_in_the_way() -> None:
     """It was told that no leader could be asked."""
     request = MembershipRequest("add", "d", "ipc://d", False, False, print)
-    assert isinstance(_unanswered(request, None), coord.Unavailable)
+    assert isinstance(_membership_timeout_error(request, None), coord.Unavailable)
     request.reason = "another change is in progress: b leaves"
-    said = _unanswered(request, "a")
+    said = _membership_timeout_error(request, "a")
     assert isinstance(said, coord.MembershipError) and "another change is in progress" in str(said), repr(said)
 
 

@@ -176,14 +176,10 @@ class Replica(EngineBase):
         self.membership_requests, self.service = MembershipRequests(self, self.registers.changes), Service(self, group)
         self.joining = Joining(self, group, addresses, volatile)
         discovery = ElasticDiscovery if self.seeds.voters else Discovery
-        self.discovery, self.temporary_demotion = (
-            discovery(self, group, addresses.get(identity.name, ""), seeds),
-            TemporaryDemotion(self),
-        )
+        address = addresses.get(identity.name, "")
+        self.discovery, self.temporary_demotion = discovery(self, group, address, seeds), TemporaryDemotion(self)
         self.refusals, self.leaders, self.peer_monitor = Refusals(self, group), LeaderHistory(self), PeerMonitor(self)
-        self.elastic = (
-            ElasticManager(self, group, addresses.get(identity.name, ""), self.seeds) if self.seeds.voters else None
-        )
+        self.elastic = ElasticManager(self, group, address, self.seeds) if self.seeds.voters else None
         self.outbox = Outbox(lambda: rng.getrandbits(64), 4 * options.heartbeat, options.max_batch_bytes)
         self._outbox_term = 0
         self._housekeeping_due = now

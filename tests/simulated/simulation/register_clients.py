@@ -9,7 +9,7 @@ from coord.machine.roster import Roster, is_majority
 from coord.machine.values import pack
 from coord.paxos.operations import ANY, COLLECT, GET, INCREMENT, OK, SET, RegisterCall
 from coord.testing.random_streams import stream
-from paxos.checker import Noted, check
+from paxos.checker import RecordedCall, check
 
 #: So few calls on each key that all their orders can be searched.
 _CALLS_PER_KEY = 10
@@ -46,7 +46,7 @@ class RegisterClients:
             sim.timeline.after(rng.choice((0.0, 0.002, 0.3)), self._act, number + 1)
 
     def _call(self, key, kind, value=b"", number=ANY):
-        process, noted = self._rng.choice(self._sim.alive()), Noted(key, kind, value, number, next(self._ticks))
+        process, noted = self._rng.choice(self._sim.alive()), RecordedCall(key, kind, value, number, next(self._ticks))
         self.history.setdefault(key, []).append(noted)
         call = RegisterCall(kind, key, partial(self._answered, noted), value, number, process.local() + 1.0)
         process.calls.append(partial(process.replica.registers.add, call))

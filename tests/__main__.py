@@ -1,6 +1,6 @@
-"""The long forms of the tests: ``python tests NAME [ARGUMENT ...]``, from the root of the repository.
+"""Runs the long versions of the tests: ``python tests NAME [ARGUMENT ...]``, from the root of the repository.
 
-Each has a small part in every run of the tests; ``--help`` after its name tells how long and how much it can be.
+``python tests NAME --help`` lists a command's options.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ COMMANDS = {
     "shards": "shards in virtual time, with kills, pauses and partitions of workers and members",
     "elastic": "elastic groups in virtual time: roll-outs, scaling, kills and bootstrap by DNS",
     "exhaustive": "every order of events, in a scope of your choice",
-    "fuzz": "hostile bytes, guided by coverage, for everything that reads any",
+    "fuzz": "coverage-guided fuzzing of all code that reads untrusted bytes",
     "faults": "real processes, sockets and disks under real faults",
-    "locks": "eight contend for one lock under real faults",
+    "locks": "eight contenders for one lock under real faults",
     "transactions": "the crash matrix of two-phase commit, on PostgreSQL and SQLite",
     "registers": "gaps and rates of registers beside those of the map",
-    "membership": "members that come, go and are replaced under load; misuse; crowds of clients",
-    "opening": "processes that share a member, and the one that runs it killed again and again",
+    "membership": "adding, removing and replacing members under load; API misuse; hundreds of clients",
+    "opening": "processes that share a member, with repeated kills of the process that runs it",
     "deployed": "three hosts with keys, forked workers and cached clients, under partitions, resets, kills and pauses",
     "rollouts": "elastic groups of real processes: roll-outs, scaling, killed voters, stale DNS",
     "kubernetes": "the Kubernetes guide's application, rolled out in network namespaces with gunicorn and dnsmasq",
     "sharded": "shards on forked workers with keys: kills, pauses, gunicorn, roll-outs, and the time without an owner",
-    "starved": "what a busy host costs the group that it leads",
+    "starved": "the write latency of a group whose leader runs in a CPU-bound application",
     "hostile": "a group with keys under ten attacks",
     "scale": "a million keys",
 }
@@ -51,7 +51,7 @@ def main() -> int:
     if name not in COMMANDS:
         print(f"usage: python tests NAME [ARGUMENT ...]\n\n{_listed()}", file=sys.stderr)
         return 2
-    # The checkout comes before what is installed: it is what is being worked on.
+    # Prefer the checkout to an installed coord.
     sys.path[:0] = [str(ROOT), *map(str, IMPORT_ROOTS)]
     del sys.argv[1]
     runpy.run_module(_MODULES.get(name, name), run_name="__main__", alter_sys=True)

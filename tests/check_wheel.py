@@ -1,6 +1,6 @@
-"""Whether a built wheel would install what it should, and nothing else: `python tests/check_wheel.py DIRECTORY`.
+"""Checks that a built wheel contains exactly the expected files: `python tests/check_wheel.py DIRECTORY`.
 
-What pip would leave in site-packages is what a host app shares its names with, so there must be only `coord`.
+Applications share the namespace of site-packages, so the wheel must install only `coord`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ SOURCES = {"coord": ROOT / "coord", "coord/transports": ROOT / "transports", "co
 
 
 def expected() -> set[str]:
-    """Every module and page of the repository, as the wheel should name it."""
+    """Return the path in the wheel of every module and HTML page."""
     names = {"coord/py.typed"}
     for installed, directory in SOURCES.items():
         for path in (*directory.rglob("*.py"), *directory.rglob("*.html")):
@@ -24,7 +24,7 @@ def expected() -> set[str]:
 
 
 def differences(wheel: Path) -> list[str]:
-    """What is wrong with `wheel`, one line each; none when it is right."""
+    """Return one line for each missing or extra file in `wheel`."""
     names = {name for name in zipfile.ZipFile(wheel).namelist() if ".dist-info/" not in name}
     wanted = expected()
     return [f"missing: {name}" for name in sorted(wanted - names)] + [

@@ -1,4 +1,4 @@
-"""What all tests share: the `--rewrite` option, how hypothesis is set up, and what a test may start, by its folder."""
+"""Shared test setup: the `--rewrite` option, the Hypothesis profiles, and the ban on I/O outside `tests/real`."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from support.parallelism import pytest_xdist_auto_num_workers, pytest_xdist_make
 from support.retries import pytest_configure, pytest_runtest_makereport  # noqa: F401  # hooks
 from support.sample_sizes import EXAMPLES, USUAL_EXAMPLES, examples
 
-# A busy machine makes any test slow at times, so slowness alone fails none; and a failure must come again on the next
-# run, everywhere. `COORD_EXAMPLES` draws others in each run, and a failure prints what repeats it.
+# A busy machine can make any test slow, so there are no deadlines. Examples are fixed, so that a failure is
+# reproducible. `COORD_EXAMPLES` makes them random, and a failure then prints how to reproduce it.
 for _name, _count in (("coord", 20), ("properties", USUAL_EXAMPLES), ("slow properties", 25)):
     settings.register_profile(
         _name,
@@ -39,16 +39,16 @@ settings.load_profile("coord")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--rewrite", action="store_true", help="accept what golden files now say; then read the diff")
+    parser.addoption("--rewrite", action="store_true", help="rewrite the golden files; review the diff afterwards")
 
 
-# A shell has what it runs in the background ignore Ctrl-C, as nohup does with a hangup. All that is started there
-# inherits what is ignored, but no handler; and tests send both.
+# A shell ignores SIGINT in background jobs, and nohup ignores SIGHUP. Tests send both signals to child processes, which
+# inherit an ignored signal but not a handler.
 for _signal, _handler in ((signal.SIGINT, signal.default_int_handler), (signal.SIGHUP, lambda number, frame: None)):
     if signal.getsignal(_signal) is signal.SIG_IGN:
         signal.signal(_signal, _handler)
-#: Where nothing may be written beside the sources, each of the hundreds of processes that tests start would compile all
-#: of coord anew, which takes longer than importing it: what they have compiled is in this folder until the run ends.
+#: With PYTHONDONTWRITEBYTECODE, each of the hundreds of child processes would compile coord again, which takes longer
+#: than importing it. They share this temporary bytecode cache instead.
 _COMPILED = ""
 if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):
     _COMPILED = os.environ["PYTHONPYCACHEPREFIX"] = tempfile.mkdtemp(prefix="coord-test-compiled-")
@@ -61,7 +61,7 @@ def pytest_unconfigure() -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[Any]:
-    """What is collected stays to the end: to look for garbage in it, then and in every test, takes much time."""
+    """Exclude the collected objects from garbage collection. They live until the end, and scanning them is slow."""
     gc.disable()
     try:
         return (yield)
@@ -78,13 +78,13 @@ def rewrite(request: pytest.FixtureRequest) -> bool:
 
 @pytest.fixture(autouse=True)
 def log_every_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What one test has logged would otherwise be left out in the next."""
+    """Disable log deduplication, or one test's message would be suppressed in the next test."""
     monkeypatch.setattr(logs, "REPEAT_SECONDS", 0.0)
 
 
 @pytest.fixture(autouse=True)
 def forbid_processes_and_sockets(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only tests in `real` start processes or use the network: only they can fail by chance."""
+    """Fail a test outside `tests/real` that starts a process or uses the network. Those tests must be deterministic."""
     if request.path.is_relative_to(TESTS / "real"):
         return
     for owner, name in (

@@ -1,4 +1,4 @@
-"""Where the checkout is: what tests need that is not installed, and where modules of tests are looked for."""
+"""Paths in the checkout, and the import path of the test modules."""
 
 from __future__ import annotations
 
@@ -12,5 +12,5 @@ IMPORT_ROOTS = [TESTS, *(TESTS / kind for kind in ("pure", "simulated", "real"))
 
 
 def search_path(*before: str | Path) -> str:
-    """A PYTHONPATH by which another process finds `before`, then the modules of the tests, then what this one's has."""
+    """Return a PYTHONPATH for a child process: `before`, the test modules, and then the current PYTHONPATH."""
     return os.pathsep.join(str(path) for path in (*before, *IMPORT_ROOTS, os.environ.get("PYTHONPATH")) if path)

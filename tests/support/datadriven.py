@@ -1,8 +1,8 @@
-"""Golden conversations: files of commands, each followed by what came back.
+"""Data-driven tests: golden files of commands, each followed by its expected output.
 
 A block is any number of comment lines, a line with a command and its words, optional further input lines, a line of
-dashes, and the expected output up to the next blank line. `pytest --rewrite` records what comes back now; then read
-the diff as a reviewer would.
+dashes, and the expected output up to the next blank line. `pytest --rewrite` records the current output. Review the
+diff afterwards.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ class Block:
         return "\n".join((*self.comments, " ".join(self.words), *self.lines, DASHES))
 
 
-#: Does what a block says and returns what to show for it; "" is shown as "ok".
+#: Executes a block and returns its output. "" is shown as "ok".
 Handler = Callable[[Block], str]
 
 
 def blocks(text: str) -> list[Block]:
-    """The blocks of a file; ValueError, with the block, for one without a command or dashes."""
+    """Parse a file into blocks. Raises ValueError for a block without a command or dashes."""
     found = []
     for part in filter(None, (part.strip("\n") for part in text.split("\n\n"))):
         rows = part.split("\n")
@@ -52,7 +52,7 @@ def blocks(text: str) -> list[Block]:
 
 
 def run(path: Path, handle: Handler, *, rewrite: bool) -> None:
-    """Put every block of `path` to `handle`, and compare what comes back; or record it."""
+    """Run every block of `path` through `handle` and compare the output, or record it if `rewrite` is set."""
     answered = [f"{block.head}\n{_shown(handle(block))}\n" for block in blocks(path.read_text())]
     actual = "\n".join(answered)
     if rewrite:

@@ -1,7 +1,7 @@
-"""Ports that no two tests are given at once, in whichever process each of them runs.
+"""Allocates ports that are unique among all test processes.
 
-Who binds a port to see that it is free has to let go of it before the process under test can have it; then another
-test may be given it. So a port is also locked, by a file, until the process that asked for it ends.
+A port that was probed with bind must be released before the process under test can use it, and another test could
+take it meanwhile. Each port therefore also has a lock file, which is held until the allocating process exits.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-#: Below those that a system gives to whoever dials: none of those may sit on a member's port while it is down.
+#: Below the ephemeral range, so that no outgoing connection takes a member's port while the member is down.
 _PORTS = range(15_000, 30_000)
 _kept: list[int] = []
 
 
 def free_port() -> int:
-    """A port on loopback that nobody listens on, and that no other test is given while this process lives."""
+    """Return an unused loopback port, which is reserved until this process exits."""
     directory = Path(tempfile.gettempdir()) / f"coord-test-ports-{os.getuid()}"
     directory.mkdir(mode=0o700, exist_ok=True)
     for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
@@ -39,6 +39,6 @@ def free_port() -> int:
 
 
 def free_addresses() -> Iterator[str]:
-    """Loopback addresses of such ports, as many as are asked for."""
+    """Yield loopback addresses with ports from `free_port`."""
     while True:
         yield f"tcp://127.0.0.1:{free_port()}"

@@ -1,7 +1,7 @@
-"""A small vocabulary for telling stories about Raft: members, what they say, what their disks hold.
+"""Deterministic helpers for writing Raft scenarios.
 
-`Member` is one core with a disk one can hold back; `Cluster` carries messages between members, in order and at once,
-except across a cut. Time moves only when told. Everything is deterministic.
+`Member` is one core with a disk whose syncs can be delayed. `Cluster` delivers messages between members immediately
+and in order, except across a partition. Time advances only when the test advances it.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ C = TypeVar("C")
 
 
 def incarnation_of(name: str) -> int:
-    """Every member's incarnation, for as long as it keeps its disk."""
+    """Return the incarnation that a member has until its disk is replaced."""
     return int.from_bytes(name.encode(), "big")
 
 
@@ -58,7 +58,7 @@ def batch(term: int, first: int, *payloads: str, kind: int = COMMANDS, time: int
 
 
 def membership_with(*learners: str) -> Membership:
-    """A membership of "a", "b" and "c", all of them known; the learners do not vote."""
+    """Return a membership of "a", "b" and "c" with known incarnations. All but `learners` are voters."""
     return Membership({n: MemberRecord(f"ipc://{n}", incarnation_of(n), n not in learners) for n in "abc"}, 7)
 
 
@@ -73,7 +73,7 @@ def log_of(*terms: int) -> list[Batch]:
 
 @dataclass
 class Disk:
-    """What a member has on disk, and what it has only asked for."""
+    """A member's durable state, and its pending writes."""
 
     hard_state: HardState = field(default_factory=HardState)
     snapshot: SnapshotMeta | None = None
@@ -84,7 +84,7 @@ class Disk:
     unsynced: deque[Persist] = field(default_factory=deque)
 
     def sync(self, count: int | None = None) -> int:
-        """Make the oldest `count` unsynced writes durable, or all; the last one's number, 0 for none."""
+        """Make the oldest `count` pending writes durable, or all. Returns the last one's number, or 0 for none."""
         seq = 0
         for _ in range(len(self.unsynced) if count is None else count):
             persist = self.unsynced.popleft()
@@ -103,7 +103,7 @@ class Disk:
         self.commit = persist.commit
 
     def start(self, membership: Membership) -> InitialState:
-        """What recovery finds: batches the snapshot covers are left out."""
+        """Return the state that recovery would find, without the batches that the snapshot covers."""
         covered = self.snapshot.index if self.snapshot else 0
         batches = [kept for kept in self.batches if kept.last > covered]
         last = batches[-1].last if batches else covered
@@ -115,7 +115,7 @@ class Disk:
 
 
 class Member:
-    """One core, driven by hand. Its disk answers at once unless `hold_disk` is set."""
+    """One core that the test drives directly. Its disk syncs immediately unless `hold_disk` is set."""
 
     #: Bytes of a snapshot sent at a time.
     chunk_bytes = 8
@@ -142,7 +142,7 @@ class Member:
         start.damage = damage
         rng = random.Random(f"{seed} {name}")
         self.core = Core(name, self.incarnation, settings or RaftSettings(), rng, start, now)
-        #: Messages on their way out, not yet collected.
+        #: Sent messages that have not been collected yet.
         self.outbox: list[Send] = []
         #: Every command but Send and Persist, since the start.
         self.done: list[Command] = []
@@ -159,7 +159,7 @@ class Member:
     # Inputs. Each returns the messages that follow from it.
 
     def receive(self, sender: str, *messages: Message, incarnation: int | None = None) -> list[Send]:
-        """All of these arrive in one turn."""
+        """Deliver the messages in one loop iteration."""
         for message in messages:
             self.core.step(self.now, sender, incarnation or incarnation_of(sender), message)
         return self.work()
@@ -177,7 +177,7 @@ class Member:
         return self.work()
 
     def stand(self) -> None:
-        """Campaign; everybody else grants whatever is asked."""
+        """Campaign, with all other members granting their votes."""
         core = self.core
         self.time_out()
         for pre in (True, False):
@@ -186,7 +186,7 @@ class Member:
                     self.receive(peer, VoteResponse(core.term + pre, True, pre))
 
     def lead(self) -> Member:
-        """Win an election, after which everybody else takes all there is in the log."""
+        """Win an election, and have all followers acknowledge the whole log."""
         core = self.core
         self.stand()
         self.acknowledged_by(*core.others)
@@ -196,13 +196,13 @@ class Member:
         return self
 
     def acknowledged_by(self, *peers: str) -> None:
-        """These followers hold this leader's whole log, and answer its newest round."""
+        """Have these followers acknowledge the whole log and the newest round."""
         for peer in peers:
             core = self.core
             self.receive(peer, AppendResponse(core.term, True, core.log.last_index, core.leading.rounds.newest))
 
     def propose(self, *payloads: str) -> int:
-        """The first one's index, or 0 when refused."""
+        """Propose the payloads. Returns the first one's index, or 0 if the proposal is rejected."""
         index = self.core.propose(self.now, [encode_entry(payload.encode()) for payload in payloads])
         self.work()
         return index
@@ -212,14 +212,14 @@ class Member:
         return self.work()
 
     def sync(self, count: int | None = None) -> list[Send]:
-        """The disk answers for what it held back."""
+        """Complete the oldest `count` delayed writes, or all."""
         seq = self.disk.sync(count)
         if seq:
             self.core.persisted(self.now, seq)
         return self.work()
 
     def snapshot(self) -> SnapshotMeta:
-        """Cut a snapshot of what is applied."""
+        """Take a snapshot of the applied state."""
         core = self.core
         index = core.applied
         last = core.log.batch_at(index)
@@ -231,7 +231,7 @@ class Member:
         return meta
 
     def work(self) -> list[Send]:
-        """Perform what the core asks for, until it asks for nothing more; the messages it sent."""
+        """Execute the core's commands until there are none left. Returns the messages that it sent."""
         sent: list[Send] = []
         while commands := self.core.take():
             for command in commands:
@@ -307,20 +307,20 @@ def message(sends: Iterable[Send], kind: type[M], to: str | None = None) -> M:
 
 
 class Cluster:
-    """Members that hear each other, in order and at once, unless cut off."""
+    """Members whose messages are delivered immediately and in order, unless they are partitioned."""
 
     def __init__(self, *names: str, settings: RaftSettings | None = None, seed: int = 1) -> None:
         self.names = names
-        # Time stands still here until somebody moves it, so nothing is left for later.
+        # Time advances only on request, so commit notices must not be delayed.
         self.settings = replace(settings or RaftSettings(), commit_pause=0.0)
         self.seed = seed
         self.now = 0.0
         #: Called with each command but Send, before it is performed.
         self.on_command: Callable[[str, Command], None] = lambda name, command: None
         self.members = {name: self._start(name, Disk()) for name in names}
-        #: (sender, message to whom) on their way, oldest first.
+        #: (sender, message) pairs in flight, oldest first.
         self.network: deque[tuple[str, Send]] = deque()
-        #: Pairs (from, to) that cannot be passed.
+        #: Partitioned (from, to) pairs.
         self.cut: set[tuple[str, str]] = set()
         self.down: set[str] = set()
         #: Called with each message before it is delivered or lost.
@@ -332,33 +332,33 @@ class Cluster:
     # Faults.
 
     def partition(self, *names: str) -> None:
-        """Cut these off from all others, both ways; among themselves they still hear each other."""
+        """Partition these members from all others, in both directions."""
         for inside in names:
             for outside in set(self.names) - set(names):
                 self.cut |= {(inside, outside), (outside, inside)}
 
     def deafen(self, name: str) -> None:
-        """Nothing reaches `name`; what it says still arrives."""
+        """Drop all messages to `name`. Its own messages still arrive."""
         self.cut |= {(other, name) for other in self.names if other != name}
 
     def heal(self) -> None:
         self.cut.clear()
 
     def crash(self, name: str) -> None:
-        """The process ends; what was not yet synced is lost."""
+        """Stop a member, and discard its unsynced writes."""
         self.members[name].disk.unsynced.clear()
         self.down.add(name)
         self.network = deque((sender, send) for sender, send in self.network if name not in (sender, send.to))
 
     def restart(self, name: str, disk: Disk | None = None) -> None:
-        """The process begins again, with what its disk holds or with another disk."""
+        """Start a member again, on its own disk or on `disk`."""
         self.down.discard(name)
         self.members[name] = self._start(name, disk or self.members[name].disk)
 
     # Time and messages.
 
     def collect(self) -> None:
-        """Put what members have said on the network."""
+        """Move the members' outgoing messages to the network."""
         for name, member in self.members.items():
             if name not in self.down:
                 member.now = self.now
@@ -379,14 +379,14 @@ class Cluster:
         return True
 
     def settle(self) -> None:
-        """Deliver until nobody has anything to say."""
+        """Deliver messages until there are none left."""
         for _ in range(100_000):
             if not self.deliver():
                 return
         raise AssertionError("the members never stop talking")
 
     def run(self, seconds: float) -> None:
-        """Let this much time pass, with everything that falls due in it."""
+        """Advance time by `seconds`, and run all timers that become due."""
         end = self.now + seconds
         self.settle()
         while True:
@@ -402,10 +402,10 @@ class Cluster:
         self.now = end
         self.settle()
 
-    # What one asks about.
+    # Queries.
 
     def running(self) -> list[Member]:
-        """Those that still do anything when time passes."""
+        """Return the members that are neither down nor halted."""
         return [member for name, member in self.members.items() if name not in self.down and not member.core.halted]
 
     def leader(self) -> Member:
@@ -415,7 +415,7 @@ class Cluster:
         return max(leading, key=lambda member: member.core.term)
 
     def elect(self, name: str) -> Member:
-        """Have `name` campaign now, and let everybody answer."""
+        """Have `name` campaign now, and assert that it wins."""
         member = self.members[name]
         self.now = member.now = max(self.now, member.core.election.due)
         for other in self.members.values():
@@ -442,7 +442,7 @@ def started(*terms: int, term: int | None = None, members: str = "abc", settings
 
 
 def pull_all(member: Member, leader: Member) -> None:
-    """Offer `leader`'s snapshot to `member`, and carry its pieces over."""
+    """Offer `leader`'s snapshot to `member`, and transfer all its chunks."""
     meta = leader.core.snapshot
     assert meta is not None
     leader.core.leading.progress[member.name].become_snapshot(meta.index, leader.now)

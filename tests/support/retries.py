@@ -1,9 +1,8 @@
-"""A test of real processes that fails is run once more at the end, alone. If it passes then, the run passes, and says
-at its end which tests are unstable and what they printed first: each is a fault to mend, of the test or of `coord`.
+"""Retries a failed test of `tests/real` once, alone, at the end of the run.
 
-Nothing else gets a second chance: what is pure or simulated fails the same way again; what a judge finds (two holders,
-a lost write, states that differ) is wrong however seldom it happens; and so is a process that ends in the midst of a
-test.
+If the retry passes, the run passes and lists the test as unstable, with its first output. Each unstable test is a bug
+in the test or in `coord`. Other failures are not retried. Pure and simulated tests are deterministic. A safety
+violation (two holders, a lost write, diverged states) or a crashed test process is a bug however rarely it occurs.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ from typing import Any
 
 import pytest
 
-#: Only tests below this folder get one.
+#: Only tests in this directory are retried.
 KIND = "tests/real/"
-#: If more than so many fail, that is no accident.
+#: If more tests fail, none is retried.
 TESTS_MAX = 5
-#: Files that judge histories, locks and states: what is raised in them is a finding.
+#: Files that check histories, locks and states. An exception raised in them is a safety violation.
 CHECKERS = frozenset(
     {
         "support/safety.py",
@@ -42,19 +41,19 @@ CHECKERS = frozenset(
 )
 _FINDING = "finding"
 _UNSTABLE = "unstable"
-#: pytest as it was started, but for what `python -c` adds to the path.
+#: Runs pytest with this process's `sys.path`.
 _PYTEST = "import sys; sys.path[:] = sys.argv.pop(1).split('|'); import pytest; sys.exit(pytest.main())"
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """For conftest.py, as the next one."""
+    """Register the plugin in the controlling process. conftest.py imports this hook and the next."""
     if not hasattr(config, "workerinput"):
         config.pluginmanager.register(SecondChance(), SecondChance.NAME)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(call: pytest.CallInfo[Any]) -> Iterator[Any]:
-    """Mark the report of a test that failed by what a judge found. It may come from another process."""
+    """Mark the report of a test that failed in a checker. The mark is passed on from pytest-xdist workers."""
     report = yield
     if call.excinfo is not None and any(map(_is_finding, _errors(call.excinfo.value))):
         report.user_properties.append((_FINDING, True))
@@ -62,7 +61,7 @@ def pytest_runtest_makereport(call: pytest.CallInfo[Any]) -> Iterator[Any]:
 
 
 def _errors(error: BaseException | None) -> Iterator[BaseException]:
-    """It, what it came of, and what it hides: the end of a group may fail, too, after the judge has spoken."""
+    """Yield `error` and all chained and grouped exceptions. A failed teardown can hide a checker's exception."""
     if error is not None:
         yield error
         yield from _errors(error.__cause__ or error.__context__)
@@ -82,7 +81,7 @@ def may_run_again(report: pytest.TestReport) -> bool:
 
 
 class SecondChance:
-    """A plugin for the process that reports."""
+    """The plugin that collects failures, and retries them at the end of the session."""
 
     NAME = "second-chance"
 
@@ -100,7 +99,7 @@ class SecondChance:
         reports = [report for some in self.failures.values() for report in some]
         if session.exitstatus != pytest.ExitCode.TESTS_FAILED or len(self.failures) > TESTS_MAX:
             return
-        # Others were not run, as after -x, or a file could not be imported.
+        # The run was cut short, as by -x, or a file could not be imported.
         if session.shouldfail or session.testsfailed != len(reports):
             return
         if not all(may_run_again(report) for report in reports):
@@ -129,9 +128,9 @@ class SecondChance:
 
 
 def _passes(config: pytest.Config, nodeid: str) -> bool:
-    """Whether it passes by itself; what it says if not is shown."""
+    """Run one test in a new process, and return whether it passed. Prints its output if it failed."""
     print(f"\nonce more, alone: {nodeid}", flush=True)
-    # Whatever else the options in the environment and in setup.cfg say.
+    # Override the options from the environment and from setup.cfg.
     alone = ["-n", "0"] if config.pluginmanager.hasplugin("xdist") else []
     arguments = [
         *alone,

@@ -1,6 +1,6 @@
-"""What may never be, however busy the machine is, for tests that have no judge of their own.
+"""Safety assertions for tests without a checker of their own. They must hold however busy the machine is.
 
-A test that finds it gets no second chance (`second_chance`).
+A test that fails one of them is not retried (see `support.retries`).
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from typing import Any
 
 
 def never(found: object, what: str) -> None:
-    """`what` says what is wrong if `found` is true."""
+    """Fail with the message `what` if `found` is true."""
     assert not found, what
 
 
 def check_states(statuses: Iterable[Mapping[str, Any]]) -> None:
-    """Members that have applied the same have the same state. Each status has `applied_index` and `state_hash`."""
+    """Assert that statuses with the same `applied_index` have the same `state_hash`."""
     hashes: dict[int, str] = {}
     for status in statuses:
         index, own = status["applied_index"], status["state_hash"]

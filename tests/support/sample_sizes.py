@@ -1,13 +1,13 @@
-"""How much is tried of what is drawn at random: little each time, and more with `COORD_EXAMPLES`."""
+"""Sample sizes of randomized tests: small by default, and larger with `COORD_EXAMPLES`."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator
 
-#: 0: each test's own number.
+#: 0 means that each test uses its own default.
 EXAMPLES = int(os.environ.get("COORD_EXAMPLES", "0"))
-#: Of a property.
+#: The default number of examples per property.
 USUAL_EXAMPLES = 30
 
 
@@ -16,12 +16,12 @@ def examples(usual: int) -> int:
 
 
 def histories(usual: int) -> int:
-    """As many times more as there are examples of a property; never fewer, since some must come upon what is rare."""
+    """Scale a number of histories with `COORD_EXAMPLES`. It never shrinks, because tests must reach rare cases."""
     return usual * max(1, EXAMPLES // USUAL_EXAMPLES)
 
 
 def seeds(usual: int) -> Iterator[int]:
-    """Of so many histories, one after the other; what is printed last is the one that failed."""
+    """Yield and print the seeds of `histories(usual)` histories. After a failure, the last one printed is the cause."""
     for seed in range(histories(usual)):
         print(f"seed {seed}")
         yield seed

@@ -1,4 +1,4 @@
-"""How much work Python does: the same on every machine, however busy. Time is not."""
+"""Counts executed Python lines, as a measure of work that does not depend on the machine or its load."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 
 def events(work: Callable[[], object]) -> int:
-    """How many lines and calls `work` runs; each turn of a loop counts."""
+    """Return the number of trace events (lines, calls and returns) while `work` runs."""
     count = 0
 
     def trace(frame: FrameType, event: str, argument: Any) -> Any:

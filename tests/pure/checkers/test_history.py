@@ -89,7 +89,7 @@ def test_what_is_written_through_is_what_is_dumped(tmp_path: Path) -> None:
     assert all(json.loads(line) for line in (tmp_path / "through").read_text().splitlines())
 
 
-def test_of_a_killed_process_what_was_under_way_is_known(tmp_path: Path) -> None:
+def test_the_history_of_a_killed_process_includes_its_pending_calls(tmp_path: Path) -> None:
     recorder = History(process="p", path=tmp_path / "p")
     recorder.ok(1, recorder.begin(0, "a", "put", "k", value=1), revision=5)
     recorder.begin(2, "a", "put", "k", value=2)
@@ -109,7 +109,7 @@ def test_of_a_killed_process_what_was_under_way_is_known(tmp_path: Path) -> None
     other.close()
 
 
-def test_a_file_that_is_no_history_is_refused(tmp_path: Path) -> None:
+def test_a_file_that_is_not_a_history_is_rejected(tmp_path: Path) -> None:
     for text in ("no json", '{"line": "end", "number": 3}', '{"line": "what"}', "[]", '{"line": "begin", "number": 1}'):
         (tmp_path / "broken").write_text(f"{text}\n")
         with pytest.raises(HistoryError, match="line 1"):
@@ -201,7 +201,7 @@ def test_many_threads_record_at_once(tmp_path: Path) -> None:
         assert all(operation.outcome == OK for operation in operations)
 
 
-def test_values_that_differ_are_told_apart() -> None:
+def test_different_values_are_distinguished() -> None:
     values: list[object] = [*VALUES, 1, 1.0, False, "1", [], {"a": 1, "b": 2}, "text\x00"]
     assert len({identity(value) for value in values}) == len(values)
     assert identity({"a": 1, "b": 2}) == identity({"b": 2, "a": 1})
@@ -240,7 +240,7 @@ def test_over_the_limit_nothing_is_decided_and_that_is_a_failure() -> None:
         judgement.require_ok()
 
 
-def test_keys_are_judged_apart_unless_transactions_tie_them() -> None:
+def test_keys_are_checked_separately_unless_a_transaction_links_them() -> None:
     lines = "a 0-1 put x 1 -> @5\na 2-3 put y 1 -> @4\na 4-5 put z 1 -> @9"
     assert check_config(history(lines)).ok, "no key by itself shows that the order is wrong"
     tied = check_config(history(f"{lines}\nb 6-7 txn x=2 y=2 -> @10"))
@@ -285,7 +285,7 @@ def test_models_refuse_what_they_do_not_know() -> None:
         ConfigModel(["k"]).prepare(acquire)
 
 
-def test_what_nobody_said_is_not_nothing() -> None:
+def test_an_unrecorded_value_differs_from_none() -> None:
     recorder = History()
     silent = recorder.begin(0, "a", "compare_and_set", "k", value=1, revision=3)
     recorder.conflict(1, silent)

@@ -139,7 +139,7 @@ def test_how_long_it_was_free(scenario: Scenario) -> None:
     ]
 
 
-def test_a_hold_whose_end_nobody_explains(scenario: Scenario) -> None:
+def test_a_hold_that_ends_without_a_known_cause(scenario: Scenario) -> None:
     scenario.faults.clear()
     assert checker.find_waits(scenario.truth, scenario.records, scenario.faults)[1].why == ""
 

@@ -212,7 +212,7 @@ def granted(replica: Replica, **arguments: Any) -> Asked:
 # The plain way.
 
 
-def test_what_is_free_is_granted_in_one_turn(replica: Replica) -> None:
+def test_a_free_lock_is_granted_in_one_iteration(replica: Replica) -> None:
     request = ask(replica, value=b"v")
     replica.send()
     replica.commit()
@@ -225,7 +225,7 @@ def test_what_is_free_is_granted_in_one_turn(replica: Replica) -> None:
     assert hold.value == b"v"
 
 
-def test_who_waits_is_told_when_the_grant_comes(replica: Replica) -> None:
+def test_a_waiter_is_notified_of_its_grant(replica: Replica) -> None:
     release = replica.other("lock")
     request = ask(replica)
     replica.settle_down()
@@ -237,7 +237,7 @@ def test_who_waits_is_told_when_the_grant_comes(replica: Replica) -> None:
     assert request.token > 0
 
 
-def test_a_grant_in_the_same_turn_as_the_answer_to_wait_is_not_missed(replica: Replica) -> None:
+def test_a_grant_in_the_same_iteration_as_the_wait_reply_is_not_missed(replica: Replica) -> None:
     release = replica.other("lock")
     request = ask(replica)
     replica.send()
@@ -461,7 +461,7 @@ def test_the_next_in_the_queue_is_served_when_one_gives_up(replica: Replica) -> 
 
 
 @pytest.mark.parametrize("bring", [_unsent, _sent, _waiting, _granted_and_untold, _done_and_unanswered])
-def test_what_was_not_told_is_asked_again_in_the_next_session(
+def test_an_unreported_request_is_repeated_in_the_next_session(
     replica: Replica, bring: Callable[[Replica], Asked]
 ) -> None:
     request = bring(replica)
@@ -481,7 +481,7 @@ def test_what_was_not_told_is_asked_again_in_the_next_session(
     assert request.losses == []
 
 
-def test_a_reply_and_the_end_of_its_session_in_one_turn(replica: Replica) -> None:
+def test_a_reply_and_the_end_of_its_session_in_one_iteration(replica: Replica) -> None:
     request = _sent(replica)
     replica.commit()
     assert replica.left() == [request.id]
@@ -530,7 +530,7 @@ def test_a_leader_that_says_so_before_the_log_does_is_enough(replica: Replica) -
 
 
 @pytest.mark.parametrize("sent", [False, True])
-def test_a_release_under_way_when_the_session_ends_is_done_by_that(replica: Replica, sent: bool) -> None:
+def test_the_end_of_the_session_completes_a_pending_release(replica: Replica, sent: bool) -> None:
     heard: list[Any] = []
     request = granted(replica)
     replica.requests.release(request, heard.append)
@@ -543,7 +543,7 @@ def test_a_release_under_way_when_the_session_ends_is_done_by_that(replica: Repl
     assert (request.losses, replica.left(), len(replica.requests)) == ([], [], 0)
 
 
-def test_a_cancelling_under_way_when_the_session_ends_is_done_by_that(replica: Replica) -> None:
+def test_the_end_of_the_session_completes_a_pending_cancellation(replica: Replica) -> None:
     request = _waiting(replica)
     replica.requests.abandon(request)
     replica.send()
@@ -574,7 +574,7 @@ def test_a_session_given_up_while_the_group_may_still_have_it(
 # A lease that does not stand.
 
 
-def test_a_grant_that_cannot_be_relied_on_is_not_told_until_it_can(replica: Replica) -> None:
+def test_a_grant_is_reported_only_once_the_lease_is_valid(replica: Replica) -> None:
     release = replica.other("lock")
     request = ask(replica)
     replica.settle_down()
@@ -589,7 +589,7 @@ def test_a_grant_that_cannot_be_relied_on_is_not_told_until_it_can(replica: Repl
     assert request.told_of == ["granted"]
 
 
-def test_a_renewal_in_the_turn_of_the_grant_is_enough(replica: Replica) -> None:
+def test_a_renewal_in_the_iteration_of_the_grant_is_enough(replica: Replica) -> None:
     release = replica.other("lock")
     request = ask(replica)
     replica.settle_down()
@@ -601,7 +601,7 @@ def test_a_renewal_in_the_turn_of_the_grant_is_enough(replica: Replica) -> None:
     assert request.told_of == ["granted"]
 
 
-def test_one_that_was_never_told_is_asked_again_if_the_session_does_not_come_back(replica: Replica) -> None:
+def test_an_unreported_grant_is_requested_again_if_the_session_is_lost(replica: Replica) -> None:
     release = replica.other("lock")
     request = ask(replica)
     replica.settle_down()
@@ -671,7 +671,7 @@ def test_a_hold_that_the_group_has_no_more_is_lost(replica: Replica) -> None:
 
 
 @pytest.mark.parametrize("bring", [_no_room, _unsent, _sent, _done_and_unanswered, _waiting, _granted_and_untold])
-def test_when_the_member_stops_who_waits_is_told_why(replica: Replica, bring: Callable[[Replica], Asked]) -> None:
+def test_a_waiter_gets_the_reason_when_the_member_stops(replica: Replica, bring: Callable[[Replica], Asked]) -> None:
     request = bring(replica)
     replica.end(coord.ClosedError("stopped"))
     assert request.told_of == ["refused"]
@@ -690,7 +690,7 @@ def test_when_the_member_stops_what_is_held_is_lost(replica: Replica) -> None:
 
 
 @pytest.mark.parametrize(("sent", "kind"), [(False, coord.ClosedError), (True, coord.OutcomeUnknown)])
-def test_when_the_member_stops_a_release_is_told_what_is_known(
+def test_a_release_reports_its_known_outcome_when_the_member_stops(
     replica: Replica, sent: bool, kind: type[coord.CoordError]
 ) -> None:
     heard: list[Any] = []
@@ -754,7 +754,7 @@ def test_a_release_right_behind_a_downgrade_still_releases(replica: Replica) -> 
     assert (replica.left(), len(replica.requests)) == ([], 0)
 
 
-def test_whoever_observes_a_lock_is_called_once_for_each_step(replica: Replica) -> None:
+def test_a_lock_observer_is_called_once_for_each_step(replica: Replica) -> None:
     told: list[str] = []
     first, second = partial(told.append, "first"), partial(told.append, "second")
     replica.requests.observe("lock", first)

@@ -148,7 +148,7 @@ def test_numbers_of_many_threads_have_no_gap_and_no_double(numbering: Numbering)
     assert len(numbering) == 0
 
 
-def test_renewal_encodes_anew_what_is_queued_and_the_rest_when_it_comes(numbering: Numbering, outbox: Outbox) -> None:
+def test_a_new_session_reencodes_queued_commands_first_and_the_rest_later(numbering: Numbering, outbox: Outbox) -> None:
     queued, coming = begun(numbering, 2)
     outbox.add(queued)
     assert numbering.renew(8) == [queued]

@@ -293,7 +293,7 @@ def test_the_largest_transaction_within_the_largest_limits_is_short_enough() -> 
     assert command_checks.decode(commands.transaction(UNSIGNED_MAX, SIGNED_MAX, SIGNED_MAX - 1, compares, operations))
 
 
-def test_a_refused_command_still_tells_who_waits() -> None:
+def test_a_rejected_command_still_identifies_its_sender() -> None:
     machine = Machine()
     bad = msgpack.packb([commands.PUT, 7, 5, 4, "", b"", False, 0, ANY])
     assert machine.apply(1, 1, 1, bad) == (7, 5, (replies.BAD_COMMAND, "invalid key"))

@@ -351,7 +351,7 @@ def test_a_frozen_store_is_a_copy_that_was_not_made(steps: list[list[tuple[str, 
         assert {key: unpack(packed) for key in "abcdef" if (packed := frozen.get(key)) is not None} == rows
 
 
-def test_a_frozen_store_outlives_what_takes_the_stores_place() -> None:
+def test_a_frozen_store_survives_the_replacement_of_the_store() -> None:
     store, newer = three_keys(), ConfigStore()
     commit(newer, 5, {"z": True})
     frozen = store.freeze()
@@ -383,7 +383,7 @@ def test_a_frozen_store_is_right_whenever_a_change_happens_during_a_look() -> No
     assert frozen.changed() == []
 
 
-def test_changes_that_nobody_looks_back_on_are_not_kept() -> None:
+def test_changes_that_no_reader_needs_are_not_kept() -> None:
     store = three_keys()
     before = store._version[4]
     commit(store, 2, {"a": True})
@@ -423,7 +423,7 @@ def test_expiry_is_a_sorted_list_of_what_is_due(steps: list[tuple[str, int, bool
         assert expiry.next() == min(times.values(), default=None)
 
 
-def test_a_key_renewed_for_ever_leaves_nothing_behind() -> None:
+def test_renewing_a_key_repeatedly_leaks_nothing() -> None:
     expiry = Expiry()
     for time in range(1, 10_000):
         expiry.set("k", time)

@@ -57,7 +57,7 @@ def test_a_new_group_keeps_its_first_epoch_and_wait():
     assert (locks.machine.epoch, locks.machine.locks.gate) == (EPOCH, Gate(opens_at=1500, started_at=MINUTE))
 
 
-def test_a_recovered_group_lets_nobody_reclaim_a_lock_early():
+def test_a_recovered_group_allows_no_early_reclaim_of_a_lock():
     locks = group(EPOCH)
     locks.hold(A, delay=9000)
     locks.hold(B, "short", delay=10)

@@ -64,7 +64,7 @@ def test_bytes_are_bounded_old_values_included() -> None:
     assert (kept(history, 5), kept(history, 4), history.compacted) == ([], None, 5)
 
 
-def test_a_machine_keeps_as_much_as_it_is_told_and_gives_whole_revisions() -> None:
+def test_the_history_respects_its_limits_and_returns_whole_revisions() -> None:
     machine = Machine(history_revisions=2)
     machine.apply(1, 1, 1, commands.open_session(7, "a", 1, 10))
     both = [commands.put_operation("a", b"1"), commands.put_operation("b", b"2")]
@@ -174,7 +174,7 @@ def compare_beside(seed: int) -> None:
     assert told(difference, rng.randrange(1, 5)) == wanted
 
 
-def test_who_had_gone_astray_hears_of_everything_and_is_not_taken_back() -> None:
+def test_a_diverged_member_reports_every_difference_without_going_back() -> None:
     for seed in seeds(25):
         diverge(seed)
 

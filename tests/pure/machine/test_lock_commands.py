@@ -152,7 +152,7 @@ def test_two_requests_of_one_session_exclude_each_other(locks: Locks) -> None:
     assert locks.held_by() == [(A, second)]
 
 
-def test_a_lock_that_nobody_needs_is_forgotten_but_its_tokens_go_on_rising(locks: Locks) -> None:
+def test_an_unused_lock_is_removed_but_its_tokens_keep_increasing(locks: Locks) -> None:
     tokens = []
     for _ in range(3):
         request, reply = locks.ask(A)
@@ -247,7 +247,7 @@ def test_a_higher_priority_goes_before_all_lower_ones_and_behind_its_equals(lock
     assert locks.waiting() == [(C, high), (B, high_too), (B, middle), (C, middle_too), (A, low)]
 
 
-def test_who_does_not_wait_is_granted_only_what_is_free_and_never_before_those_who_wait(locks: Locks) -> None:
+def test_a_nonblocking_request_gets_only_a_free_lock_and_never_overtakes_waiters(locks: Locks) -> None:
     holder = locks.hold(A, wait=False)
     assert locks.ask(B, wait=False)[1] == (replies.DENIED, "owner 7")
     locks.downgrade(A, holder)
@@ -272,7 +272,7 @@ def test_who_is_denied_leaves_nothing(locks: Locks) -> None:
     assert locks.machine.sessions[B].requests == {}
 
 
-def test_the_denied_are_told_the_holder_of_longest_standing(locks: Locks) -> None:
+def test_a_denial_names_the_oldest_holder(locks: Locks) -> None:
     first = locks.hold(C, permits=2)
     locks.hold(A, permits=2)
     assert locks.ask(B, permits=2, wait=False)[1] == (replies.DENIED, "owner 9")
@@ -281,7 +281,7 @@ def test_the_denied_are_told_the_holder_of_longest_standing(locks: Locks) -> Non
     assert locks.ask(B, permits=2, wait=False)[1] == (replies.DENIED, "owner 7")
 
 
-def test_a_queue_has_a_limit_and_those_who_need_not_wait_are_not_counted() -> None:
+def test_the_queue_limit_counts_only_requests_that_must_wait() -> None:
     locks = Locks(Limits(waiters=2))
     locks.hold(A)
     waiting = locks.wait(B)
@@ -294,7 +294,7 @@ def test_a_queue_has_a_limit_and_those_who_need_not_wait_are_not_counted() -> No
     locks.wait(A)
 
 
-def test_a_limit_of_none_lets_nobody_wait() -> None:
+def test_a_queue_limit_of_zero_allows_no_waiters() -> None:
     locks = Locks(Limits(waiters=0))
     locks.hold(A)
     assert locks.ask(B)[1] == (replies.QUEUE_FULL, 0)
@@ -342,7 +342,7 @@ def test_a_refused_request_is_refused_again_to_its_duplicate(locks: Locks) -> No
 # Sharing.
 
 
-def test_those_who_share_hold_together_with_one_token(locks: Locks) -> None:
+def test_shared_holders_have_one_token(locks: Locks) -> None:
     first, reply = locks.ask(A, shared=True)
     assert reply == (replies.GRANTED, locks.token(), 0)
     second, joined = locks.ask(B, shared=True)
@@ -354,14 +354,14 @@ def test_those_who_share_hold_together_with_one_token(locks: Locks) -> None:
     assert locks.held_by()[0] == (B, second)
 
 
-def test_a_new_group_of_those_who_share_has_a_new_token(locks: Locks) -> None:
+def test_a_new_group_of_shared_holders_has_a_new_token(locks: Locks) -> None:
     first, old = locks.ask(A, shared=True)
     locks.release(A, first)
     _, new = locks.ask(A, shared=True)
     assert new[1] > old[1]
 
 
-def test_who_joins_after_the_epoch_rose_has_the_token_of_those_who_share(locks: Locks) -> None:
+def test_a_shared_holder_that_joins_in_a_new_epoch_gets_the_existing_token(locks: Locks) -> None:
     """A greater one would shut out at the resource those who read already."""
     _, reply = locks.ask(A, shared=True)
     locks.apply(commands.set_epoch(EPOCH + 1))
@@ -468,7 +468,7 @@ def test_a_late_duplicate_of_a_release_does_not_free_a_newer_hold(locks: Locks) 
     assert locks.held_by() == [(A, newer)]
 
 
-def test_a_successor_is_served_before_all_who_wait(locks: Locks) -> None:
+def test_a_successor_is_served_before_all_waiters(locks: Locks) -> None:
     holder = locks.hold(A)
     first = locks.wait(B, priority=1)
     successor = locks.wait(C)
@@ -479,14 +479,14 @@ def test_a_successor_is_served_before_all_who_wait(locks: Locks) -> None:
 
 
 @pytest.mark.parametrize("successor", ["nobody", "owner 7", ""])
-def test_a_successor_who_does_not_wait_changes_nothing(locks: Locks, successor: str) -> None:
+def test_a_successor_that_is_not_waiting_changes_nothing(locks: Locks, successor: str) -> None:
     holder = locks.hold(A)
     waiting = [(session, locks.wait(session)) for session in (B, C)]
     assert locks.release(A, holder, successor=successor) == (replies.OK, locks.index, 1)
     assert [locks.held_by()[0], *locks.waiting()] == waiting
 
 
-def test_a_successor_who_cannot_be_served_yet_is_at_the_head(locks: Locks) -> None:
+def test_a_blocked_successor_moves_to_the_head_of_the_queue(locks: Locks) -> None:
     first, _ = locks.hold(A, shared=True), locks.hold(A, shared=True)
     writers = [locks.wait(B), locks.wait(C)]
     locks.release(A, first, successor="owner 9")
@@ -604,7 +604,7 @@ def test_only_the_holder_with_its_token_sets_the_value_or_downgrades(locks: Lock
     assert locks.machine.locks.holders("l")[0].value == b""
 
 
-def test_a_downgrade_has_a_new_token_and_lets_those_in_who_share(locks: Locks) -> None:
+def test_a_downgrade_has_a_new_token_and_admits_shared_waiters(locks: Locks) -> None:
     request, granted = locks.ask(A)
     since = locks.index
     readers = [(B, locks.wait(B, shared=True)), (C, locks.wait(C, shared=True))]
@@ -702,7 +702,7 @@ def test_with_a_session_all_its_requests_end_in_that_entry_and_its_locks_are_ser
 
 
 @pytest.mark.parametrize("how", ENDS)
-def test_who_may_still_be_at_work_leaves_a_delay_and_who_is_not_leaves_none(locks: Locks, how: str) -> None:
+def test_only_a_holder_that_may_still_be_working_leaves_a_lock_delay(locks: Locks, how: str) -> None:
     locks.hold(A, "x", delay=50)
     locks.hold(A, "s", delay=50, shared=True)
     locks.hold(A, "none")
@@ -735,7 +735,7 @@ def test_a_lost_exclusive_hold_keeps_everybody_out_until_its_delay_has_passed(lo
     assert locks.machine.next_due() is None
 
 
-def test_a_lost_shared_hold_keeps_out_only_those_who_do_not_share(locks: Locks) -> None:
+def test_a_lost_shared_hold_blocks_only_exclusive_requests(locks: Locks) -> None:
     locks.hold(A, shared=True, delay=50)
     locks.expire(A)
     reader = locks.hold(B, shared=True)
@@ -780,7 +780,7 @@ def test_a_delay_that_has_passed_is_no_delay_even_before_the_tick(locks: Locks) 
     assert locks.waiting() == [(C, waiting)]
 
 
-def test_who_comes_after_a_delay_has_passed_is_behind_those_who_wait(locks: Locks) -> None:
+def test_a_request_after_the_lock_delay_queues_behind_the_waiters(locks: Locks) -> None:
     locks.hold(A, delay=50)
     locks.expire(A)
     first = locks.wait(B)
@@ -827,7 +827,7 @@ def test_a_tick_serves_only_so_many_locks_and_asks_for_another(locks: Locks) -> 
 # Reclaim.
 
 
-def test_the_owner_that_was_lost_reclaims_its_lock_before_all_who_wait_with_a_greater_token(locks: Locks) -> None:
+def test_a_lost_owner_reclaims_its_lock_before_all_waiters_with_a_greater_token(locks: Locks) -> None:
     locks.hold(A, delay=50)
     old = locks.token()
     locks.expire(A)
@@ -869,7 +869,7 @@ def test_a_semaphores_slot_is_reclaimed_though_another_is_free(locks: Locks) -> 
     assert locks.ask(70, permits=3, reclaim=True)[1][2] == 2
 
 
-def test_with_a_lock_reclaimed_to_share_come_those_who_waited_to_share(locks: Locks) -> None:
+def test_a_shared_reclaim_admits_shared_waiters(locks: Locks) -> None:
     locks.hold(A, delay=50)
     locks.expire(A)
     locks.open(70, "owner 7")
@@ -887,7 +887,7 @@ def test_reclaiming_what_was_not_lost_is_asking(locks: Locks) -> None:
     assert locks.ask(B, wait=False, reclaim=True)[1] == (replies.DENIED, "owner 7")
 
 
-def test_nobody_reclaims_what_several_had_lost_together(locks: Locks) -> None:
+def test_a_lock_that_several_owners_lost_cannot_be_reclaimed(locks: Locks) -> None:
     """The delay is the longest of theirs: it would be another's that is skipped."""
     locks.hold(A, shared=True, delay=60)
     locks.hold(B, shared=True, delay=1)

@@ -366,7 +366,7 @@ def run_all() -> None:
 
 
 @pytest.mark.parametrize("mutant", MUTANTS)
-def test_a_mistake_in_the_table_is_found_by_these_checks(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_mutant_of_the_lock_table_is_caught(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
     owner, name, replacement = MUTANTS[mutant]
     monkeypatch.setattr(owner, name, replacement)
     with pytest.raises(AssertionError):
@@ -386,7 +386,7 @@ def test_names_are_sorted_and_chosen_by_prefix() -> None:
     assert locks.machine.locks.names("x") == []
 
 
-def test_a_lock_nobody_has_asked_for_is_empty() -> None:
+def test_an_unused_lock_is_empty() -> None:
     table = Machine().locks
     assert (table.permits("l"), table.holders("l"), table.queue("l"), table.delayed("l")) == (0, [], [], {})
     assert (table.hold(1, 1), table.waiting(1, 1), table.next_due(), table.names()) == (None, None, None, [])

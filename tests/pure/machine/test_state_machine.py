@@ -216,7 +216,7 @@ def test_a_new_session_supersedes_its_owners_older_one_and_all_it_holds(group: G
     assert group.put(A, "kept") == (replies.SESSION_ENDED,)
 
 
-def test_an_old_leader_expires_nobody(group: Group) -> None:
+def test_an_old_leader_expires_no_session(group: Group) -> None:
     assert group.apply(commands.expire_session(A, TERM - 1)) is None
     assert group.apply(commands.expire_session(A, TERM), term=TERM + 1) is None
     assert group.machine.has_session(A)
@@ -242,7 +242,7 @@ def test_what_a_session_holds_ends_with_it_at_one_revision(group: Group, end: Ca
     assert group.machine.store.revision == group.index
 
 
-def test_closing_tells_how_much_went(group: Group) -> None:
+def test_closing_a_session_reports_how_much_was_removed(group: Group) -> None:
     group.put(A, "k", ephemeral=True)
     assert group.reply(commands.close_session(*group.sender(A))) == (replies.OK, 4, 1)
     assert group.machine.take_session_events() == [(A, CLOSED)]
@@ -264,7 +264,7 @@ def test_no_more_sessions_than_the_limit_but_one_may_replace_another() -> None:
 # The config map.
 
 
-def test_a_record_remembers_its_life(group: Group) -> None:
+def test_a_record_tracks_its_creation_and_version(group: Group) -> None:
     group.put(A, "k", b"1")
     group.put(B, "k", b"2")
     record = group.machine.store.get("k")
@@ -477,7 +477,7 @@ def test_the_other_limits() -> None:
     assert group.keys() == ["b", "c"]
 
 
-def test_limits_are_replaced_only_by_who_has_seen_them(group: Group) -> None:
+def test_replacing_limits_is_conditional_on_the_current_limits(group: Group) -> None:
     first = commands.set_limits(Limits(keys=1), 0)
     assert group.apply(first) is None
     assert (group.machine.limits, group.machine.limits_index) == (Limits(keys=1), 3)

@@ -138,7 +138,7 @@ def test_what_comes_after_a_snapshot_of_locks_is_the_same_with_and_without_it() 
     assert machine.locks.digest() == Machine().locks.digest() == 0
 
 
-def test_the_difference_in_locks_is_told_as_events() -> None:
+def test_a_restore_reports_the_difference_in_locks_as_events() -> None:
     machine = machine_with_locks()
     behind = Machine()
     behind.restore(machine.capture().chunks())
@@ -396,7 +396,7 @@ def test_every_field_of_a_lock_is_checked_before_the_hash(row: int, field: int, 
     assert "hash" not in str(caught.value), "only the hash noticed"
 
 
-def test_locks_and_delays_out_of_order_or_that_nobody_needs_are_refused() -> None:
+def test_unordered_or_unused_locks_and_delays_are_rejected() -> None:
     rows = rows_of(machine_with_locks())
     assert [rows[place][0] for place in range(-9, 0)] == [L, S, L, S, L, L, S, L, L]
     assert read_state([framed(*rows)]).locks.names() == [L, S]
@@ -508,7 +508,7 @@ def test_snapshots_at_one_index_have_equal_bytes_regardless_of_earlier_restores(
             assert len({data_of(member.capture()) for member in members}) == 1, f"at {entry.index}"
 
 
-def test_watches_are_told_the_difference_and_nobody_goes_back() -> None:
+def test_watches_receive_the_difference_and_never_go_back() -> None:
     def fed(changed: bool) -> Machine:
         machine = Machine()
         open_session(machine)
@@ -566,7 +566,7 @@ def test_an_older_state_is_refused() -> None:
     assert machine.state_hash == before
 
 
-def test_a_member_that_had_gone_astray_is_put_right_and_its_watches_do_not_go_back() -> None:
+def test_a_diverged_member_is_repaired_and_its_watches_do_not_go_back() -> None:
     right, diverged = Machine(), Machine()
     for machine, value in ((right, b"right"), (diverged, b"wrong")):
         open_session(machine)

@@ -49,7 +49,7 @@ def test_it_scales_with_the_options(
     assert [at for at, _ in member.asked] == pytest.approx([silence * 2**n for n in range(len(member.asked))])
 
 
-def test_a_leader_that_speaks_is_not_asked_after() -> None:
+def test_a_leader_that_sends_messages_is_not_probed() -> None:
     member = Follower(Options())
     for _ in range(100):
         member.now += 0.25
@@ -58,6 +58,6 @@ def test_a_leader_that_speaks_is_not_asked_after() -> None:
     assert not member.asked
 
 
-def test_with_a_lease_nobody_asks() -> None:
+def test_the_leader_is_not_probed_with_lease_reads() -> None:
     member = Follower(Options(lease_reads=True))
     assert member.monitor.check_leader() == float("inf")

@@ -211,7 +211,7 @@ def test_two_registries_are_independent_and_none_is_kept_alive(registry: Collect
     assert gone() is None
 
 
-def test_a_collector_somebody_else_removed_does_no_harm(registry: CollectorRegistry) -> None:
+def test_an_externally_unregistered_collector_does_no_harm(registry: CollectorRegistry) -> None:
     node = FakeNode()
     register(node, registry)
     registry.unregister(collector._collectors[registry])

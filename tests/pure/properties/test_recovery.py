@@ -110,7 +110,7 @@ def logs(disk: MemoryDisk) -> dict[str, bytes]:
     return {name: disk.read(f"{PATH}/{name}", 0, 1 << 20) for name in disk.names(PATH) if name != "LOCK"}
 
 
-def test_the_directories_are_as_told() -> None:
+def test_the_undamaged_directories_match_their_description() -> None:
     for (clean, snapshots), made in MADE.items():
         assert isinstance(made, Made)
         assert len(made.segments) >= 2, f"{clean}, {snapshots}: too few segments to tell the last from the others"

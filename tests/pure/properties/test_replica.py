@@ -112,7 +112,7 @@ class Member:
 
 @settings.get_profile("properties")
 @given(frames=st.lists(damaged(whole) | foreign, min_size=1, max_size=6), one_iteration=st.booleans())
-def test_what_is_not_believed_is_counted_once_and_changes_nothing(frames: list[bytes], one_iteration: bool) -> None:
+def test_a_rejected_frame_is_counted_once_and_changes_nothing(frames: list[bytes], one_iteration: bool) -> None:
     member = Member()
     expected = dict(member.replica.counters.frames_dropped)
     received = member.replica.counters.frames_received

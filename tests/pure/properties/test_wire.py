@@ -114,7 +114,7 @@ def loose_batches(draw: st.DrawFn) -> Append:
 
 @PROPERTIES
 @given(loose_batches())
-def test_batches_are_believed_when_each_follows_the_one_before(message: Append) -> None:
+def test_batches_are_accepted_if_they_are_consecutive(message: Append) -> None:
     entries = [(message.prev_index, message.prev_term, 0)]
     entries += [(index, one.term, one.time) for one in message.batches for index in range(one.first, one.last + 1)]
     follows = all(
@@ -131,7 +131,7 @@ def test_batches_are_believed_when_each_follows_the_one_before(message: Append) 
 
 @PROPERTIES
 @given(whole, st.builds(Identity, name, unsigned, st.sampled_from([FOUNDING, 0, 1]), unsigned, slot, st.just(NEWEST)))
-def test_who_is_not_meant_believes_nothing(frame: bytes, receiver: Identity) -> None:
+def test_a_frame_for_another_recipient_is_rejected(frame: bytes, receiver: Identity) -> None:
     """But who is of no group believes an Introduction."""
     found = decode_or_reject(frame, receiver)
     may_join = isinstance(decode(frame, B).message, Introduction) and not receiver.group_number

@@ -22,7 +22,7 @@ def longest(count, address=FAR):
     return Membership(records, LARGEST, protocol=2)
 
 
-def test_one_membership_is_chosen_however_old_the_pledges_that_seeds_see():
+def test_one_membership_is_chosen_even_with_stale_bootstrap_records():
     decided = 0
     for seed in range(300):
         rng, shown, chosen = random.Random(seed), {who: [BootstrapRecord()] for who in (1, 2, 3)}, set()
@@ -48,7 +48,7 @@ def test_one_membership_is_chosen_however_old_the_pledges_that_seeds_see():
         BootstrapRecord((1, 1), (1, 1), longest(9)),
     ],
 )
-def test_a_pledge_that_no_seed_makes_is_refused(record):
+def test_an_invalid_bootstrap_record_is_rejected(record):
     with pytest.raises(ValueError, match="bootstrap record"):
         read_bootstrap_record(record.encode())
 

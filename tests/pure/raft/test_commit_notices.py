@@ -42,7 +42,7 @@ def test_a_commit_that_concerns_another_member_is_made_known_at_once() -> None:
     assert [heartbeat.commit for heartbeat in messages(member.core.take(), Heartbeat)] == [member.core.commit]
 
 
-def test_the_next_append_tells_of_the_commit() -> None:
+def test_the_next_append_carries_the_commit_index() -> None:
     member = leader()
     assert acknowledge(member) == []
     commit = member.core.commit
@@ -51,7 +51,7 @@ def test_the_next_append_tells_of_the_commit() -> None:
     assert messages(member.outbox, Heartbeat) == []
 
 
-def test_without_one_they_are_told_when_the_pause_is_over() -> None:
+def test_without_an_append_the_commit_index_is_sent_after_the_pause() -> None:
     member = leader()
     assert acknowledge(member) == []
     assert member.core.deadline() <= member.now + PAUSE
@@ -62,7 +62,7 @@ def test_without_one_they_are_told_when_the_pause_is_over() -> None:
     assert member.core.deadline() > member.now + PAUSE
 
 
-def test_nobody_elsewhere_waits_for_the_pause() -> None:
+def test_a_waiting_follower_gets_the_commit_index_without_the_pause() -> None:
     member = leader()
     term = member.core.term
     member.receive("b", Propose(term, 7, 0, [encode_entry(b"theirs")]))

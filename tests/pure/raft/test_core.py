@@ -47,7 +47,7 @@ def test_a_follower_waits_for_its_disk_to_answer() -> None:
     assert messages(follower.sync(), AppendResponse)
 
 
-def test_two_leaders_of_one_term_stop_whoever_hears_both() -> None:
+def test_a_member_halts_if_it_sees_two_leaders_in_one_term() -> None:
     leader = Member("a", "abc").lead()
     assert leader.receive("b", Heartbeat(1, 0, 1)) == []
     follower = Member("c", "abc")
@@ -123,7 +123,7 @@ def test_a_fresh_group_need_not_wait_an_election_timeout_for_its_first_leader() 
     assert used.core.deadline() >= used.core.settings.election_timeout[0]
 
 
-def test_an_answer_to_a_life_before_serves_no_read_asked_since() -> None:
+def test_a_response_from_before_a_restart_serves_no_later_read() -> None:
     first = Member("b", "abc")
     first.receive("a", Heartbeat(1, 0, 1))
     late = message(first.read(1), ReadRequest)

@@ -343,7 +343,7 @@ def test_no_forgery_makes_the_core_raise() -> None:
 
 @given(message=any_message)
 @settings.get_profile("properties")
-def test_a_stranger_changes_nothing(message: Message) -> None:
+def test_an_unknown_peer_changes_nothing(message: Message) -> None:
     member = Member("a", "abc").lead()
     before = (member.core.term, member.core.role, member.core.commit, member.core.log.last_index)
     sent = member.receive("x", message)
@@ -353,7 +353,7 @@ def test_a_stranger_changes_nothing(message: Message) -> None:
 
 @given(message=any_message)
 @settings.get_profile("properties")
-def test_nobody_speaks_for_the_member_itself(message: Message) -> None:
+def test_a_message_under_the_members_own_name_is_ignored(message: Message) -> None:
     member = Member("a", "abc")
     member.time_out()
     before = (member.core.term, member.core.role, set(member.core.election.granted))

@@ -35,7 +35,7 @@ def test_a_membership_survives_its_encoding(membership: Membership) -> None:
     assert membership_in(batch) == membership
 
 
-def test_a_group_starts_with_voters_nobody_has_seen() -> None:
+def test_a_group_starts_with_voters_of_unknown_incarnation() -> None:
     membership = membership_of({"c": "tcp://c", "a": "tcp://a"})
     assert membership.voters == ("a", "c")
     assert membership.group_number == 0
@@ -156,7 +156,7 @@ def test_history_answers_as_a_list_of_all_would(indexes: list[int], cuts: list[t
         assert (history.latest_index, history.latest) == (max(model), numbered(max(model)))
 
 
-def test_history_begins_anew_with_a_snapshot_and_only_moves_forward() -> None:
+def test_history_restarts_at_a_snapshot_and_only_moves_forward() -> None:
     history = MembershipHistory(0, numbered(0))
     history.append(5, numbered(5))
     history.reset(3, numbered(3))

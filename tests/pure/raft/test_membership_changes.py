@@ -124,7 +124,7 @@ def test_a_learner_stays_one_until_it_is_promoted() -> None:
     assert voters(leader) == ("a", "b", "c", "d")
 
 
-def test_a_learner_that_hears_nobody_knows_no_leader() -> None:
+def test_a_partitioned_learner_has_no_leader() -> None:
     """Else it would never say where it is, to a leader that looks for it elsewhere."""
     cluster = group("a", "b", "c")
     cluster.run(0.5)
@@ -138,7 +138,7 @@ def test_a_learner_that_hears_nobody_knows_no_leader() -> None:
     assert learner.core.leader is None
 
 
-def test_a_member_that_is_removed_is_told_and_stops() -> None:
+def test_a_removed_member_is_notified_and_stops() -> None:
     cluster = group("a", "b", "c")
     assert ask(cluster.leader(), REMOVE, "c", cluster=cluster).index
     cluster.run(1.0)
@@ -259,7 +259,7 @@ def test_one_that_is_awaited_has_something_from_the_leader_before() -> None:
     assert answer(newest, 77) == 78, "another one is believed later"
 
 
-def test_a_founder_that_leaves_unheard_stays_who_it_is() -> None:
+def test_an_initial_member_removed_before_any_contact_keeps_its_identity() -> None:
     """Its vote still counts with the outgoing ones, and may be given once only (pitfall 46)."""
     known = {name: MemberRecord(f"ipc://{name}", incarnation_of(name)) for name in "ab"}
     before = Membership({**known, "c": MemberRecord("ipc://c")}, 7)
@@ -374,7 +374,7 @@ def test_removing_one_too_many_is_refused_unless_forced() -> None:
     assert ask(leader, REMOVE, "b", force=True).index
 
 
-def test_who_was_heard_a_moment_ago_is_asked_again() -> None:
+def test_a_recently_active_member_is_probed_again() -> None:
     """ "c" has just died, and without "b" it would be needed: the group could never decide anything again."""
     cluster = group("a", "b", "c")
     leader = cluster.leader()
@@ -388,7 +388,7 @@ def test_who_was_heard_a_moment_ago_is_asked_again() -> None:
     assert voters(leader) == ("a", "b")
 
 
-def test_a_leader_just_elected_does_not_yet_know_who_is_there() -> None:
+def test_a_new_leader_does_not_yet_know_which_members_are_reachable() -> None:
     cluster = group("a", "b", "c")
     cluster.crash("a")
     cluster.crash("c")
@@ -419,7 +419,7 @@ def test_who_listens_nowhere_cannot_be_joined() -> None:
 # Promotion.
 
 
-def test_pitfall_27_who_has_not_caught_up_is_not_promoted() -> None:
+def test_pitfall_27_a_lagging_learner_is_not_promoted() -> None:
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     ask(leader, ADD, "d")
@@ -453,7 +453,7 @@ def test_pitfall_27_catching_up_does_not_mean_to_hold_all_there_is() -> None:
 # In force from the log, and taken back with it.
 
 
-def test_pitfall_23_a_membership_is_in_force_when_it_is_appended() -> None:
+def test_pitfall_23_a_membership_takes_effect_when_it_is_appended() -> None:
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     cluster.partition("a")
@@ -483,7 +483,7 @@ def test_pitfall_24_a_restart_and_a_truncation_go_by_the_log() -> None:
     assert [change.committed for change in cluster["a"].all(MembershipChange)].count(False)
 
 
-def test_a_follower_that_slept_learns_of_a_leader_it_never_heard_of() -> None:
+def test_a_lagging_follower_accepts_a_leader_that_it_does_not_know() -> None:
     cluster = group("a", "b", "c")
     cluster.partition("c")
     leader = cluster.leader()
@@ -552,7 +552,7 @@ def test_pitfall_47_a_fresh_disk_under_an_old_name_does_not_campaign_by_an_old_m
 # Founding.
 
 
-def test_pitfall_50_a_group_is_founded_by_all_or_patiently_by_most() -> None:
+def test_pitfall_50_bootstrap_needs_all_members_or_a_majority_and_a_delay() -> None:
     member = Member("a", "abc")
     member.core.schedule_first_election(0.0)
     member.time_out()
@@ -567,7 +567,7 @@ def test_pitfall_50_a_group_is_founded_by_all_or_patiently_by_most() -> None:
     assert late.core.role != PRE_CANDIDATE, "a majority waits for the third for ever"
 
 
-def test_a_refusal_of_an_older_term_begins_no_election_of_a_founder() -> None:
+def test_a_rejection_from_an_older_term_starts_no_bootstrap_election() -> None:
     member = Member("a", "abc")
     member.core.schedule_first_election(0.0)
     member.receive("c", VoteResponse(2, False, pre=True))
@@ -580,7 +580,7 @@ def test_a_refusal_of_an_older_term_begins_no_election_of_a_founder() -> None:
     assert (member.core.role, member.core.term) == (PRE_CANDIDATE, 2)
 
 
-def test_pitfall_50_who_expects_all_waits_for_all() -> None:
+def test_pitfall_50_a_member_that_expects_all_waits_for_all() -> None:
     member = Member("a", "abc")
     member.core.election.expect = 3
     for _ in range(5):

@@ -416,7 +416,7 @@ def test_a_leader_whose_replacement_did_not_commit_is_answered() -> None:
     assert incarnation_to(member.core, "b") == incarnation_of("b")
 
 
-def test_what_another_disk_of_the_name_speaks_is_not_the_members() -> None:
+def test_the_protocol_version_of_another_incarnation_is_ignored() -> None:
     harness = Harness("abc")
     leader, name = harness.leader().replica, harness.follower().name
     unknown_peer = leader.identity._replace(name=name, incarnation=12345, max_version=9)
@@ -424,7 +424,7 @@ def test_what_another_disk_of_the_name_speaks_is_not_the_members() -> None:
     assert leader.core.max_versions[name] == NEWEST
 
 
-def test_a_disk_without_room_for_the_groups_number_stops_nobody() -> None:
+def test_a_disk_too_full_for_the_group_number_does_not_stop_the_member() -> None:
     process = Harness("abc").follower()
     replica, kept, room = process.replica, list[tuple[int, int]](), list[bool]()
 
@@ -452,7 +452,7 @@ def test_who_is_no_member_changes_no_members() -> None:
     assert leader.core.history.latest_index == before
 
 
-def test_who_takes_this_group_for_another_is_told_but_not_each_time() -> None:
+def test_rejections_of_a_peer_from_another_group_are_rate_limited() -> None:
     harness = Harness("abc")
     replica = harness.leader().replica
     told: list[tuple[bytes, bytes]] = []

@@ -83,7 +83,7 @@ def test_a_member_starts_as_a_follower() -> None:
     assert with_log(1, 2).core.role == FOLLOWER
 
 
-def test_a_leader_speaks_to_all_at_every_heartbeat() -> None:
+def test_a_leader_sends_each_heartbeat_to_all_followers() -> None:
     """5.2"""
     leader = Member("a", "abc").lead()
     for _ in range(3):
@@ -93,7 +93,7 @@ def test_a_leader_speaks_to_all_at_every_heartbeat() -> None:
             leader.receive(peer, HeartbeatResponse(1, leader.core.leading.rounds.newest, leader.core.log.last_index))
 
 
-def test_a_follower_that_hears_nothing_stands_for_the_next_term() -> None:
+def test_a_follower_campaigns_for_the_next_term_after_a_timeout() -> None:
     """5.2 (asking first whether it could win: dissertation 9.6)"""
     member = Member("a", "abc")
     asked = messages(member.time_out(), VoteRequest)
@@ -104,7 +104,7 @@ def test_a_follower_that_hears_nothing_stands_for_the_next_term() -> None:
     assert (member.core.role, member.disk.hard_state) == (CANDIDATE, HardState(1, "a"))
 
 
-def test_a_candidate_without_a_result_stands_again_in_a_newer_term() -> None:
+def test_a_candidate_without_a_result_campaigns_again_in_a_newer_term() -> None:
     """5.2"""
     member = candidate()
     member.time_out()
@@ -262,7 +262,7 @@ def test_an_entry_commits_when_a_majority_holds_it(members: str, holders: str, c
 
 
 @pytest.mark.parametrize("terms", [(), (2,), (1, 2), (1,)])
-def test_a_commit_covers_all_that_went_before_whoever_made_it(terms: tuple[int, ...]) -> None:
+def test_a_commit_covers_all_earlier_entries_of_any_leader(terms: tuple[int, ...]) -> None:
     """5.3"""
     leader = with_log(*terms, term=2).lead()
     index = leader.propose("x")
@@ -359,7 +359,7 @@ def test_a_leader_makes_every_followers_log_its_own(terms: list[int]) -> None:
 
 
 @pytest.mark.parametrize(("terms", "last"), [((1,), (1, 1)), ((1, 2), (2, 2)), ((), (0, 0))])
-def test_a_vote_request_tells_where_the_candidates_log_ends(terms: tuple[int, ...], last: tuple[int, int]) -> None:
+def test_a_vote_request_carries_the_candidates_last_log_position(terms: tuple[int, ...], last: tuple[int, int]) -> None:
     """5.4.1"""
     member = with_log(*terms)
     member.time_out()

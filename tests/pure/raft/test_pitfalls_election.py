@@ -45,7 +45,7 @@ def test_pitfall_01_an_entry_of_an_older_term_is_not_committed_by_counting() -> 
     assert leader.core.commit == 3
 
 
-def test_pitfall_02_a_vote_is_not_told_before_it_is_on_disk() -> None:
+def test_pitfall_02_a_vote_is_not_sent_before_it_is_on_disk() -> None:
     voter = Member("a", "abc")
     voter.hold_disk = True
     assert voter.receive("b", VoteRequest(1, 0, 0)) == []
@@ -118,7 +118,7 @@ def test_pitfall_06_a_leader_that_restarts_is_a_follower() -> None:
     assert again.propose("x") == 0
 
 
-def test_pitfall_07_a_member_that_was_cut_off_does_not_disturb_the_others() -> None:
+def test_pitfall_07_a_member_that_was_partitioned_does_not_disrupt_the_others() -> None:
     cluster = Cluster("a", "b", "c")
     cluster.elect("a")
     cluster.partition("c")
@@ -131,7 +131,7 @@ def test_pitfall_07_a_member_that_was_cut_off_does_not_disturb_the_others() -> N
 
 @pytest.mark.parametrize("pre", [True, False])
 @pytest.mark.parametrize("term", [1, 2, 9])
-def test_pitfall_08_a_voter_that_hears_a_leader_refuses_and_keeps_its_term(pre: bool, term: int) -> None:
+def test_pitfall_08_a_voter_with_a_leader_rejects_votes_and_keeps_its_term(pre: bool, term: int) -> None:
     voter = Member("a", "abc")
     voter.receive("b", Heartbeat(1, 0, 1))
     voter.wait(1.0)
@@ -141,7 +141,7 @@ def test_pitfall_08_a_voter_that_hears_a_leader_refuses_and_keeps_its_term(pre: 
     assert voter.core.election.due > voter.now
 
 
-def test_pitfall_08_a_leader_that_hears_nobody_steps_down() -> None:
+def test_pitfall_08_a_leader_without_a_quorum_steps_down() -> None:
     cluster = Cluster("a", "b", "c")
     cluster.elect("a")
     cluster.deafen("a")
@@ -161,7 +161,7 @@ def test_pitfall_08_a_preference_does_not_disturb_a_leader() -> None:
     assert member.core.election.vetoes == 0
 
 
-def test_pitfall_09_a_pre_candidate_of_an_older_term_is_told_the_term() -> None:
+def test_pitfall_09_a_pre_candidate_of_an_older_term_is_sent_the_term() -> None:
     member = started(1, term=5)
     answer = message(member.receive("b", VoteRequest(3, 0, 0, pre=True)), VoteResponse)
     assert answer == VoteResponse(5, False, pre=True)
@@ -177,7 +177,7 @@ def test_pitfall_09_a_candidate_that_is_not_known_yet_learns_the_newer_term(pre:
 
 
 @pytest.mark.parametrize("old", [Append(3, 1, 1, 1, 1), Heartbeat(3, 1, 1)])
-def test_pitfall_09_a_leader_of_an_older_term_is_told_the_term(old: Append | Heartbeat) -> None:
+def test_pitfall_09_a_leader_of_an_older_term_is_sent_the_term(old: Append | Heartbeat) -> None:
     member = started(1, term=5)
     (answer,) = member.receive("b", old)
     assert isinstance(answer.message, AppendResponse | HeartbeatResponse)
@@ -222,7 +222,7 @@ def test_pitfall_09_late_answers_to_a_pre_vote_are_no_votes() -> None:
     assert (member.core.role, member.core.term, member.core.election.granted) == (CANDIDATE, 1, {"a"})
 
 
-def test_pitfall_10_a_granted_pre_vote_speaks_of_the_term_asked_for() -> None:
+def test_pitfall_10_a_granted_pre_vote_carries_the_requested_term() -> None:
     member = started(1, 1, term=4)
     assert message(member.receive("b", VoteRequest(9, 2, 1, pre=True)), VoteResponse) == VoteResponse(9, True, pre=True)
     assert message(member.receive("b", VoteRequest(9, 1, 1, pre=True)), VoteResponse) == VoteResponse(

@@ -161,7 +161,7 @@ def test_pitfall_33_a_lease_needs_a_quorum() -> None:
 
 
 @pytest.mark.parametrize("term", [1, 2, 5])
-def test_pitfall_33_who_promised_a_lease_grants_no_vote_in_it(term: int) -> None:
+def test_pitfall_33_a_voter_grants_no_vote_during_a_lease(term: int) -> None:
     voter = Member("a", "abc", LEASES)
     voter.wait(5.0)
     voter.receive("b", Heartbeat(1, 0, 1))
@@ -183,7 +183,7 @@ def test_pitfall_33_a_promise_made_before_a_restart_is_kept() -> None:
     assert message(voter.receive("c", VoteRequest(1, 0, 0)), VoteResponse).granted
 
 
-def test_pitfall_33_who_is_alone_since_its_leader_left_keeps_its_promise_to_it() -> None:
+def test_pitfall_33_the_last_member_honours_the_lease_of_a_removed_leader() -> None:
     """Its leader may not know yet that this member has the entry by which it is no member any more."""
     alone = membership_of({"a": "ipc://a"})
     disk = Disk(hard_state=HardState(1, "b"), batches=[membership_batch(1, 1, alone)])
@@ -250,7 +250,7 @@ def test_pitfall_35_the_target_campaigns_at_once_and_stickiness_yields() -> None
     assert message(voter.receive("b", asked[0]), VoteResponse).granted
 
 
-def test_pitfall_35_a_target_that_cannot_says_so_and_the_leader_leads_on() -> None:
+def test_pitfall_35_the_leader_resumes_if_the_target_refuses() -> None:
     target = Member("b", "abc", RaftSettings(priority=-1))
     target.receive("a", Append(1, 0, 0, 1, 1, [batch(1, 1, "x")]))
     assert message(target.receive("a", TimeoutNow(1, 1)), TransferRefused).term == 1

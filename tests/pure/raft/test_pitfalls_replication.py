@@ -231,7 +231,7 @@ def test_pitfall_22_a_membership_is_not_changed_on_top_of_an_uncommitted_one() -
     assert leader.core.log.batch_at(3).kind == MEMBERSHIP
 
 
-def test_pitfall_23_a_membership_is_in_force_when_it_is_appended() -> None:
+def test_pitfall_23_a_membership_takes_effect_when_it_is_appended() -> None:
     member = Member("a", "abc")
     member.receive("b", Append(1, 0, 0, 0, 1, [membership_batch(1, 1, membership_with("c"))]))
     assert member.core.commit == 0

@@ -46,7 +46,7 @@ from support.raft_cluster import (
 # Storage, as far as the core decides it.
 
 
-def test_pitfall_36_alone_nothing_commits_before_the_own_disk_has_it() -> None:
+def test_pitfall_36_a_single_member_commits_only_durable_entries() -> None:
     lone = Member("a", "a")
     lone.time_out()
     lone.hold_disk = True
@@ -82,7 +82,7 @@ def test_pitfall_43_a_commit_index_beyond_the_log_is_cut_to_it() -> None:
         assert len(member.applied) == believed
 
 
-def test_pitfall_45_a_leader_whose_disk_stands_still_hands_over() -> None:
+def test_pitfall_45_a_leader_whose_disk_stalls_hands_over() -> None:
     leader = Member("a", "abc").lead()
     leader.hold_disk = True
     index = leader.propose("x")
@@ -95,7 +95,7 @@ def test_pitfall_45_a_leader_whose_disk_stands_still_hands_over() -> None:
     assert message(sent, TimeoutNow) == TimeoutNow(1, index)
 
 
-def test_pitfall_45_a_leader_whose_disk_stands_still_leaves_if_nobody_takes_over() -> None:
+def test_pitfall_45_a_leader_whose_disk_stalls_steps_down_if_no_member_takes_over() -> None:
     leader = Member("a", "abc").lead()
     leader.hold_disk = True
     leader.propose("x")
@@ -126,7 +126,7 @@ def test_a_disk_that_waits_for_a_busy_host_has_not_stalled() -> None:
 @pytest.mark.parametrize(
     ("asleep", "who_answers", "asked"), [(1.2, "c", ["c"]), (1.2, "bc", ["b"]), (1.2, "", []), (0.8, "bc", [])]
 )
-def test_a_leader_kept_standing_still_hands_over_to_who_answers_once_it_is_awake(
+def test_a_repeatedly_paused_leader_hands_over_to_a_responsive_member(
     asleep: float, who_answers: str, asked: list[str]
 ) -> None:
     leader = Member("a", "abc").lead()
@@ -140,7 +140,7 @@ def test_a_leader_kept_standing_still_hands_over_to_who_answers_once_it_is_awake
     assert leader.core.role == LEADER
 
 
-def test_pitfall_45_a_follower_whose_disk_stands_still_says_so_and_does_not_stand() -> None:
+def test_pitfall_45_a_follower_whose_disk_stalls_reports_it_and_does_not_campaign() -> None:
     follower = Member("a", "abc")
     follower.hold_disk = True
     follower.receive("b", Append(1, 0, 0, 0, 1, [batch(1, 1, "x")]))
@@ -199,7 +199,7 @@ def test_pitfall_46_a_member_that_lost_its_disk_neither_votes_nor_acknowledges()
     assert wiped.all(Refused) == [Refused("a", refusal.reason)]
 
 
-def test_pitfall_46_the_first_leader_writes_down_who_the_members_are() -> None:
+def test_pitfall_46_the_first_leader_records_the_members_incarnations() -> None:
     cluster = Cluster("a", "b", "c")
     cluster.elect("a")
     cluster.run(0.5)
@@ -210,7 +210,7 @@ def test_pitfall_46_the_first_leader_writes_down_who_the_members_are() -> None:
         assert member.core.membership_committed == member.core.history.latest_index
 
 
-def test_pitfall_46_a_member_that_may_have_forgotten_its_vote_never_votes_or_stands() -> None:
+def test_pitfall_46_a_member_that_may_have_lost_its_vote_never_votes_or_campaigns() -> None:
     member = Member("a", "abc", damage="entry 3 is corrupt")
     assert not message(member.receive("b", VoteRequest(1, 9, 1)), VoteResponse).granted
     assert not message(member.receive("b", VoteRequest(2, 9, 1, pre=True)), VoteResponse).granted
@@ -220,7 +220,7 @@ def test_pitfall_46_a_member_that_may_have_forgotten_its_vote_never_votes_or_sta
     assert set(roles(member)) <= {FOLLOWER}
 
 
-def test_pitfall_50_a_group_is_founded_once() -> None:
+def test_pitfall_50_a_group_is_bootstrapped_once() -> None:
     cluster = Cluster("a", "b", "c")
     cluster.elect("a")
     cluster.run(0.5)
@@ -266,7 +266,7 @@ def test_pitfall_53_a_piece_that_comes_twice_is_stored_once() -> None:
     assert [(piece.offset, len(piece.data)) for piece in follower.all(StoreSnapshot) if piece.data] == [(0, 8)]
 
 
-def test_pitfall_53_a_lost_piece_is_asked_for_again_from_where_one_stands() -> None:
+def test_pitfall_53_a_lost_chunk_is_requested_again_from_the_current_offset() -> None:
     leader, follower = snapshot_pair()
     assert leader.core.snapshot is not None
     first = message(follower.receive("b", SnapshotOffer(1, 1, leader.core.snapshot)), SnapshotPull)
@@ -280,7 +280,7 @@ def test_pitfall_53_a_lost_piece_is_asked_for_again_from_where_one_stands() -> N
     assert message(leader.wait(0.4), SnapshotOffer, to="a").meta == leader.core.snapshot
 
 
-def test_pitfall_53_a_pull_without_a_leader_wakes_nobody() -> None:
+def test_pitfall_53_a_pull_without_a_leader_causes_no_wakeups() -> None:
     leader, follower = snapshot_pair()
     assert leader.core.snapshot is not None
     follower.receive("b", SnapshotOffer(1, 1, leader.core.snapshot))
@@ -292,7 +292,7 @@ def test_pitfall_53_a_pull_without_a_leader_wakes_nobody() -> None:
     assert follower.core.deadline() > follower.now
 
 
-def test_pitfall_53_a_piece_being_stored_wakes_nobody() -> None:
+def test_pitfall_53_a_chunk_being_stored_causes_no_wakeups() -> None:
     leader, follower = snapshot_pair()
     assert leader.core.snapshot is not None
     core = follower.core
@@ -332,7 +332,7 @@ def test_pitfall_53_a_log_that_catches_up_ends_the_pull() -> None:
     assert messages(follower.time_out(), VoteRequest) != []
 
 
-def test_pitfall_53_a_snapshot_under_way_holds_up_nobody_else() -> None:
+def test_pitfall_53_a_snapshot_transfer_delays_no_other_member() -> None:
     cluster = Cluster("a", "b", "c", settings=RaftSettings(max_append_bytes=200))
     leader = cluster.elect("a")
     cluster.partition("c")
@@ -361,7 +361,7 @@ def test_pitfall_53_a_snapshot_under_way_holds_up_nobody_else() -> None:
     assert leader.core.leading.progress["c"].state == "replicate"
 
 
-def test_pitfall_53_a_snapshot_older_than_the_newest_is_enough_if_the_log_goes_on_from_it() -> None:
+def test_pitfall_53_an_older_snapshot_is_enough_if_the_log_continues_from_it() -> None:
     leader, _ = snapshot_pair()
     leader.propose("more")
     leader.acknowledged_by("c")
@@ -375,7 +375,7 @@ def test_pitfall_53_a_snapshot_older_than_the_newest_is_enough_if_the_log_goes_o
     assert message(sent, Append, to="a").prev_index == first.index
 
 
-def test_pitfall_53_a_slow_pull_goes_on_while_its_snapshot_is_kept() -> None:
+def test_pitfall_53_a_slow_pull_continues_while_its_snapshot_is_kept() -> None:
     leader, _ = snapshot_pair()
     first = leader.core.snapshot
     assert first is not None
@@ -407,7 +407,7 @@ def test_pitfall_54_a_refused_proposal_has_no_effect() -> None:
     assert leader.propose("y") == taken + 1
 
 
-def test_pitfall_54_the_fate_of_a_lost_proposal_is_told_by_what_commits_in_its_place() -> None:
+def test_pitfall_54_the_outcome_of_a_lost_proposal_follows_from_the_entry_at_its_index() -> None:
     cluster = Cluster("a", "b", "c")
     leader = cluster.elect("a")
     cluster.run(0.2)

@@ -42,7 +42,7 @@ def test_an_entry_that_only_it_and_the_lost_leader_had_comes_back(hurried: bool)
     assert cluster.leader() is cluster["b"], "it led on though another could"
 
 
-def test_it_leads_on_if_nobody_takes_over() -> None:
+def test_it_remains_leader_if_no_member_takes_over() -> None:
     cluster = group("a")
     cluster.elect("c")
     cluster.partition("b")
@@ -73,7 +73,7 @@ def test_it_does_not_stand_while_others_have_all_it_has() -> None:
     assert cluster.leader() is cluster["b"]
 
 
-def test_it_hands_over_to_nobody_who_is_behind() -> None:
+def test_it_does_not_hand_over_to_a_lagging_member() -> None:
     """Nothing was written meanwhile, up to three times."""
     cluster = group()
     leader = cluster.elect("a")

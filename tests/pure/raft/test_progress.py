@@ -77,7 +77,7 @@ def test_going_back_to_probing_forgets_what_was_on_its_way() -> None:
     assert (progress.state, progress.next) == (REPLICATE, 6)
 
 
-def test_nothing_is_sent_to_who_pulls_a_snapshot() -> None:
+def test_nothing_is_sent_to_a_follower_that_pulls_a_snapshot() -> None:
     progress = replicating(5)
     progress.sent(6, 10, 1)
     progress.become_snapshot(20, 3.0)

@@ -64,7 +64,7 @@ def test_stepping_down_hands_back_every_unanswered_read_once() -> None:
     assert reads.confirmed(9, ALL_COMMITTED) == []
 
 
-def test_a_followers_reads_share_a_question_and_ask_again_when_it_is_overdue() -> None:
+def test_a_followers_reads_share_a_query_and_retry_it_when_overdue() -> None:
     forwarded = ForwardedReads(0)
     assert forwarded.next_request(0.0, 0.3) is None
     assert forwarded.retry_at(0.3) == float("inf")

@@ -50,7 +50,7 @@ def test_every_allowed_change_has_a_way_to_happen() -> None:
 
 
 @pytest.mark.parametrize(("before", "after"), list(HAPPENS))
-def test_an_allowed_change_happens_and_is_told(before: str, after: str) -> None:
+def test_an_allowed_role_change_happens_and_is_reported(before: str, after: str) -> None:
     member = in_role(before)
     told = len(member.all(RoleChange))
     HAPPENS[before, after](member)

@@ -103,7 +103,7 @@ def test_who_has_it_not_says_so_and_the_leader_is_asked_at_once() -> None:
     assert set(served(cluster)) - {name for name, count in served(cluster).items() if not count} == {"a"}
 
 
-def test_a_member_that_does_not_answer_is_left_for_the_next_and_the_pull_goes_on_where_it_was() -> None:
+def test_a_pull_resumes_from_the_next_member_if_its_source_is_silent() -> None:
     member, _, asked = offered()
     (again,) = pulls(member.receive(asked.to, chunk(0)))
     assert again == (asked.to, 8), "it stays with whom it began"
@@ -146,7 +146,7 @@ def test_any_member_answers_in_whatever_term_it_is() -> None:
     assert (member.core.term, member.core.leader) == (5, "b")
 
 
-def test_a_stranger_gets_nothing() -> None:
+def test_an_unknown_peer_gets_nothing() -> None:
     cluster = Cluster("a", "b", "c")
     behind(cluster)
     meta = cluster["b"].core.snapshot
@@ -158,7 +158,7 @@ def test_a_stranger_gets_nothing() -> None:
     assert cluster["b"].all(SendSnapshot) == []
 
 
-def test_what_cannot_be_read_is_not_here_and_is_made_anew() -> None:
+def test_an_unreadable_snapshot_is_reported_as_missing_and_retaken() -> None:
     cluster = Cluster("a", "b", "c")
     behind(cluster)
     giver = cluster["b"]
@@ -198,7 +198,7 @@ def test_bad_bytes_of_one_member_are_fetched_again_from_another() -> None:
     assert pulls(member.receive("b", SnapshotOffer(1, 1, meta)))[0][1] == 0, "until the leader offers again"
 
 
-def test_bad_bytes_of_several_are_nobodys_fault_and_fetched_again_from_one() -> None:
+def test_corrupt_bytes_from_several_sources_are_fetched_again_from_one() -> None:
     member, _, asked = offered()
     member.receive(asked.to, chunk(0))
     ((second, _),) = pulls(member.wait(0.3))
@@ -217,7 +217,7 @@ def test_bad_bytes_of_several_are_nobodys_fault_and_fetched_again_from_one() -> 
 
 
 @pytest.mark.parametrize("leads", [True, False])
-def test_who_is_told_that_its_bytes_are_bad_makes_others(leads: bool) -> None:
+def test_a_source_retakes_a_snapshot_that_is_reported_as_corrupt(leads: bool) -> None:
     cluster = Cluster("a", "b", "c")
     behind(cluster)
     giver = cluster["a" if leads else "b"]
@@ -255,7 +255,7 @@ def test_another_leader_with_another_snapshot_is_first_asked_for_the_old_one() -
     assert (member.core.pull.meta, member.core.pull.held) == (newer, 0)
 
 
-def test_a_leader_goes_on_with_what_a_member_has_begun_elsewhere() -> None:
+def test_a_leader_continues_a_pull_that_started_from_another_member() -> None:
     cluster = Cluster("a", "b", "c")
     leader = behind(cluster)
     older = leader.core.older_snapshot
@@ -317,7 +317,7 @@ def test_without_a_pace_it_takes_no_longer_than_the_bytes_do() -> None:
     assert cluster.now == begun
 
 
-def test_few_pieces_are_read_in_one_turn_and_nobody_is_forgotten() -> None:
+def test_chunk_reads_per_iteration_are_limited_and_no_member_starves() -> None:
     names = "abcdefgh"
     leader = Member("a", names).lead()
     for number in range(6):
@@ -376,7 +376,7 @@ def test_several_pull_at_once() -> None:
     assert served(cluster)["a"] == 0
 
 
-def test_a_pull_keeps_nobody_from_following_what_it_can() -> None:
+def test_a_pull_does_not_block_appends_that_match_the_log() -> None:
     """A snapshot is on its way, and the log that arrives meanwhile is followed all the same."""
     member = Member("a", "abcd")
     entries = [batch(1, index, f"{index}") for index in range(1, 7)]
@@ -393,7 +393,7 @@ def test_a_pull_keeps_nobody_from_following_what_it_can() -> None:
     assert len(member.applied) == 6
 
 
-def test_the_leader_takes_no_newer_snapshot_from_under_who_pulls() -> None:
+def test_the_leader_does_not_replace_a_snapshot_that_is_being_pulled() -> None:
     cluster = Cluster("a", "b", "c", settings=RaftSettings(snapshot_bytes_per_second=30))
     leader = behind(cluster)
     cluster.run(4.0)

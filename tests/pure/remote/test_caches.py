@@ -48,7 +48,7 @@ def queries(harness):
     return [ask for ask in harness.heard(QueryRequest) if ask.number in harness.remote.queries._in_flight]
 
 
-def test_one_question_at_a_time_until_the_newest_answer_has_its_revision(harness):
+def test_one_query_at_a_time_until_the_newest_response_has_its_revision(harness):
     (first,) = absent_at(harness, 10)
     assert absent_at(harness, 20) == []
     harness.hear(QueryResponse(first.number, 10, OK, (5, 0)))
@@ -60,7 +60,7 @@ def test_one_question_at_a_time_until_the_newest_answer_has_its_revision(harness
     assert harness.caches.copy_of("k", 0) is not None
 
 
-def test_a_refused_question_leaves_the_doubt_and_is_asked_after_the_next_answer(harness):
+def test_a_refused_query_is_retried_after_the_next_response(harness):
     (asked,) = absent_at(harness, 10)
     harness.hear(QueryResponse(asked.number, 10, DENIED, "read"))
     assert harness.caches.copy_of("k", 0) is None

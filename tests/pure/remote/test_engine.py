@@ -195,7 +195,7 @@ def test_hello_welcome_attach_and_only_then_commands() -> None:
         (replace(welcome(), state=OTHER_GROUP, group_hash=7), "another group"),
     ],
 )
-def test_who_sends_it_away_is_no_home_and_the_next_is_tried(word: Welcome, why: str) -> None:
+def test_the_next_member_is_tried_after_a_rejection(word: Welcome, why: str) -> None:
     harness = Harness(A, B)
     harness.iterate()
     harness.iterate(0.2)
@@ -206,7 +206,7 @@ def test_who_sends_it_away_is_no_home_and_the_next_is_tried(word: Welcome, why: 
     assert (harness.remote.connection.selector.attached_address, list(harness.peers)) == (second, [second])
 
 
-def test_the_first_of_two_is_its_home_and_the_other_is_told_so() -> None:
+def test_it_attaches_to_the_first_of_two_members_and_notifies_the_other() -> None:
     harness = Harness(A, B)
     harness.iterate()
     harness.iterate(0.2)
@@ -216,7 +216,7 @@ def test_the_first_of_two_is_its_home_and_the_other_is_told_so() -> None:
     assert [address for address, message in harness.said if type(message).__name__ == "Bye"] == [first]
 
 
-def test_a_silent_home_is_left_and_a_quiet_one_is_not() -> None:
+def test_it_leaves_an_unresponsive_member_but_not_an_idle_one() -> None:
     harness = Harness(A, B)
     harness.settle(next(iter(_dialled(harness))))
     home = harness.remote.connection.selector.attached_address
@@ -235,7 +235,7 @@ def test_a_silent_home_is_left_and_a_quiet_one_is_not() -> None:
     assert next(iter(harness.peers)) != home, "it goes on with the silent one first"
 
 
-def test_a_home_through_which_no_renewal_is_acknowledged_is_left_for_another() -> None:
+def test_it_leaves_a_member_that_acknowledges_no_renewals() -> None:
     harness = Harness()
     session = harness.open()
     for _ in range(8):
@@ -263,7 +263,7 @@ def test_a_home_through_which_no_renewal_is_acknowledged_is_left_for_another() -
     assert attach.session == session and list(harness.peers) == [B]
 
 
-def test_a_home_that_renews_sessions_but_stays_behind_is_left_for_another() -> None:
+def test_it_leaves_a_member_that_renews_sessions_but_lags() -> None:
     """As one does whose disk is full."""
     harness = Harness()
     session = harness.open()
@@ -283,7 +283,7 @@ def test_a_home_that_renews_sessions_but_stays_behind_is_left_for_another() -> N
     )
 
 
-def test_a_home_that_is_of_use_again_is_kept() -> None:
+def test_it_stays_with_a_member_that_recovers() -> None:
     harness = Harness()
     session = harness.open()
     renewals: list[Renew] = []
@@ -305,14 +305,14 @@ def _dialled(harness: Harness) -> list[str]:
 
 
 @pytest.mark.parametrize("kind", [DOWN, PEER_GONE])
-def test_a_home_whose_connection_ends_is_left_at_once(kind: str) -> None:
+def test_it_leaves_a_member_immediately_when_the_connection_closes(kind: str) -> None:
     harness = Harness()
     harness.open()
     harness.event(kind)
     assert harness.remote.connection.selector.attached_address is None and list(harness.peers) == [B]
 
 
-def test_a_home_that_has_forgotten_the_client_is_told_everything_again() -> None:
+def test_it_resends_everything_to_a_member_that_lost_its_state() -> None:
     harness = Harness()
     session = harness.open()
     harness.put()
@@ -341,7 +341,7 @@ def test_nothing_reachable_costs_next_to_nothing() -> None:
     assert iterations < 120 / OPTIONS.heartbeat * 1.5, f"{iterations} turns in two minutes"
 
 
-def test_while_it_is_idle_it_hardly_speaks() -> None:
+def test_an_idle_client_sends_few_messages() -> None:
     harness = Harness()
     session = harness.open()
     end, said = harness.now + 60.0, 0
@@ -366,7 +366,7 @@ def _renew_with_age(harness: Harness, session: int, seconds: float) -> int:
     return len(harness.heard(QueryRequest))
 
 
-def test_a_renewal_that_tells_the_age_spares_the_next_ping() -> None:
+def test_a_renewal_that_carries_the_age_replaces_the_next_ping() -> None:
     harness = Harness()
     session = harness.open()
     _renew_with_age(harness, session, 0.25)
@@ -391,7 +391,7 @@ def test_the_age_in_a_late_answer_does_not_count_from_a_newer_renewal() -> None:
     assert harness.remote.connection.age(harness.now) >= OPTIONS.keepalive
 
 
-def test_renewals_alone_show_a_home_that_stays_behind() -> None:
+def test_renewals_alone_reveal_a_lagging_member() -> None:
     harness = Harness()
     session = harness.open()
     for age in range(8):
@@ -399,7 +399,7 @@ def test_renewals_alone_show_a_home_that_stays_behind() -> None:
     assert list(harness.peers) == [A, B]
 
 
-def test_a_silent_home_is_left_as_soon_without_pings() -> None:
+def test_it_leaves_an_unresponsive_member_as_soon_without_pings() -> None:
     harness = Harness()
     _renew_with_age(harness, harness.open(), 0.0)
     for _ in range(3):
@@ -413,7 +413,7 @@ def test_a_silent_home_is_left_as_soon_without_pings() -> None:
 # Exactly once.
 
 
-def test_a_reply_that_was_lost_with_its_home_is_asked_for_at_the_next() -> None:
+def test_a_reply_lost_with_its_member_is_requested_from_the_next() -> None:
     harness = Harness()
     session = harness.open()
     harness.put()
@@ -428,7 +428,7 @@ def test_a_reply_that_was_lost_with_its_home_is_asked_for_at_the_next() -> None:
     assert not harness.heard(Submit), "it was done, and is sent again"
 
 
-def test_what_a_home_had_taken_and_lost_is_sent_again() -> None:
+def test_a_command_that_a_member_accepted_and_lost_is_resent() -> None:
     harness = Harness()
     harness.open()
     harness.put()
@@ -439,7 +439,7 @@ def test_what_a_home_had_taken_and_lost_is_sent_again() -> None:
     assert again.stream != submit.stream and again.entries[-1] == submit.entries[-1]
 
 
-def test_what_a_home_has_lost_without_a_word_is_sent_again_in_the_end() -> None:
+def test_a_silently_lost_command_is_eventually_resent() -> None:
     harness = Harness()
     session = harness.open()
     harness.put()
@@ -521,14 +521,14 @@ def test_a_session_that_ended_takes_what_was_sent_in_it_along() -> None:
     assert (opening[1], put[1], put[4]) == (attach.session, attach.session, "unsent")
 
 
-def test_an_old_word_of_the_end_is_not_believed() -> None:
+def test_a_stale_session_end_notice_is_ignored() -> None:
     harness = Harness()
     session = harness.open()
     harness.hear(AttachResponse(session, 4, OVER, [], []))
     assert harness.remote.session_open and harness.remote.numbering.session == session
 
 
-def test_a_home_that_takes_no_more_is_left_in_peace_for_a_while() -> None:
+def test_it_backs_off_from_a_busy_member() -> None:
     harness = Harness()
     harness.open()
     harness.put()
@@ -541,7 +541,7 @@ def test_a_home_that_takes_no_more_is_left_in_peace_for_a_while() -> None:
     assert harness.heard(Submit)
 
 
-def test_a_conflict_is_told_with_the_entry_that_was_too_large_for_the_reply() -> None:
+def test_a_conflict_includes_an_entry_that_was_too_large_for_the_reply() -> None:
     harness = Harness()
     session = harness.open()
     harness.put()
@@ -557,7 +557,7 @@ def test_a_conflict_is_told_with_the_entry_that_was_too_large_for_the_reply() ->
 # Locks.
 
 
-def test_a_grant_is_told_with_its_news_before_the_reply() -> None:
+def test_a_grant_is_reported_if_its_update_precedes_the_reply() -> None:
     harness = Harness()
     session = harness.open()
     request = harness.acquire()
@@ -568,7 +568,7 @@ def test_a_grant_is_told_with_its_news_before_the_reply() -> None:
     assert harness.told == [request] and (request.outcome, request.token) == (GRANTED, 70)
 
 
-def test_a_grant_whose_news_was_lost_is_looked_into_before_it_is_believed() -> None:
+def test_a_grant_whose_update_was_lost_is_verified_first() -> None:
     harness = Harness()
     session = harness.open()
     request = harness.acquire()
@@ -619,7 +619,7 @@ def test_news_over_a_gap_is_not_taken_and_the_whole_is_asked_for(missed: bool) -
     assert bool(harness.heard(Attach)) == missed and bool(harness.told) != missed
 
 
-def test_lost_news_is_noticed_by_the_next_renewal() -> None:
+def test_the_next_renewal_detects_a_lost_lock_update() -> None:
     harness = Harness()
     session = harness.open()
     harness.iterate(OPTIONS.keepalive)
@@ -629,7 +629,7 @@ def test_lost_news_is_noticed_by_the_next_renewal() -> None:
     assert harness.heard(Attach), "nobody would ever tell it of that"
 
 
-def test_a_hold_is_kept_over_a_change_of_home_and_lost_when_it_is_gone() -> None:
+def test_a_hold_survives_a_change_of_member_and_is_lost_when_it_is_gone() -> None:
     harness = Harness()
     session = harness.open()
     request = harness.acquire()
@@ -697,7 +697,7 @@ def test_the_lease_runs_from_the_sending_of_what_was_acknowledged() -> None:
     assert harness.remote.lease.state(sent_at + OPTIONS.lease + 0.001) == SUSPENDED
 
 
-def test_a_hold_ends_with_the_lease_whatever_the_home_says() -> None:
+def test_a_hold_ends_with_the_lease_regardless_of_the_member() -> None:
     harness = Harness()
     session = harness.open()
     request = harness.acquire()
@@ -714,7 +714,7 @@ def test_a_hold_ends_with_the_lease_whatever_the_home_says() -> None:
     assert not request.lease.is_valid(harness.now), "nobody has acknowledged a renewal, and it holds on"
 
 
-def test_a_leader_that_says_the_session_is_over_is_believed_at_once() -> None:
+def test_a_session_ends_immediately_when_the_leader_reports_its_end() -> None:
     harness = Harness()
     session = harness.open()
     harness.iterate(OPTIONS.keepalive)
@@ -741,7 +741,7 @@ def test_what_is_read_next_is_at_least_as_new_as_anything_seen() -> None:
     assert harness.remote.seen.value == 61 and [type(told) for told in harness.told] == [QueryResponse]
 
 
-def test_an_unanswered_question_goes_to_the_next_home() -> None:
+def test_an_unanswered_query_goes_to_the_next_member() -> None:
     harness = Harness()
     harness.open()
     harness.remote.queries.add(Query("get", ("k",), harness.told.append))
@@ -757,7 +757,7 @@ def test_an_unanswered_question_goes_to_the_next_home() -> None:
     ] == [B]
 
 
-def test_it_knows_how_old_the_homes_copy_is() -> None:
+def test_it_tracks_the_age_of_the_members_replica() -> None:
     harness = Harness()
     harness.settle()
     assert harness.remote.connection.age(harness.now) == float("inf")
@@ -768,7 +768,7 @@ def test_it_knows_how_old_the_homes_copy_is() -> None:
     assert harness.remote.connection.age(harness.now) == pytest.approx(harness.now - asked_at + 0.02)
 
 
-def test_the_leader_is_what_the_home_says() -> None:
+def test_it_learns_the_leader_from_its_member() -> None:
     harness = Harness()
     harness.settle()
     harness.hear(LeaderUpdate("b", 9, MEMBERS))

@@ -53,7 +53,7 @@ def harness():
     return made
 
 
-def test_a_write_is_over_without_a_turn(harness):
+def test_a_write_completes_without_a_loop_iteration(harness):
     replied = []
     harness.remote.replied = lambda *told: replied.append(told)
     put = begin(harness)
@@ -64,7 +64,7 @@ def test_a_write_is_over_without_a_turn(harness):
     assert command(send(harness, begin(harness)).entry)[3] == put.sequence, "the next one acknowledges the reply"
 
 
-def test_a_question_is_over_without_a_turn(harness):
+def test_a_query_completes_without_a_loop_iteration(harness):
     query = Query("get", ("k",), None, linearizable=True, min_index=5, expires_at=harness.now + 2)
     asked = send(harness, query)
     assert asked == InlineQueryRequest(asked.number, "get", ("k",), True, 5, 2000, harness.remote.numbering.session)
@@ -110,13 +110,13 @@ def test_no_call_runs_ahead_of_a_watch(harness, call, is_watched):
     assert inline_calls.address_for(harness.remote, call) == A
 
 
-def test_the_longest_write_of_a_side_call_is_read_by_the_home(harness):
+def test_a_member_can_decode_the_largest_inline_write(harness):
     around = len(commands.put(harness.remote.numbering.session, 1, 0, "k", b"v" * 1000)) - 1000
     put = begin(harness, arguments=("k", b"v" * (INLINE_ENTRY_BYTES_MAX - around - 4)))
     assert len(send(harness, put).entry) == INLINE_ENTRY_BYTES_MAX
 
 
-def test_none_before_the_version_is_in_force():
+def test_no_inline_calls_before_the_cluster_version_allows_them():
     harness = Harness(version=1)
     harness.open()
     query = Query("get", ("k",), None)
@@ -151,7 +151,7 @@ def test_after_anything_unusual_the_same_command_is_sent_again(harness, frame):
     assert harness.told == [DONE]
 
 
-def test_the_loop_leaves_a_side_call_to_its_caller(harness):
+def test_the_loop_leaves_an_inline_call_to_its_caller(harness):
     put = begin(harness)
     send(harness, put)
     both = Replies(put.session, 9, [(put.sequence, DONE)])
@@ -160,7 +160,7 @@ def test_the_loop_leaves_a_side_call_to_its_caller(harness):
     assert (harness.told, harness.remote.unanswered) == ([], 0)
 
 
-def test_that_of_a_caller_who_stands_still_is_taken_over(harness):
+def test_the_loop_takes_over_the_call_of_a_paused_caller(harness):
     put = begin(harness)
     sent = send(harness, put)
     harness.iterate(0.3)

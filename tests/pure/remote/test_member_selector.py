@@ -47,7 +47,7 @@ def test_the_first_that_bids_welcome_is_it() -> None:
     assert not selector.poll(100.0), "it looks for another home though it has its own"
 
 
-def test_a_lost_home_is_tried_last_and_the_next_at_once() -> None:
+def test_a_lost_member_is_tried_last_and_the_next_immediately() -> None:
     selector = MemberSelector(TCP[:3], random.Random(2))
     selector.poll(0.0)
     home = next(iter(selector.dialled))
@@ -91,7 +91,7 @@ def test_silence_is_no_answer_and_the_report_says_what_was_tried() -> None:
     assert f"{first}: no answer" in report and "it is full" in report, report
 
 
-def test_members_it_was_told_of_are_homes_too() -> None:
+def test_discovered_members_are_tried_too() -> None:
     selector = MemberSelector(TCP[:1], random.Random(5), prefer_leader=True)
     selector.poll(0.0)
     selector.found(TCP[0], 0.0)
@@ -143,7 +143,7 @@ def test_elsewhere_it_tries_to_go_back_less_and_less_often_and_not_in_step_with_
         assert max(b - a for a, b in pairwise(tries)) <= FAILBACK_MAX + MAX_WAIT
 
 
-def test_at_its_own_home_again_it_looks_for_nothing() -> None:
+def test_it_stops_searching_once_back_at_its_preferred_member() -> None:
     selector = driven_out(1)
     selector.poll(FAILBACK_MIN)
     assert list(selector.dialled) == [TCP[0]] and selector.attached_address == TCP[1], (
@@ -154,7 +154,7 @@ def test_at_its_own_home_again_it_looks_for_nothing() -> None:
     assert selector.settled and selector.deadline() == float("inf")
 
 
-def test_who_wants_the_leader_has_no_home_of_its_own() -> None:
+def test_a_client_that_follows_the_leader_has_no_preferred_member() -> None:
     selector = MemberSelector(TCP, random.Random(1), prefer_leader=True)
     for address in TCP:
         selector.poll(0.0)

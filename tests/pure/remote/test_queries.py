@@ -17,7 +17,7 @@ def answer(number: int, status: str = OK) -> QueryResponse:
     return QueryResponse(number, 7, status, None)
 
 
-def test_a_question_is_asked_until_it_is_answered_and_then_no_more() -> None:
+def test_a_query_is_retried_until_it_is_answered() -> None:
     asks, one = Queries(1.0, 100), query(None)
     asks.add(one)
     assert asks.to_send(0.0) == [one] and asks.to_send(0.5) == []
@@ -42,7 +42,7 @@ def test_only_so_many_are_on_their_way() -> None:
     assert asks.full
 
 
-def test_another_home_is_asked_everything_in_order() -> None:
+def test_all_queries_are_resent_in_order_to_a_new_member() -> None:
     asks = Queries(1.0, 100)
     made = [query(None) for _ in range(3)]
     for each in made:
@@ -52,7 +52,7 @@ def test_another_home_is_asked_everything_in_order() -> None:
     assert asks.to_send(0.0) == made
 
 
-def test_what_may_be_asked_once_only_is_not_repeated_and_its_fate_is_told() -> None:
+def test_a_non_idempotent_query_is_not_retried_and_its_outcome_is_reported() -> None:
     told: list[Any] = []
     asks, one = Queries(1.0, 100), query(told.append, once=True)
     asks.add(one)
@@ -79,7 +79,7 @@ def test_who_waits_no_more_is_forgotten() -> None:
     assert asks.answered(answer(waits.number), 3.1) is waits
 
 
-def test_what_the_home_had_no_time_or_room_for_is_asked_again_later() -> None:
+def test_a_query_that_a_busy_member_refused_is_retried_later() -> None:
     asks, one = Queries(1.0, 100), query(None, expires_at=10.0)
     asks.add(one)
     asks.to_send(0.0)
@@ -100,7 +100,7 @@ def test_after_the_end_each_is_answered_at_once() -> None:
     assert told == [error] and len(asks) == 0
 
 
-def test_a_caller_that_gives_up_at_the_last_moment_is_not_told_unsent_of_what_is_sent() -> None:
+def test_a_query_abandoned_while_being_sent_is_not_reported_as_unsent() -> None:
     told: list[str] = []
 
     class Late(Query):

@@ -105,7 +105,7 @@ def test_nothing_is_taken_twice_or_over_a_gap() -> None:
     assert told(watch) == [], "what it had seen already was told again"
 
 
-def test_a_resume_that_history_does_not_cover_is_told_as_the_difference() -> None:
+def test_a_resume_beyond_the_history_delivers_the_difference() -> None:
     harness = Harness()
     watch = harness.watch()
     harness.tell(BEGINNING, (5, "", False), row("kept", 1), row("changed", 2), row("gone", 3))
@@ -120,7 +120,7 @@ def test_a_resume_that_history_does_not_cover_is_told_as_the_difference() -> Non
 
 
 @pytest.mark.parametrize("why", ["it wants every change", "it began in the past"])
-def test_who_cannot_be_told_a_difference_is_told_so(why: str) -> None:
+def test_a_watch_that_cannot_get_the_difference_gets_an_error(why: str) -> None:
     harness = Harness()
     if why == "it wants every change":
         watch = harness.watch(conflate=False)
@@ -169,7 +169,7 @@ def test_a_copy_shows_whole_revisions_only() -> None:
     assert mirror.includes(12) and mirror.copy.revision == 7, "it does not know that nothing has changed"
 
 
-def test_a_lost_question_is_asked_again_and_an_answered_one_is_not() -> None:
+def test_only_an_unanswered_request_is_resent() -> None:
     harness = Harness()
     harness.watch()
     harness.subscriptions.to_send(RETRY / 2)
@@ -181,7 +181,7 @@ def test_a_lost_question_is_asked_again_and_an_answered_one_is_not() -> None:
     assert harness.subscriptions.deadline() == float("inf"), "it would be asked again for ever"
 
 
-def test_a_watch_that_nobody_holds_is_ended() -> None:
+def test_an_unreferenced_watch_is_ended() -> None:
     harness = Harness()
     watch = harness.watch()
     harness.tell(BEGINNING, (1, "", False))
@@ -192,7 +192,7 @@ def test_a_watch_that_nobody_holds_is_ended() -> None:
     assert harness.last() == Unwatch(99), "the home tells what nobody knows of"
 
 
-def test_too_many_watches_are_refused_to_whoever_begins_one() -> None:
+def test_a_watch_beyond_the_limit_is_refused() -> None:
     harness = Harness()
     harness.watch()
     harness.subscriptions.shed(Busy("watch", 1, "watches"), harness.now)
@@ -200,7 +200,7 @@ def test_too_many_watches_are_refused_to_whoever_begins_one() -> None:
     assert len(harness.subscriptions) == 0
 
 
-def test_the_end_tells_everybody_and_those_who_come_later() -> None:
+def test_the_end_reaches_current_and_later_watches() -> None:
     harness = Harness()
     watch = harness.watch()
     harness.tell(BEGINNING, (1, "", False))
@@ -214,7 +214,7 @@ def test_the_end_tells_everybody_and_those_who_come_later() -> None:
     assert ended == [error, error] and len(harness.subscriptions) == 0
 
 
-def test_who_leads_is_told_in_order() -> None:
+def test_leader_changes_are_delivered_in_order() -> None:
     harness = Harness()
     seen: list[Any] = []
     end = harness.subscriptions.observe("election:x", seen.append, lambda error: None)

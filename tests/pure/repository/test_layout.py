@@ -235,7 +235,7 @@ def test_all_parts_are_looked_at() -> None:
     assert "tests/pure/repository/test_layout.py" in TESTS
 
 
-def test_the_mapped_folders_are_reached_through_coord() -> None:
+def test_the_mapped_directories_are_imported_through_coord() -> None:
     """`import transports` works in the repository by accident, and gives a second copy of every class."""
     # Only what has a line that looks like it is parsed: the tests are long.
     statement = re.compile(r"^\s*(import|from)\s+([\w. ]+,\s*)*(transports|metrics)\b", re.MULTILINE)
@@ -336,7 +336,7 @@ def own_names(path: Path) -> set[str]:
 PRIVATE_NAMES = {name for path in SOURCES.values() for name in own_names(path) if is_private(name)}
 
 
-def test_what_is_pure_has_no_way_to_the_world() -> None:
+def test_pure_modules_have_no_access_to_io() -> None:
     found = {}
     pure = {name: path for name, path in SOURCES.items() if any(within(name, package) for package in PURE)}
     assert "coord.raft.core" in pure

@@ -207,7 +207,7 @@ def test_both_disks_behave_alike(kind: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("big", [False, True])
-def test_a_write_cut_short_by_the_kernel_goes_on(big: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_short_write_is_continued(big: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     whole_write = os.pwritev
 
     def cut_short(descriptor: int, buffers: Sequence[bytes | memoryview], offset: int) -> int:

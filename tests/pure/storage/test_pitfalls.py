@@ -170,7 +170,7 @@ def test_pitfall_40_damage_beyond_what_was_known_durable_is_a_torn_tail() -> Non
     assert len(recovered.notes) == 1
 
 
-def test_pitfall_40_damage_at_or_below_it_is_corruption_and_stops_the_member() -> None:
+def test_pitfall_40_damage_to_durable_data_is_corruption_and_stops_the_member() -> None:
     disk, path, offsets = three_records()
     disk.flip(path, offsets[-2] - 1)
     before = disk.read(path, 0, 2000)
@@ -187,7 +187,7 @@ def test_pitfall_40_damage_at_or_below_it_is_corruption_and_stops_the_member() -
 
 
 @pytest.mark.parametrize("snapshot", [(1, 2), (2, 1), (2, 2)], ids=["older entries follow", "it fits", "another term"])
-def test_pitfall_40_nobody_is_given_the_entries_of_a_damaged_log(snapshot: tuple[int, int]) -> None:
+def test_pitfall_40_the_entries_of_a_damaged_log_are_never_returned(snapshot: tuple[int, int]) -> None:
     """The damaged record may have dropped them, so they need not continue the snapshot."""
     disk, storage = fresh_storage(2000)
     put(storage, *(appended(index, index, 1) for index in range(1, 5)))
@@ -271,7 +271,7 @@ def test_pitfall_41_what_follows_a_cut_tail_is_written_to_another_file() -> None
     assert [kept.term for kept in open_storage(power_cut(disk), segment_bytes=2000).recover().batches] == [1, 1, 2]
 
 
-def test_pitfall_42_zeros_are_the_end_and_a_huge_length_is_not_believed() -> None:
+def test_pitfall_42_zeros_are_the_end_and_a_huge_length_is_rejected() -> None:
     disk, path, offsets = three_records()
     assert disk.size(path) == 2000
     assert open_storage(power_cut(disk), segment_bytes=2000).recover().notes == []
@@ -334,7 +334,7 @@ def test_pitfall_43_the_commit_index_comes_back_over_rolls_and_restarts() -> Non
     assert read_log(disk, PATH).replay.commit == 10
 
 
-def test_pitfall_44_state_and_the_index_it_is_of_are_one_file() -> None:
+def test_pitfall_44_the_state_and_its_index_are_in_one_file() -> None:
     disk, storage = fresh_storage()
     put(storage, *(appended(index, index, 1) for index in range(1, 10)))
     seen = []

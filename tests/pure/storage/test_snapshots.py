@@ -55,7 +55,7 @@ def test_the_two_newest_are_kept(storage: Either) -> None:
     assert storage.read_snapshot(6, 0, 1000) == content_of(6)
 
 
-def test_pitfall_37_a_pulled_snapshot_whose_sync_failed_is_begun_anew() -> None:
+def test_pitfall_37_a_pull_restarts_after_a_failed_sync() -> None:
     disk, storage = fresh_storage()
     snapshots = Snapshots("a", Options(), storage, Machine(), Counters(), lambda task: None, lambda meta: None)
     meta = meta_of(7, 1)
@@ -258,7 +258,7 @@ def test_a_short_file_is_detected(size: int) -> None:
     assert (recovered.snapshot, recovered.batches) == (None, [batch(1, 1)])
 
 
-def test_a_renamed_file_is_not_believed() -> None:
+def test_a_renamed_file_is_rejected() -> None:
     disk, storage = fresh_storage()
     put(storage, *(appended(index, index, 1) for index in range(1, 4)))
     take_snapshot(storage, 1, 1)
@@ -355,13 +355,13 @@ def completed(storage: Either, index: int = 5, size: int = 300) -> None:
     assert storage.read_snapshot(index, 0, size) == content
 
 
-def test_a_pull_goes_on_where_it_was(storage: Either) -> None:
+def test_a_pull_resumes_at_its_offset(storage: Either) -> None:
     assert pulled(storage, 120) == 0
     assert pulled(storage, 200) == 120
     completed(storage)
 
 
-def test_another_snapshot_of_the_same_index_begins_anew(storage: Either) -> None:
+def test_another_snapshot_of_the_same_index_restarts_the_pull(storage: Either) -> None:
     pulled(storage, 120)
     _, held = storage.resume_snapshot(replace(meta_of(5, 1), sha256=bytes(32)))
     assert held == 0
@@ -382,7 +382,7 @@ def parts(disk: MemoryDisk) -> list[str]:
 
 
 @pytest.mark.parametrize("gently", [True, False])
-def test_a_pull_goes_on_after_restarts(gently: bool) -> None:
+def test_a_pull_resumes_after_restarts(gently: bool) -> None:
     disk, storage = fresh_storage()
     for before, upto in ((0, 120), (120, 160), (160, 160), (160, 280)):
         assert pulled(storage, upto) == before

@@ -21,7 +21,7 @@ def usual():
     sys.setswitchinterval(USUAL)
 
 
-def test_it_is_short_as_long_as_somebody_hurries():
+def test_the_switch_interval_is_short_while_any_thread_waits():
     lower_switch_interval("one")
     lower_switch_interval("other")
     lower_switch_interval("one")

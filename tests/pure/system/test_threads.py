@@ -40,7 +40,7 @@ def test_done_before_anybody_looks(dispatcher: Dispatcher) -> None:
     assert answer.exception() is None and not answer.cancelled()
 
 
-def test_an_error_is_raised_to_each_who_asks(dispatcher: Dispatcher) -> None:
+def test_an_error_is_raised_to_every_caller(dispatcher: Dispatcher) -> None:
     answer, error = LoopFuture(dispatcher), KeyError("x")
     answer.set_exception(error)
     for _ in range(2):
@@ -57,7 +57,7 @@ def test_not_in_time(dispatcher: Dispatcher) -> None:
     assert answer.result() is None
 
 
-def test_whoever_waits_is_woken_from_whatever_moment_on(dispatcher: Dispatcher) -> None:
+def test_a_waiter_is_woken_whenever_it_starts_to_wait(dispatcher: Dispatcher) -> None:
     """The waiting and the end of it at the same time, again and again: nobody is left behind."""
     for number in range(2000):
         answer, heard = LoopFuture(dispatcher), threading.Event()

@@ -161,7 +161,7 @@ def test_what_a_client_says_arrives(message: ClientMessage) -> None:
 
 
 @given(FROM_HOME)
-def test_what_a_home_says_arrives(message: ClientMessage) -> None:
+def test_messages_from_a_member_round_trip(message: ClientMessage) -> None:
     assert decode_from_member(from_home(message), CLIENT) == (HOME, message)
 
 

@@ -299,7 +299,7 @@ NEXT_A, NEXT_B = A._replace(max_version=NEXT), B._replace(max_version=NEXT)
 
 
 @given(MESSAGES, st.integers(NEWEST, 255), st.data())
-def test_a_frame_says_what_its_sender_speaks_in_the_version_in_force(
+def test_a_frame_uses_the_cluster_version_and_carries_the_senders_maximum(
     message: AnyMessage, max_version: int, data: st.DataObject
 ) -> None:
     version = data.draw(st.integers(since(message), max_version))
@@ -338,7 +338,7 @@ def test_nothing_is_said_in_a_version_the_sender_does_not_speak(version: int, ma
         encode(A._replace(max_version=max_version), "b", SAMPLES["heartbeat"], version=version)
 
 
-def test_a_sender_that_speaks_less_than_it_just_did_is_refused() -> None:
+def test_a_frame_above_its_senders_maximum_version_is_rejected() -> None:
     frame = bytearray(encode(NEXT_A, B.name, SAMPLES["heartbeat"], version=NEXT))
     for max_version in range(NEXT):
         frame[15] = max_version
@@ -355,7 +355,7 @@ class Novelty:
     number: int
 
 
-def test_a_message_of_a_later_version_is_neither_said_nor_heard_before(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_message_is_neither_sent_nor_accepted_before_its_version(monkeypatch: pytest.MonkeyPatch) -> None:
     kind = peer_codec._kind(200, Novelty, "N", since=NEXT)
     monkeypatch.setitem(peer_codec._KINDS, 200, kind)
     kinds: dict[Any, Any] = {Novelty: kind}
@@ -446,7 +446,7 @@ def test_pitfall_48_a_frame_of_another_cluster_is_dropped_before_its_body_is_rea
         assert refused(summed_again(broken), other) == "cluster"
 
 
-def test_another_group_may_only_answer_who_spoke_to_it() -> None:
+def test_another_group_may_only_send_responses() -> None:
     """Nobody else knows its incarnation. Such an answer is not answered itself; all else may be."""
     unknown_peer = A._replace(fingerprint=1)
     answer = encode(unknown_peer, "b", Unknown(5, "who?"), recipient_incarnation=B.incarnation)

@@ -33,7 +33,7 @@ def test_who_can_be_a_member(in_force: int, oldest: int, max_version: int, fits:
     assert (protocol.objection(in_force, max_version, oldest) == "") is fits
 
 
-def test_whoever_is_too_old_is_told_both_versions_and_what_to_do() -> None:
+def test_the_error_for_an_old_member_gives_both_versions_and_the_remedy() -> None:
     with pytest.raises(
         coord.IdentityError,
         match=r"uses protocol version 7, .* supports only up to 6\. .* Install .* supports version 7",
@@ -42,7 +42,7 @@ def test_whoever_is_too_old_is_told_both_versions_and_what_to_do() -> None:
     protocol.check(7, 7)
 
 
-def test_whoever_is_too_new_is_told_both_versions_and_what_to_do() -> None:
+def test_the_error_for_a_new_member_gives_both_versions_and_the_remedy() -> None:
     problem = protocol.objection(2, 5, oldest=3)
     assert "the group uses protocol version 2," in problem
     assert "supports only version 3 and later" in problem

@@ -26,7 +26,7 @@ def test_fault(one: Scenario, tmp_path: Path) -> None:
     print(", ".join(f"{name}: {cell}" for name, cell in zip(HEAD, row.cells(), strict=True)))
 
 
-def test_a_member_that_lies_is_found_out(tmp_path: Path) -> None:
+def test_stale_linearizable_reads_are_detected(tmp_path: Path) -> None:
     """Members that answer linearizable reads from their own copies: so the judge and the clients do bite."""
     with Harness(tmp_path, network_for("cut"), **QUICK) as harness:
         for member in harness.members.values():

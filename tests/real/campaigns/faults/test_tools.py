@@ -167,7 +167,7 @@ def cut_ways(network: Network) -> set[tuple[str, str]]:
     return set(network._cut)
 
 
-def test_the_shapes_of_cuts() -> None:
+def test_partition_shapes() -> None:
     network = Proxies("abc")
     try:
         network.isolate("a")
@@ -186,7 +186,7 @@ def test_the_shapes_of_cuts() -> None:
         network.close()
 
 
-def test_what_a_killed_process_recorded(tmp_path: Path) -> None:
+def test_a_call_in_flight_at_a_kill_is_read_as_unknown(tmp_path: Path) -> None:
     path = tmp_path / "a.history"
     recorder = Recorder(str(path), "a/1")
     recorder.acknowledge(recorder.begin("writer", "put", key="k", value="v"), 5)

@@ -39,7 +39,7 @@ def attacked_group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Attacke
         yield group
 
 
-def test_all_attacks_are_here() -> None:
+def test_every_attack_has_an_expected_rejection_reason() -> None:
     assert {**UNKNOWN_PEERS, **CLIENTS}.keys() == ATTACKS.keys()
 
 

@@ -36,13 +36,13 @@ def test_campaign(campaign: Campaign, tmp_path: Path) -> None:
         assert row.checked["stopped"], "no holder was stopped while it was at work"
 
 
-def test_a_file_without_a_guard_is_found_out(tmp_path: Path) -> None:
+def test_a_stale_write_to_an_unguarded_file_is_detected(tmp_path: Path) -> None:
     """A holder is stopped, and writes when it goes on: so the fault is one, and the judge does bite."""
     with pytest.raises(AssertionError, match=r"write \d+ has token \d+ after \d+"):
         run(UNGUARDED, tmp_path)
 
 
-def test_figures(tmp_path: Path) -> None:
+def test_measurement(tmp_path: Path) -> None:
     """One after the other, with one group."""
     with group(tmp_path) as harness:
         for one in ALL:
@@ -80,7 +80,7 @@ print("alive", flush=True)
 """
 
 
-def test_a_peer_that_dies_while_nobody_reads_takes_nobody_with_it() -> None:
+def test_a_peer_that_dies_while_the_receive_queue_is_full_does_not_abort_the_process() -> None:
     """As after a SIGSTOP: libzmq has a full queue, its connection ends, and a heartbeat of its own is due. Its
     assertion would end the whole process."""
     with subprocess.Popen(

@@ -42,7 +42,7 @@ def test_a_follower_whose_disk_takes_longer_than_a_heartbeat_is_probed_once_and_
     assert leader.core.leading.progress["c"].state == REPLICATE
 
 
-def test_who_asks_the_leader_itself_hears_what_stood_in_the_way() -> None:
+def test_a_membership_request_that_times_out_on_the_leader_reports_the_reason() -> None:
     """It was told that no leader could be asked."""
     request = MembershipRequest("add", "d", "ipc://d", False, False, print)
     assert isinstance(_membership_timeout_error(request, None), coord.Unavailable)
@@ -64,7 +64,7 @@ def test_a_lost_probe_is_still_sent_again() -> None:
     assert cluster["c"].core.log.last_index == leader.core.log.last_index
 
 
-def test_who_logs_does_not_wait_for_the_thread_that_writes_to_run(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_logging_does_not_wait_for_the_writer_thread_to_start(monkeypatch: pytest.MonkeyPatch) -> None:
     """In a process of many clients all loops stood still behind the one that began it, and sessions were lost."""
 
     def never(thread: threading.Thread) -> None:
@@ -75,7 +75,7 @@ def test_who_logs_does_not_wait_for_the_thread_that_writes_to_run(monkeypatch: p
     logs.flush(MAX_WAIT)
 
 
-def test_a_client_among_strangers_is_told_at_once() -> None:
+def test_a_client_of_another_group_is_rejected_immediately() -> None:
     """It was told when its whole timeout was over."""
     # A short path: an ipc address has about a hundred bytes.
     with tempfile.TemporaryDirectory(prefix="coord") as directory:

@@ -14,7 +14,7 @@ from campaigns.scale.seed import Past, filled
 
 
 @pytest.mark.parametrize("one", ALL, ids=lambda one: one.name)
-def test_figures(one: Measurement, tmp_path: Path) -> None:
+def test_measurement(one: Measurement, tmp_path: Path) -> None:
     """What it asserts is inside: equal states, equal bytes, a snapshot taken, one installed."""
     lines = one.measure(tmp_path, SMALL)
     assert lines
@@ -38,7 +38,7 @@ def until_it_pulls(directory: Path, beyond: int) -> int:
     raise AssertionError(f"no pull is under way: {parts(directory)}")
 
 
-def test_a_member_that_is_killed_in_the_middle_of_a_pull_goes_on_where_it_was(tmp_path: Path) -> None:
+def test_a_snapshot_transfer_resumes_after_the_receiver_is_killed(tmp_path: Path) -> None:
     keys = 3000
     options = options_of(SMALL, snapshot_chunk_bytes=8192, snapshot_bytes_per_second=100_000)
     addresses = addresses_of(tmp_path, "abc")

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import os
+import signal
 import socket
-import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -13,6 +12,8 @@ from pathlib import Path
 from coord.transports.base import Transport
 from coord.transports.memory import MemoryNetwork, MemoryTransport
 from coord.transports.zeromq import ZeroMQTransport
+from support.checkout import TESTS
+from support.fork_server import ForkedProcess
 from support.waiting import MAX_WAIT
 
 
@@ -123,14 +124,7 @@ class OtherProcess:
     """A member in a subprocess, which exits when its standard input is closed."""
 
     def __init__(self, script: str, *arguments: str) -> None:
-        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
-        self.process = subprocess.Popen(
-            [sys.executable, str(Path(__file__).parents[1] / "real" / "transports" / script), *arguments],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            env=environment,
-        )
+        self.process = ForkedProcess(TESTS / "real" / "transports" / script, *arguments, stderr=sys.stderr, text=True)
         assert self.process.stdout is not None
         self.address = self.process.stdout.readline().strip()
         assert self.address, "the process did not start"
@@ -144,7 +138,7 @@ class OtherProcess:
 
     def end(self) -> None:
         """Kill the process, even if it is paused."""
-        self.process.kill()
+        self.process.send_signal(signal.SIGKILL)
         self.process.wait()
         for pipe in (self.process.stdin, self.process.stdout):
             assert pipe is not None

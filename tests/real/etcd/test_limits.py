@@ -17,7 +17,7 @@ from coord.etcd.layout import Layout
 from coord.system.clock import clock
 from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY
-from support.pages import blocks, output, read
+from support.pages import blocks, forked_output, read
 from support.waiting import MAX_WAIT, until
 
 LAYOUT = Layout("coord")
@@ -241,10 +241,10 @@ with coord.connect({!r}, options=coord.Options(session_ttl=120, default_timeout=
 
 
 def test_a_forked_child_makes_its_own_client(etcd, tmp_path):
-    assert output(FORK.format(etcd.address, etcd.address), tmp_path) == "False True\n"
+    assert forked_output(FORK.format(etcd.address, etcd.address), tmp_path) == "False True\n"
 
 
 def test_the_example_in_the_guide(etcd, tmp_path):
     (code,) = blocks(read("etcd"))
     before, after = code.split("etcd://10.0.0.5:2379,10.0.0.6:2379")
-    assert output(before + etcd.address + after, tmp_path) == "{'max': 10} True\n"
+    assert forked_output(before + etcd.address + after, tmp_path) == "{'max': 10} True\n"

@@ -14,7 +14,7 @@ from unittest import mock
 import pytest
 
 import coord
-from cli.harness import error_line, run, run_process
+from cli.harness import error_line, run, run_forked
 from coord.cli import move_target
 from coord.control.client import ControlClient
 from coord.etcd import kv
@@ -217,7 +217,7 @@ def test_values_and_ttls_are_copied(old, as_client):
     cut_before(old, "copy")
     assert old.undo().returncode == 0
     at = ("--endpoints", old.address, "--group", old.group) if as_client else old.at
-    done = run_process("move", "--to", old.etcd.address, "--timeout=60", *at)
+    done = run_forked("move", "--to", old.etcd.address, "--timeout=60", *at)
     assert (done.stdout, done.stderr) == (f"group {old.group!r} has moved to {old.etcd.address}\n", "")
     old.node.stop()
     old.start()

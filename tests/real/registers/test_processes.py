@@ -18,7 +18,7 @@ from transactions.databases import INITDB, MISSING, Postgres, connect, dsn, read
 
 
 def test_each_increment_happens_once_while_members_fail(tmp_path):
-    with group_in(tmp_path, wal_segment_bytes=64 << 10) as group:
+    with group_in(tmp_path, forked=True, wal_segment_bytes=64 << 10) as group:
 
         def progress():
             wanted = group["a"].call("register", name="count", method="get", arguments=[0]) + 300
@@ -41,7 +41,7 @@ def test_each_increment_happens_once_while_members_fail(tmp_path):
 def cluster(tmp_path_factory):
     if INITDB is None:
         pytest.skip(MISSING)
-    with Postgres() as postgres, group_in(tmp_path_factory.mktemp("3pc")) as group:
+    with Postgres() as postgres, group_in(tmp_path_factory.mktemp("3pc"), forked=True) as group:
         for name, database in zip("abc", ("one", "two", "two"), strict=True):
             group[name].call("offer", port=postgres.port, database=database)
         group["a"].call("transact", key="first")

@@ -35,7 +35,7 @@ def ttl(request: pytest.FixtureRequest) -> float:
 
 @pytest.fixture
 def group(tmp_path: Path, ttl: float) -> Iterator[Group]:
-    with Group(tmp_path, **{**OPTIONS, "session_ttl": ttl}) as group:
+    with Group(tmp_path, forked=True, **{**OPTIONS, "session_ttl": ttl}) as group:
         group.leader()
         yield group
 

@@ -13,7 +13,7 @@ import pytest
 
 import coord
 import coord.aio
-from cli.harness import error_line, output, run_process
+from cli.harness import error_line, output, run_forked
 from conformance.blocking import EventLoop
 from coord.api.cluster import Cluster
 from coord.testing import Group
@@ -261,7 +261,7 @@ def test_commands(directory: str) -> None:
         assert output("hash", *at)
         for command in (("put", "k", "v"), ("delete", "k"), ("member", "remove", "a"), ("register", "set", "r", "v")):
             assert "No time is left" in error_line(5, *command, *at)
-        assert run_process("lock", "run", "free", *at, "--", "true").returncode == 0
+        assert run_forked("lock", "run", "free", *at, "--", "true").returncode == 0
         assert here.config.get("k", linearizable=True) == 1
 
 

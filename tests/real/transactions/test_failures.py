@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
-import sys
 import threading
 from contextlib import closing, suppress
 from functools import partial
@@ -20,6 +18,7 @@ import coord.aio
 from commits.databases import Database
 from coord.calls.remote_view import RemoteView
 from coord.system import logs
+from support.fork_server import run_forked
 from support.waiting import MAX_WAIT
 from transactions.databases import connect, make_sqlite, run, write
 from transactions.test_hosts import Row, leave_in_doubt
@@ -36,7 +35,8 @@ def engine_of(database):
 @pytest.mark.parametrize("on_fork", ["attach", "raise"])
 def test_a_forked_child_leaves_the_transaction_to_its_parent(tmp_path, on_fork):
     script = Path(__file__).with_name("forking_app.py")
-    subprocess.run([sys.executable, script, tmp_path, on_fork], check=True, timeout=MAX_WAIT)
+    done = run_forked(script, tmp_path, on_fork)
+    assert done.returncode == 0, done.stderr
 
 
 @on("psycopg-marker", "psycopg2-marker", "sqlite")

@@ -20,11 +20,7 @@ from coord.transports.pause_check import LATE, REDIAL, RESTARTS_MAX, UNANSWERED,
 from coord.transports.poller import Poller
 from coord.transports.probe import Greeting
 from coord.transports.zeromq import ZeroMQTransport
-from support.pausing import pause
-from support.transport_harness import Member
-from support.transport_harness import OtherProcess
-from support.transport_harness import TransportHarness
-from support.transport_harness import until
+from support.transport_harness import Member, OtherProcess, TransportHarness, until
 from support.waiting import MAX_WAIT
 
 
@@ -233,7 +229,7 @@ def test_a_paused_process_is_distinguished_from_a_busy_one(
     process.ask("hold")
     ask(MAX_WAIT)
     assert watcher.kinds("b") == ["up"]
-    pause(process.process.pid)
+    process.process.pause()
     ask(0.3)
     assert watcher.kinds("b") == ["up", "still"]
     process.process.send_signal(signal.SIGCONT)

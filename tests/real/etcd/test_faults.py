@@ -383,7 +383,7 @@ def test_a_watch_leaves_a_server_that_hangs(etcd):
     watch = client.config.watch(conflate=False, timeout=MAX_WAIT)
     config["k"] = 1
     next(watch)
-    relays[until(lambda: client.home)].capture()
+    relays[until(lambda: client.home)].cut()
     config["k"] = 2
     assert next(watch).value == 2
 

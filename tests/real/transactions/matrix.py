@@ -109,6 +109,7 @@ class Harness(ExitStack):
             self.worker = stack.enter_context(closing(MemberProcess("a", self.group.peers, directory, OPTIONS)))
             self.worker.log = directory / "coordinator.log"
             for process in (*self.group.members.values(), self.worker):
+                process.forked = True
                 process.script = Path(__file__).with_name("worker.py")
                 process.settings |= {"key_file": key_file, "driver": driver, "modes": self.modes}
                 process.settings["recovers"] = None if process is self.worker else self.place

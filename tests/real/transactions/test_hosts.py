@@ -88,7 +88,7 @@ def test_an_operator_lists_and_resolves_a_transaction_in_doubt(database, tmp_pat
         assert "one@" in output("txn", "ls", *at)
         assert "keys: a\\x1bkey" in output("txn", "show", id, *at)
         assert "not a valid transaction ID" in error_line(2, "txn", "show", "7", *at)
-        assert "waits for one@" in error_line(1, "txn", "resolve", id, *at)
+        assert "is waiting for one@" in error_line(1, "txn", "resolve", id, *at)
         assert output("txn", "resolve", id, "--outcome", "committed", *at) == f"{id}: committed\n"
         assert here.config["a\x1bkey"] == "decided"
         assert output("txn", "show", id, *at) == f"{id}: committed\n"

@@ -91,7 +91,7 @@ def test_a_role_that_cannot_create_tables_needs_only_the_grants_in_the_error(her
     with closing(psycopg.connect(dsn(database.place), user=role)) as connection:
         with pytest.raises(coord.ConfigurationError, match="permission denied") as caught:
             transact(here, connection, key, mode="marker")
-        sql(str(caught.value).partition("and: ")[2].replace("your_role", role))
+        sql(str(caught.value).partition("the following setup: ")[2].replace("your_role", role))
         tx = transact(here, connection, key, mode="marker")
         recovering = adapt(connection, "marker")
         recovering.check_recovery()

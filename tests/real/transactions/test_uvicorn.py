@@ -21,6 +21,7 @@ def directory():
         yield Path(path)
 
 
+@pytest.mark.slow
 def test_another_worker_finishes_the_commit_of_a_killed_one(postgres, directory):
     shutil.copy(ROOT / "examples/fastapi_orders/main.py", directory)
     postgres.ask("CREATE TABLE orders (id integer PRIMARY KEY); GRANT ALL ON orders TO app", "one")

@@ -1,4 +1,4 @@
-"""How pytest-xdist shares the tests among its processes: the hooks for conftest.py."""
+"""Hooks for conftest.py that distribute the tests among the workers of pytest-xdist."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import pytest
 
 from support.checkout import ROOT, TESTS
 
-#: Below these folders single tests take long, and share nothing. The tests of any other file stay together: in
-#: `tests/real` they share what they have started, and elsewhere they are too quick to be handed out one by one.
-_APART = (
+#: Tests in these directories are long and independent, so they are distributed one by one. The tests of any other file
+#: stay together: in `tests/real` they share servers, and elsewhere they are too short to be worth distributing.
+_INDEPENDENT = (
     "tests/simulated/exhaustive/",
     "tests/simulated/simulation/",
     "tests/simulated/commits/",
@@ -25,24 +25,23 @@ _ENTRY_POINT = re.compile(r"[\[-]on=((?:aio-)?\w+)")
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int | None:
-    """Twice as many as there are processors where all real processes are run: most of those tests wait."""
+    """Use three workers per core if the run includes all of `tests/real`, whose tests mostly wait."""
     everything = {ROOT, TESTS, TESTS / "real"}
     if everything.isdisjoint(Path(config.invocation_params.dir, argument).resolve() for argument in config.args):
         return None
-    return 2 * (os.cpu_count() or 1)
+    return 3 * (os.cpu_count() or 1)
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config, log):
-    """File by file, and test by test where one takes long; all in the order in which they were named, since how many
-    tests a file has says little of how long they take."""
+    """Keep the order of the command line, because the number of tests in a file does not predict its duration."""
     from xdist.scheduler import LoadScopeScheduling
 
     class Scheduling(LoadScopeScheduling):
         def _split_scope(self, nodeid: str) -> str:
             if nodeid.startswith(_CONFORMANCE) and (entry_point := _ENTRY_POINT.search(nodeid)):
                 return _CONFORMANCE + entry_point[1]
-            return nodeid if nodeid.startswith(_APART) else nodeid.partition("::")[0]
+            return nodeid if nodeid.startswith(_INDEPENDENT) else nodeid.partition("::")[0]
 
     config.option.loadscopereorder = False
     return Scheduling(config, log)

@@ -114,3 +114,13 @@ def test_docstrings_are_converted_to_markdown() -> None:
         "```python\nif x:\n    y()\n```",
         "- `key`, `ttl`: one\n  two.\n\nRaises KeyError.",
     ]
+
+
+def test_contributing_lists_the_tests_of_every_package() -> None:
+    table = CONTRIBUTING.partition("### Finding the tests of a package")[2].partition("\n## ")[0]
+    rows = [[re.findall(r"`(\w+)`", cell) for cell in line.split("|")[1:-1]] for line in re.findall(r"\n\| `.*", table)]
+    packages = {name.split(".")[1] for name, path in SOURCES.items() if "." in name and path.name == "__init__.py"}
+    assert {name for row in rows for name in row[0]} == packages
+    for column, kind in enumerate(("pure", "simulated", "real"), 1):
+        directories = {path.relative_to(TESTS / kind).parts[0] for path in (TESTS / kind).glob("*/**/test_*.py")}
+        assert {name for row in rows for name in row[column]} == directories - {"repository"}

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from patroni.dcs import get_dcs
 
+from patroni_coord import joining
 from support.ports import free_port
 
 
@@ -17,7 +18,8 @@ class Group:
         self.seeds = [self.addresses[name] for name in "abc"]
 
     def bootstrap(self, names="abc"):
-        with ThreadPoolExecutor() as pool:
+        with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor() as pool:
+            patch.setattr(joining, "_FIRST_LOOK", 0.1)  # the group does not exist yet, so this always times out
             return list(pool.map(self.member, names))
 
     def member(self, name, place=None):
@@ -33,6 +35,14 @@ class Group:
     def close(self):
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda store: store.close(), reversed(self.opened)))
+
+
+@pytest.fixture(scope="session", autouse=True)
+def frequent_checks():
+    """Run the steward more often, because many tests wait for it."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("patroni_coord.store._LOOK_EVERY", 0.5)
+        yield
 
 
 @pytest.fixture

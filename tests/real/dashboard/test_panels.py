@@ -1,6 +1,6 @@
 """Every panel of the dashboard shows what gunicorn's workers did, although processes were killed halfway.
 
-`pytest -s tests/real/dashboard` prints the expected and the measured values of each panel.
+`pytest -m slow -s tests/real/dashboard` prints the expected and the measured values of each panel.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from monitoring.prometheus import PROGRAM, Prometheus
 
 pytest.importorskip("gunicorn")
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.skipif(PROGRAM is None, reason="needs Debian's package prometheus"),
     pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address"),
 ]

@@ -68,7 +68,7 @@ def test_fastapi_under_uvicorn(fastapi_app):
         check_each_due_time_runs_once(server)
 
 
-@pytest.mark.parametrize("flags", [[], ["--preload"]], ids=["default", "preload"])
+@pytest.mark.parametrize("flags", [pytest.param([], marks=pytest.mark.slow), ["--preload"]], ids=["default", "preload"])
 def test_django_under_gunicorn(django_app, flags):
     run("manage.py", "migrate", directory=django_app)
     assert not (django_app / "data").exists()

@@ -77,7 +77,7 @@ def check_parent(here: coord.Client, moment: str) -> None:
     assert bool(here.lock("parent's").describe().holders) is (moment == "holding a lock")
 
 
-@pytest.mark.parametrize("start_server", [by_gunicorn, by_celery])
+@pytest.mark.parametrize("start_server", [by_gunicorn, pytest.param(by_celery, marks=pytest.mark.slow)])
 def test_workers_inherit_coordinators_according_to_on_fork(
     directory: Path, start_server: Callable[[Path], tuple[Server, Ask]]
 ) -> None:

@@ -11,6 +11,7 @@ import coord
 from frameworks.server import Server, run
 
 
+@pytest.mark.slow
 def test_django(directory: Path) -> None:
     pytest.importorskip("django")
     assert "no issues" in run("-m", "frameworks.django_app", "check", DATA=str(directory / "data"))

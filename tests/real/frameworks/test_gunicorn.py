@@ -14,7 +14,15 @@ from frameworks.server import Server
 pytest.importorskip("gunicorn")
 
 
-@pytest.mark.parametrize(("preload", "kind"), [(True, "sync"), (False, "gthread"), (True, "gevent"), (False, "gevent")])
+@pytest.mark.parametrize(
+    ("preload", "kind"),
+    [
+        (True, "sync"),
+        (False, "gthread"),
+        pytest.param(True, "gevent", marks=pytest.mark.slow),
+        pytest.param(False, "gevent", marks=pytest.mark.slow),
+    ],
+)
 def test_workers_share_one_member(directory: Path, preload: bool, kind: str) -> None:
     options = ["--workers", "3", "--worker-class", kind, "--threads", "1" if kind == "sync" else "4"]
     # A gevent worker that has just started waits for this whole timeout, even if it has no requests.

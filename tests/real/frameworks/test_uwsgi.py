@@ -11,7 +11,14 @@ from frameworks.server import Server
 pytest.importorskip("pyuwsgi")
 
 
-@pytest.mark.parametrize("option", [(), ("--lazy-apps",), ("--py-call-uwsgi-fork-hooks",)])
+@pytest.mark.parametrize(
+    "option",
+    [
+        (),
+        pytest.param(("--lazy-apps",), marks=pytest.mark.slow),
+        pytest.param(("--py-call-uwsgi-fork-hooks",), marks=pytest.mark.slow),
+    ],
+)
 def test_workers_share_one_member(directory: Path, option: tuple[str, ...]) -> None:
     options = ["--master", "--processes", "3", "--enable-threads", "--die-on-term", *option]
     with Server(

@@ -1,8 +1,7 @@
-"""What `test_tooz.py` runs: `python -m frameworks.tooz_driver NAME` calls the function of that name."""
+"""The scenarios of `test_tooz.py`. They share one process, because importing tooz takes longer than most of them."""
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -126,5 +125,13 @@ def errors_are_translated(start: Start) -> None:
 
 
 if __name__ == "__main__":
-    with group() as start:
-        globals()[sys.argv[1]](start)
+    for scenario in (
+        joining_and_deleting_a_group_exclude_each_other,
+        another_member_leads_when_the_leader_stops,
+        a_broken_lock_can_be_acquired_by_another_member,
+        a_lock_that_cannot_be_checked_is_not_kept,
+        concurrent_joins_race_with_a_deletion,
+        errors_are_translated,
+    ):
+        with group() as start:
+            scenario(start)

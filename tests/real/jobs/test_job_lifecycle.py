@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
+
+from support.fork_server import run_forked
 
 PRELUDE = """
 import asyncio, os, signal, sys
 import coord, coord.aio
 
+sys.stdout.reconfigure(line_buffering=True)
 here = coord.aio.open(data_dir=sys.argv[1], on_fork="attach", lazy=True, registry=None)
 
 def fork():
@@ -22,8 +23,7 @@ def fork():
 
 
 def output(tmp_path: Path, program: str) -> list[str]:
-    command = [sys.executable, "-u", "-c", PRELUDE + program, str(tmp_path / "d")]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    done = run_forked("-c", PRELUDE + program, tmp_path / "d")
     assert done.returncode == 0, done.stderr
     return done.stdout.splitlines()
 

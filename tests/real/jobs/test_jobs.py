@@ -8,8 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 import random
-import subprocess
-import sys
+import signal
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,6 +17,7 @@ import pytest
 
 import coord
 from coord.api.once import records
+from support.fork_server import ForkedProcess
 from support.safety import never
 from support.waiting import until
 
@@ -36,12 +36,13 @@ class Workers:
     """Three worker processes. A killed worker is replaced."""
 
     def __init__(self, directory: Path) -> None:
-        self._command = [sys.executable, str(Path(__file__).with_name("worker.py")), str(directory / "d")]
+        self._command = [str(Path(__file__).with_name("worker.py")), str(directory / "d")]
         self._journal = directory / "journal"
         self.processes = [self._start() for _ in range(3)]
 
-    def _start(self) -> subprocess.Popen[bytes]:
-        return subprocess.Popen([*self._command, str(self._journal)])
+    def _start(self) -> ForkedProcess:
+        with self._journal.with_name("log").open("a+") as log:
+            return ForkedProcess(*self._command, self._journal, stdin=log, stdout=log, stderr=log)
 
     def pids(self, kind: str, key: str) -> list[int]:
         """Return the process ids that have written this event to the journal."""
@@ -50,13 +51,13 @@ class Workers:
 
     def kill(self, pid: int) -> None:
         (process,) = [process for process in self.processes if process.pid == pid]
-        process.kill()
+        process.send_signal(signal.SIGKILL)
         process.wait()
         self.processes[self.processes.index(process)] = self._start()
 
     def close(self) -> None:
         for process in self.processes:
-            process.kill()
+            process.send_signal(signal.SIGKILL)
         for process in self.processes:
             process.wait()
 

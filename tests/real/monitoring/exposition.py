@@ -60,14 +60,15 @@ class Page(dict):
 def await_values(scrape, expected):
     """Return the first page from `scrape()` that has the `expected` values. None stands for an absent series, and a
     function for any value that it accepts."""
-    deadline = time.monotonic() + MAX_WAIT
+    deadline, pause = time.monotonic() + MAX_WAIT, 0.05
     while True:
         page = scrape()
         wrong = {key: (page.get(key), value) for key, value in expected.items() if not _matches(page.get(key), value)}
         if not wrong:
             return page
         assert time.monotonic() < deadline, f"found and expected: {wrong}"
-        time.sleep(0.05)  # scraping and parsing take much CPU time
+        time.sleep(pause)
+        pause = min(2 * pause, 0.4)  # scraping and parsing are CPU-intensive
 
 
 def above(limit):

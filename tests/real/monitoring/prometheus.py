@@ -37,7 +37,7 @@ class ScrapedGroup(Group):
     """Three members. `targets` has the addresses of their metrics."""
 
     def __init__(self, directory: Path, addresses: Iterator[str], **options: Any) -> None:
-        super().__init__(directory, addresses=addresses, **options)
+        super().__init__(directory, addresses=addresses, forked=True, **options)
         self.targets = []
         for member, address in zip(self.members.values(), addresses, strict=False):
             self.targets.append(address.removeprefix("tcp://"))

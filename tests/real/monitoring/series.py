@@ -8,6 +8,8 @@ import subprocess
 
 import pytest
 
+from support.waiting import LONG_WAIT
+
 needs_promtool = pytest.mark.skipif(
     not shutil.which("promtool"), reason="needs promtool, of Debian's package prometheus"
 )
@@ -122,7 +124,7 @@ def scraped(series, targets):
     }
 
 
-def promtool(directory, scenarios, rules="groups: []"):
+def promtool(directory, scenarios, rules="groups: []", evaluation_interval="1m"):
     """Run promtool's unit tests. Each scenario is a pair: the series, and promtool's keys for what is expected."""
     tests = [
         {
@@ -133,9 +135,11 @@ def promtool(directory, scenarios, rules="groups: []"):
         for series, expected in scenarios
     ]
     (directory / "rules.yml").write_text(rules)
-    (directory / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": tests}))
+    (directory / "test.yml").write_text(
+        json.dumps({"rule_files": ["rules.yml"], "evaluation_interval": evaluation_interval, "tests": tests})
+    )
     done = subprocess.run(
-        ["promtool", "test", "rules", "test.yml"], cwd=directory, capture_output=True, text=True, timeout=60
+        ["promtool", "test", "rules", "test.yml"], cwd=directory, capture_output=True, text=True, timeout=LONG_WAIT
     )
     assert done.returncode == 0, done.stdout + done.stderr
 

@@ -204,35 +204,57 @@ SCENARIOS = {
 }
 
 
-def check(directory, changed, *alerts):
-    """Check that one instance of each of `alerts` fires, and nothing else."""
-    assert changed.keys() <= HEALTHY.keys(), changed.keys() - HEALTHY.keys()
-    firing = returns(
-        'count by (alertname) (ALERTS{alertstate="firing"})', {f'{{alertname="{name}"}}': 1 for name in alerts}
-    )
-    promtool(directory, [(scraped(HEALTHY | changed, 2), {"promql_expr_test": [firing]})], RULES)
+#: All cases by name: the changed series, and the alerts that must fire.
+EXPECTATIONS = {
+    **{alert: (changed, [alert]) for alert, changed in CASES.items()},
+    **{name: (changed, [alert] if alert else []) for name, (changed, alert) in SCENARIOS.items()},
+    "partitioned member does not hide an election without a leader": (
+        election(steady(0))
+        | {
+            of("coord_raft_has_leader", "c"): steady(0),
+            of("coord_election_has_leader", "c", name="scheduler"): steady(1),
+        },
+        ["CoordElectionNoLeader", "CoordMemberNoLeader"],
+    ),
+}
+#: The cases in which every series is constant or linear, so that the rules need not be evaluated every minute.
+PERMANENT = [
+    name for name, (changed, _) in EXPECTATIONS.items() if not any(" " in (values or "") for values in changed.values())
+]
+
+
+def check(directory, names, interval):
+    """Check that in each of these cases one instance of each expected alert fires, and nothing else.
+
+    The cases share one run of promtool, in which each has its own group. Rules are evaluated every `interval`.
+    """
+    series, checks = {}, []
+    for name in names:
+        changed, alerts = EXPECTATIONS[name]
+        assert changed.keys() <= HEALTHY.keys(), changed.keys() - HEALTHY.keys()
+        group = f'group="{name}"'
+        series |= {key.replace('group="g"', group): values for key, values in (HEALTHY | changed).items()}
+        firing = f'count by (alertname) (ALERTS{{alertstate="firing",{group}}})'
+        checks.append(returns(firing, {f'{{alertname="{alert}"}}': 1 for alert in alerts}))
+    checks.append(returns('ALERTS{group=""}', {}))
+    promtool(directory, [(scraped(series, 2), {"promql_expr_test": checks})], RULES, interval)
 
 
 @needs_promtool
-@pytest.mark.parametrize("name", CASES)
-def test_alert_fires_alone(tmp_path, name):
-    check(tmp_path, CASES[name], name)
+def test_permanent_conditions_fire_only_their_alerts(tmp_path):
+    check(tmp_path, PERMANENT, "10m")
 
 
 @needs_promtool
-@pytest.mark.parametrize("name", SCENARIOS)
-def test_scenario(tmp_path, name):
-    changed, alert = SCENARIOS[name]
-    check(tmp_path, changed, *filter(None, [alert]))
+def test_changing_conditions_fire_only_their_alerts(tmp_path):
+    check(tmp_path, [name for name in EXPECTATIONS if name not in PERMANENT], "1m")
 
 
+@pytest.mark.slow
 @needs_promtool
-def test_partitioned_member_does_not_hide_an_election_without_a_leader(tmp_path):
-    outdated = {
-        of("coord_raft_has_leader", "c"): steady(0),
-        of("coord_election_has_leader", "c", name="scheduler"): steady(1),
-    }
-    check(tmp_path, election(steady(0)) | outdated, "CoordElectionNoLeader", "CoordMemberNoLeader")
+@pytest.mark.parametrize("name", PERMANENT)
+def test_a_permanent_condition_evaluated_every_minute(tmp_path, name):
+    check(tmp_path, [name], "1m")
 
 
 @needs_promtool

@@ -1,6 +1,7 @@
 """The alerts that each fault fires, with real members, a real Prometheus and the shipped rules.
 
 The faults are injected concurrently, each into its own group, because most of the time is spent waiting for alerts.
+Two faults run with `-m slow`, and all of them if COORD_ALERTS=all is also set.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ FAULTS: dict[str, tuple[Callable[[LoadedGroup], None], set[str]]] = {
 if os.environ.get("COORD_ALERTS") != "all":
     FAULTS = {name: FAULTS[name] for name in ("leader killed", "lock lost")}
 
-pytestmark = pytest.mark.skipif(PROGRAM is None, reason="needs Debian's package prometheus")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(PROGRAM is None, reason="needs Debian's package prometheus")]
 
 
 class MonitoredGroups:

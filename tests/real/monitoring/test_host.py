@@ -105,7 +105,15 @@ def scrape_in_rotation(host, done):
     return previous
 
 
-@pytest.mark.parametrize("settings", [{}, {"mode": "process"}, {"gevent": True}], ids=["thread", "process", "gevent"])
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {},
+        pytest.param({"mode": "process"}, marks=pytest.mark.slow),
+        pytest.param({"gevent": True}, marks=pytest.mark.slow),
+    ],
+    ids=["thread", "process", "gevent"],
+)
 def test_counters_never_decrease_while_workers_are_replaced_and_the_member_moves(settings):
     if "gevent" in settings and find_spec("gevent") is None:
         pytest.skip("gevent is not installed")
@@ -143,6 +151,7 @@ def test_short_lived_workers_leave_few_files():
         assert 0 < len(host.files()) <= 7
 
 
+@pytest.mark.slow
 def test_ten_thousand_lock_names_add_at_most_500_series():
     with new_host() as host:
         workers = host.start(4)

@@ -9,7 +9,8 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from prometheus_client.multiprocess import mark_process_dead
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.multiprocess import MultiProcessCollector, mark_process_dead
 from prometheus_client.parser import text_string_to_metric_families
 
 import coord
@@ -17,7 +18,7 @@ from monitoring.exposition import await_values
 from monitoring.host import MEMBER_UP, new_host, work_done
 from support.node_group import STEADY
 from support.ports import free_port
-from support.waiting import MAX_WAIT, until
+from support.waiting import until
 
 WORKER = """
 import prometheus_client, sys, coord
@@ -32,12 +33,6 @@ with coord.Node("a") as node:
 print("stopped", flush=True)
 sys.stdin.readline()
 """
-PAGE = """
-from prometheus_client import CollectorRegistry, generate_latest, multiprocess
-registry = CollectorRegistry()
-multiprocess.MultiProcessCollector(registry)
-print(generate_latest(registry).decode())
-"""
 
 
 def test_the_aggregated_page_includes_a_node(tmp_path: Path) -> None:
@@ -48,9 +43,9 @@ def test_the_aggregated_page_includes_a_node(tmp_path: Path) -> None:
     }
 
     def page() -> dict[str, float]:
-        text = subprocess.run(
-            [sys.executable, "-c", PAGE], env=environment, capture_output=True, text=True, check=True, timeout=MAX_WAIT
-        ).stdout
+        registry = CollectorRegistry()
+        MultiProcessCollector(registry, str(tmp_path))
+        text = generate_latest(registry).decode()
         samples = [sample for family in text_string_to_metric_families(text) for sample in family.samples]
         return {sample.name + sample.labels.get("le", ""): sample.value for sample in samples}
 
@@ -60,17 +55,17 @@ def test_the_aggregated_page_includes_a_node(tmp_path: Path) -> None:
         assert worker.stdin is not None and worker.stdout is not None
         try:
             assert worker.stdout.readline() == "ready\n"
-            until(lambda: page().get("coord_config_keys") == 1, "it is on the page")
+            until(lambda: page().get("coord_config_keys") == 1, "the key is on the page", interval=0.1)
             found = page()
             assert found["requests_total"] == found["coord_up"] == found["coord_raft_is_leader"] == 1
-            until(lambda: page()["coord_lock_hold_seconds_count"] == 20, "all of it is counted")
+            until(lambda: page()["coord_lock_hold_seconds_count"] == 20, "all holds are counted", interval=0.1)
             assert page()["coord_lock_hold_seconds_bucket+Inf"] == 20
 
             print(file=worker.stdin, flush=True)
             assert worker.stdout.readline() == "stopped\n"
             found = page()
-            assert found["coord_up"] != found["coord_up"], "no number: it does not run"
-            assert found["coord_raft_entries_applied_total"] >= 20, "what was counted stays"
+            assert found["coord_up"] != found["coord_up"], "the gauge of a stopped node is NaN"
+            assert found["coord_raft_entries_applied_total"] >= 20, "counters remain"
         finally:
             worker.kill()
 
@@ -81,7 +76,9 @@ def shared_directory(tmp_path, monkeypatch):
     return tmp_path
 
 
-@pytest.mark.parametrize(("page", "mark_dead"), [("new registry", True), ("default registry", False)])
+@pytest.mark.parametrize(
+    ("page", "mark_dead"), [("new registry", True), pytest.param("default registry", False, marks=pytest.mark.slow)]
+)
 def test_workers_are_counted_once_across_moves_and_restarts(shared_directory, page, mark_dead):
     pages = []
 
@@ -114,7 +111,7 @@ def test_workers_are_counted_once_across_moves_and_restarts(shared_directory, pa
         work_and_expect(8)
 
 
-@pytest.mark.parametrize("page", ["new registry", "default registry"])
+@pytest.mark.parametrize("page", [pytest.param("new registry", marks=pytest.mark.slow), "default registry"])
 def test_each_client_is_counted_once(shared_directory, page):
     address = f"tcp://127.0.0.1:{free_port()}"
     with coord.Node("m", bind=address, peers={"m": address}, options=STEADY, registry=None), new_host() as host:

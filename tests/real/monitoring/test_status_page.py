@@ -100,9 +100,10 @@ def browser(tmp_path: Path) -> Iterator[Any]:
         driver.quit()
 
 
+@pytest.mark.slow
 def test_the_page_shows_the_group_through_a_failover(tmp_path: Path, browser: Any) -> None:
     # A killed leader is detected immediately. The long timeouts prevent earlier elections on a busy machine.
-    group = Group(tmp_path, election_timeout=[5.0, 8.0], session_ttl=20.0, disk_stall_timeout=300.0)
+    group = Group(tmp_path, forked=True, election_timeout=[5.0, 8.0], session_ttl=20.0, disk_stall_timeout=300.0)
     addresses = dict(zip(group.peers, free_addresses(), strict=False))
     for name, member in group.members.items():
         member.settings["metrics"] = int(addresses[name].rpartition(":")[2])
@@ -167,8 +168,9 @@ def test_the_page_shows_the_group_through_a_failover(tmp_path: Path, browser: An
             browser.save_screenshot(str(tmp_path / f"{scheme}.png"))
 
 
+@pytest.mark.slow
 def test_the_page_reports_a_lost_quorum(tmp_path: Path, browser: Any) -> None:
-    group = Group(tmp_path)
+    group = Group(tmp_path, forked=True)
     (address,) = islice(free_addresses(), 1)
     name, *lost = group.peers
     group.members[name].settings["metrics"] = int(address.rpartition(":")[2])

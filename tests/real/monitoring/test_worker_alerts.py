@@ -169,6 +169,7 @@ def test_faults_in_workers_fire_their_alerts_and_no_others(deployment, tmp_path)
     assert not any(worker.call("runs") for worker in deployment.workers if worker.alive)
 
 
+@pytest.mark.slow
 def test_schedules_that_hang_or_whose_workers_have_all_stopped_fire_only_their_alerts(deployment):
     prometheus, member = deployment.prometheus, deployment.members[0]
 

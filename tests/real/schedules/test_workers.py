@@ -18,7 +18,13 @@ KILLS = {
 
 @pytest.mark.parametrize(
     ("kind", "machines"),
-    [("processes", [2, 1, 1]), ("uvicorn", [4]), ("gunicorn", [2]), ("gunicorn-preload", [2, 2, 2]), ("etcd", [3])],
+    [
+        pytest.param("processes", [2, 1, 1], marks=pytest.mark.slow),
+        ("uvicorn", [4]),
+        pytest.param("gunicorn", [2], marks=pytest.mark.slow),
+        ("gunicorn-preload", [2, 2, 2]),
+        ("etcd", [3]),
+    ],
     ids=lambda value: value if isinstance(value, str) else f"{sum(value)}-workers",
 )
 def test_workers_share_the_runs_without_duplicates_or_overlaps(kind, machines):

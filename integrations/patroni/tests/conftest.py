@@ -45,16 +45,22 @@ def frequent_checks():
         yield
 
 
+@pytest.fixture(scope="module")
+def mode():
+    """The members' mode. Some modules override it with "thread", which starts much faster than the default."""
+    return "process"
+
+
 @pytest.fixture
-def group(tmp_path):
-    made = Group(tmp_path)
+def group(tmp_path, mode):
+    made = Group(tmp_path, mode=mode)
     yield made
     made.close()
 
 
 @pytest.fixture(scope="module")
-def running(tmp_path_factory):
-    made = Group(tmp_path_factory.mktemp("group"))
+def running(tmp_path_factory, mode):
+    made = Group(tmp_path_factory.mktemp("group"), mode=mode)
     made.bootstrap()
     yield made
     made.close()

@@ -11,6 +11,7 @@ import patroni
 import pytest
 import yaml
 
+from coord.security.keys import generate
 from patroni_coord import settings
 from patroni_coord.cli import main
 from patroni_coord.releases import store_class
@@ -32,7 +33,7 @@ def validate(tmp_path, capsys, monkeypatch):
 
 def test_the_guide_has_a_valid_file_and_all_settings(validate):
     config = yaml.safe_load(re.search(r"```yaml\n(.*?)```", GUIDE, re.S)[1])
-    subprocess.run([sys.executable, "-m", "coord", "keygen", "key"], check=True)
+    generate("key")
     config["coord"]["key"] = "key"
     assert validate(config) == (0, "ok: db1 is a member of group patroni\n")
     assert re.findall(r"^\| `(\w+)` \|", GUIDE, re.M) == list(settings._READERS)

@@ -6,7 +6,15 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
+from coord.cli.main import main
 from support.waiting import until
+
+
+@pytest.fixture(scope="module", params=["thread", pytest.param("process", marks=pytest.mark.slow)])
+def mode(request):
+    return request.param
 
 
 def voters(store):
@@ -69,16 +77,16 @@ def test_two_patronis_and_a_witness_are_led_by_the_replica(group, tmp_path):
             witness.kill()
 
 
-def test_each_member_has_its_own_key_which_patronictl_also_uses(group, tmp_path):
+def test_each_member_has_its_own_key_which_patronictl_also_uses(group, mode, capsys, tmp_path):
     def section(name):
-        own = {"bind": group.addresses[name], "data_dir": str(tmp_path / name), "mode": "thread"}
+        own = {"bind": group.addresses[name], "data_dir": str(tmp_path / name), "mode": mode}
         return {**own, "key": str(tmp_path / f"{name}.key"), "allowed": str(tmp_path / "allowed")}
 
     (tmp_path / "allowed").touch(0o600)
     with open(tmp_path / "allowed", "w") as allowed:
         for name in "abc":
-            output = subprocess.check_output([sys.executable, "-m", "coord", "keygen", section(name)["key"]], text=True)
-            print("member", name, re.search("[0-9a-f]{64}", output)[0], file=allowed)
+            assert main(["keygen", section(name)["key"]]) == 0
+            print("member", name, re.search("[0-9a-f]{64}", capsys.readouterr().out)[0], file=allowed)
     with ThreadPoolExecutor() as pool:
         a, _, _ = pool.map(lambda name: group.client(name, section(name)), "abc")
     assert a.take_leader()

@@ -23,6 +23,11 @@ def fill(directory, contents):
     return directory
 
 
+@pytest.fixture(scope="module")
+def mode():
+    return "thread"
+
+
 @pytest.fixture
 def store(running, request):
     """A client of the test's cluster. The members a, b and c have not reported to any cluster."""

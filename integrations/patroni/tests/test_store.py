@@ -154,7 +154,9 @@ def test_patronictl_runs_no_member_and_times_out(group, tmp_path):
     assert not (tmp_path / "a").exists()
 
 
-@pytest.mark.parametrize(("promotions", "kept"), [(500, 500), (1000, 250), (100_000, 250)])
+@pytest.mark.parametrize(
+    ("promotions", "kept"), [(500, 500), (1000, 250), pytest.param(100_000, 250, marks=pytest.mark.slow)]
+)
 def test_a_long_history_keeps_its_newest_lines(one, promotions, kept):
     line = [2**44, "no recovery target specified", "2026-12-27T00:00:00.000000+00:00", "db1.example.org"]
     lines = [[timeline, *line] for timeline in range(1, promotions + 1)]

@@ -19,7 +19,7 @@ class Group:
 
     def bootstrap(self, names="abc"):
         with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor() as pool:
-            patch.setattr(joining, "_FIRST_LOOK", 0.1)  # the group does not exist yet, so this always times out
+            patch.setattr(joining, "_FIRST_PROBE", 0.1)  # the group does not exist yet, so this always times out
             return list(pool.map(self.member, names))
 
     def member(self, name, place=None):
@@ -41,7 +41,7 @@ class Group:
 def frequent_checks():
     """Run the steward more often, because many tests wait for it."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("patroni_coord.store._LOOK_EVERY", 0.5)
+        patch.setattr("patroni_coord.store._CHECK_EVERY", 0.5)
         yield
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
 
@@ -138,8 +139,15 @@ def promtool(directory, scenarios, rules="groups: []", evaluation_interval="1m")
     (directory / "test.yml").write_text(
         json.dumps({"rule_files": ["rules.yml"], "evaluation_interval": evaluation_interval, "tests": tests})
     )
+    # With Go's defaults, garbage collection takes 40 % of promtool's CPU time.
+    environment = {**os.environ, "GOGC": "400", "GOMAXPROCS": "1"}
     done = subprocess.run(
-        ["promtool", "test", "rules", "test.yml"], cwd=directory, capture_output=True, text=True, timeout=LONG_WAIT
+        ["promtool", "test", "rules", "test.yml"],
+        cwd=directory,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=LONG_WAIT,
     )
     assert done.returncode == 0, done.stdout + done.stderr
 

@@ -241,8 +241,9 @@ def check(directory, names, interval):
 
 
 @needs_promtool
-def test_permanent_conditions_fire_only_their_alerts(tmp_path):
-    check(tmp_path, PERMANENT, "10m")
+@pytest.mark.parametrize("batch", range(4))
+def test_permanent_conditions_fire_only_their_alerts(tmp_path, batch):
+    check(tmp_path, PERMANENT[batch::4], "10m")
 
 
 @needs_promtool

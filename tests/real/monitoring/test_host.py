@@ -141,12 +141,13 @@ def test_counters_never_decrease_while_workers_are_replaced_and_the_member_moves
         assert scraping.result(MAX_WAIT)[runs] > 0
 
 
-def test_short_lived_workers_leave_few_files():
+@pytest.mark.parametrize("workers", [40, pytest.param(200, marks=pytest.mark.slow)])
+def test_short_lived_workers_leave_few_files(workers):
     with new_host(on_fork="attach") as host:
         (parent,) = host.start()
-        for _ in range(50):
+        for _ in range(workers // 4):
             parent.call("in_children", count=4, method="hold_each", names=["orders"])
-        await_values(parent.scrape, {"coord_named_lock_hold_seconds_count{name=orders}": 200})
+        await_values(parent.scrape, {"coord_named_lock_hold_seconds_count{name=orders}": workers})
         # Four children at a time, the parent, the member, and the table of names.
         assert 0 < len(host.files()) <= 7
 

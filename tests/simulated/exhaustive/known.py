@@ -13,7 +13,7 @@ from exhaustive.search import Outcome
 
 QUICK = Scope(pre_votes=INSTANT, disk_answers=INSTANT)
 
-#: One of each kind: for every run of the tests.
+#: One scope of each kind, for pytest.
 SMALL: dict[str, tuple[Scope, int]] = {
     "two leaders, one after the other, and no old messages": (
         replace(QUICK, terms=2, entries=0, old_messages=False),

@@ -237,7 +237,8 @@ MUTANTS = [
     Mutant(
         "reads before the first commit of the term",
         ((leader, "add_read", "parked=not core.is_established_leader", "parked=False"),),
-        _READS,
+        # "b" has just been elected, and does not know that the first entry of "a" is committed.
+        replace(_READS, opening=(*_READS.opening, "b stands", "b > a", "a > b")),
     ),
     Mutant(
         "reads ride on a round already sent",
@@ -259,8 +260,12 @@ MUTANTS = [
             entries=0,
             crashes=1,
             pre_votes=INSTANT,
-            # "a" leads, its first entry has reached "c", and is on nobody's disk.
-            opening=("a stands", "a syncs", "a > b", "b syncs", "b > a", "a > c"),
+            opening=(
+                # "a" leads, its first entry has reached "c", and is on nobody's disk.
+                *("a stands", "a syncs", "a > b", "b syncs", "b > a", "a > c"),
+                # "a" loses that entry, and campaigns again.
+                *("a crashes", "a stands", "a syncs"),
+            ),
         ),
         harm=False,
     ),

@@ -56,7 +56,7 @@ class Scope:
     disks: tuple[FrozenDisk, ...] = (FrozenDisk((0, ""), (), 0),) * len(NAMES)
     #: What happens first, so that the search begins deeper: "a stands", "a beats", "a proposes", "a syncs" (all that
     #: waits is on disk), "a > b" (b hears all that a has said to it since it last did), "a serves b" (a takes a
-    #: proposal of b).
+    #: proposal of b), "a crashes" (and loses its unsynced writes).
     opening: tuple[str, ...] = ()
 
     def settings(self) -> RaftSettings:

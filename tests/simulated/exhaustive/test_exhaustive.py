@@ -17,8 +17,12 @@ from exhaustive.scope import Scope
 from exhaustive.search import ORDERS, Outcome, Search
 from exhaustive.trace import Trace
 
+_SLOW_SCOPES = ("two leaders, one after the other, and no old messages", "two messages in one iteration")
 
-@pytest.mark.parametrize("name", SMALL)
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.slow) if name in _SLOW_SCOPES else name for name in SMALL]
+)
 def test_a_small_scope_has_no_violation(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     scope, states = SMALL[name]
     outcome = Search(scope).run()
@@ -44,11 +48,14 @@ def test_a_violation_an_incomplete_search_or_a_changed_state_count_is_reported()
     assert problem_of(outcome, outcome.states) == outcome.violation != ""
 
 
-_FINDS = [(mutant, False) for mutant in MUTANTS] + [(mutant, True) for mutant in MUTANTS if mutant.harm]
-
-
 @pytest.mark.parametrize(
-    ("mutant", "harm_only"), _FINDS, ids=[f"{m.name}-{'harm' if h else 'promise'}" for m, h in _FINDS]
+    ("mutant", "harm_only"),
+    [pytest.param(mutant, False, id=f"{mutant.name}-invariant") for mutant in MUTANTS]
+    + [
+        pytest.param(mutant, True, id=f"{mutant.name}-harm", marks=pytest.mark.slow)
+        for mutant in MUTANTS
+        if mutant.harm
+    ],
 )
 def test_a_mutant_is_caught(mutant: Mutant, harm_only: bool, capsys: pytest.CaptureFixture[str]) -> None:
     """Each mutant breaks an invariant. With `harm_only`, the search must also find the harm that users would see."""
@@ -86,6 +93,7 @@ def test_a_trace_is_readable() -> None:
     assert "led term 1, now" in text.splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_dropping_dead_letters_loses_no_group() -> None:
     scope = replace(QUICK, terms=2, entries=0, opening=("a stands", "a > b", "b > a", "a > c", "c > a"))
     kept = replace(scope, dead_letters=True)

@@ -44,6 +44,7 @@ from exhaustive.frozen import (
 from exhaustive.iteration import Input, Iteration, Process, deliveries, inputs
 from exhaustive.mutants import FORWARDED_SLOWLY
 from exhaustive.scope import FREE, INSTANT, REAL, Scope
+from support.sample_sizes import slow_after
 
 SCOPES = [
     Scope(terms=4, entries=4, crashes=9, rounds=30, reads=30, pre_votes=REAL, stickiness=True),
@@ -83,7 +84,7 @@ def walk(scope: Scope, seed: int, steps: int = 250) -> Iterator[tuple[Process, L
         yield process, local, given, iteration
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", slow_after(2, range(8)))
 @pytest.mark.parametrize("scope", SCOPES, ids=Scope.describe)
 def test_a_thawed_member_behaves_like_the_live_one(scope: Scope, seed: int) -> None:
     """The living core has never been copied; the other is built from nothing but the tuple."""
@@ -107,10 +108,10 @@ def test_renaming_members_does_not_change_their_behaviour(scope: Scope) -> None:
 
 
 def test_the_walks_cover_every_role_and_input() -> None:
-    """Else the tests above prove little."""
+    """Otherwise the tests above would prove little. These are the seeds that they use by default."""
     met: set[str] = set()
     for scope in SCOPES:
-        for seed in range(8):
+        for seed in range(2):
             for _, local, given, iteration in walk(scope, seed):
                 met.add(f"as {local.core.role}: {given[0]}")
                 met |= {type_of[0].__name__ for _, type_of in iteration.sends}
@@ -127,7 +128,7 @@ def test_the_walks_cover_every_role_and_input() -> None:
     assert wanted <= met, f"never met: {sorted(wanted - met)}"
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", slow_after(2, range(12)))
 def test_the_time_abstraction_covers_cores_with_real_timers(seed: int) -> None:
     """Cores with a real clock and real timers: what each does is among what the search lets it do."""
     scope = Scope(terms=9, entries=9, crashes=0, rounds=99, reads=0, pre_votes=REAL, stickiness=True)

@@ -69,9 +69,13 @@ class Trace:
         else:
             place = NAMES.index(name)
             waiting = len(self.group[place].core.writes.in_flight)
-            given = {"stands": ("timeout",), "beats": ("beat",), "proposes": ("propose",), "syncs": ("sync", waiting)}[
-                what
-            ]
+            given = {
+                "stands": ("timeout",),
+                "beats": ("beat",),
+                "proposes": ("propose",),
+                "syncs": ("sync", waiting),
+                "crashes": ("crash", 0),
+            }[what]
             self._step((place, given), free=False)
             if what == "stands" and self.scope.pre_votes == FREE:
                 self._step((place, ("pre-vote",)), free=False)

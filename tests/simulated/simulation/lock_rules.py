@@ -92,7 +92,8 @@ class LockRules:
         before = self._locks.get(name) or Shadow()
         holds = {(hold.session, hold.request): hold for hold in locks.holders(name)}
         queue = [
-            ((other.session, other.request), other.priority, other.asked, other.owner) for other in locks.queue(name)
+            ((other.session, other.request), other.priority, other.requested, other.owner)
+            for other in locks.queue(name)
         ]
         after = Shadow()
         after.holds, after.queue, after.permits, after.closed = holds, queue, locks.permits(name), before.closed

@@ -46,15 +46,16 @@ class RegisterClients:
             sim.timeline.after(rng.choice((0.0, 0.002, 0.3)), self._act, number + 1)
 
     def _call(self, key, kind, value=b"", number=ANY):
-        process, noted = self._rng.choice(self._sim.alive()), RecordedCall(key, kind, value, number, next(self._ticks))
-        self.history.setdefault(key, []).append(noted)
-        call = RegisterCall(kind, key, partial(self._answered, noted), value, number, process.local() + 1.0)
+        process = self._rng.choice(self._sim.alive())
+        recorded = RecordedCall(key, kind, value, number, next(self._ticks))
+        self.history.setdefault(key, []).append(recorded)
+        call = RegisterCall(kind, key, partial(self._answered, recorded), value, number, process.local() + 1.0)
         process.calls.append(partial(process.replica.registers.add, call))
         process.wake()
-        return noted
+        return recorded
 
-    def _answered(self, noted, answer):
-        noted.answer, noted.ended = answer, next(self._ticks)
+    def _answered(self, recorded, answer):
+        recorded.answer, recorded.ended_at = answer, next(self._ticks)
 
     def unfinished(self):
         """During recovery every key is read once more."""

@@ -12,9 +12,6 @@ from simulation.case import Case
 from simulation.probes import PROBES, watched
 from simulation.simulator import GroupSimulation
 
-#: The seeds of the regular test run, and the limit on their chaos phase. `python tests simulation` has no such limit.
-SEEDS = range(1, 131)
-CHAOS_SECONDS = 5.0
 #: Seeds one process runs before it reports.
 _CHUNK = 25
 

@@ -194,7 +194,7 @@ def late_word_to_take_over(seed: int) -> None:
     sim.network.cut([(leader.name, target)])
     assert sim.transfer(leader, target)
     transfer = core.leading.transfer_state
-    assert transfer is not None and transfer.told
+    assert transfer is not None and transfer.notified
     let_pass(sim, (transfer.deadline - leader.local()) - 0.02)
     sim.network.cut([*between([leader.name], [third]), (target, leader.name)])
     sim.network.restore([(leader.name, target)])

@@ -50,6 +50,8 @@ _STEP_DOWN_TIMEOUTS = 1.5
 _LOOK_EVERY = 0.1
 #: A simulation that is busier than this never ends.
 _EVENTS_MAX = 300_000
+#: More events than this within one `_LOOK_EVERY` indicate a busy loop.
+_STEP_EVENTS_MAX = 30_000
 
 
 #: A kind of fault, and which of its kind.
@@ -249,7 +251,7 @@ class GroupSimulation(Simulation):
         return (ttl + knobs.lock_delay + 1.0) / min(knobs.rates) if knobs.lock_clients else 0.0
 
     def _advance(self, until: float) -> None:
-        if not self.timeline.run(until, _EVENTS_MAX):
+        if not self.timeline.run(until, min(_EVENTS_MAX, self.timeline.count + _STEP_EVENTS_MAX)):
             raise Stuck(
                 f"{self.timeline.count} events by {self.timeline.now:.4f}: they never end{self._describe_all()}"
             )

@@ -23,8 +23,9 @@ from coord.testing.hardware import Hardware, StartArguments, address_of
 from coord.testing.network import NetworkConditions, between
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import DiskWatcher
+from support.sample_sizes import slow_after
 
-SEEDS = range(int(os.environ.get("COORD_WORLDS", "6")))
+SEEDS = range(int(os.environ["COORD_WORLDS"])) if "COORD_WORLDS" in os.environ else slow_after(1, range(6))
 
 
 class SafetyChecker(DiskWatcher):
@@ -222,7 +223,7 @@ def test_the_only_seed_is_found_by_its_group_after_it_lost_its_disk():
     hosts.up("a").vote("abc")
 
 
-@pytest.mark.parametrize("says", ["x", "b"], ids=["its own address", "the member's address"])
+@pytest.mark.parametrize("says", slow_after(1, ["b", "x"]), ids=["the member's address", "its own address"])
 @pytest.mark.parametrize("fate", ["runs", "is cut off", "is down"])
 def test_a_duplicate_never_takes_the_vote(says, fate):
     hosts = Hosts("abc").up("abc").vote("abc")
@@ -279,7 +280,7 @@ def test_a_duplicate_at_the_address_that_a_member_has_left_does_not_take_its_vot
     hosts.vote("abcx")
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", slow_after(1, range(4)))
 def test_of_five_voters_three_may_stop_at_once(seed):
     hosts = Hosts("abcde", seed=seed).up("abcde").vote("abcde")
     hosts.watcher.fewest = 3

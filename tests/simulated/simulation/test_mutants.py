@@ -18,12 +18,10 @@ import pytest
 from coord.raft import follower, quorum
 from simulation import caught
 from simulation.caught import Catch
-from simulation.knobs import draw
 from simulation.mutant_search import BROKEN, MISSED, SearchResult, checker_of, search, summary
 from simulation.mutants import MUTANTS, applied
 from simulation.mutation import Mutant, as_drawn
 from simulation.rewrite import Edit, rewritten
-from simulation.run import CHAOS_SECONDS, SEEDS
 from simulation.simulator import Stuck
 from simulation.truth import Violation
 
@@ -47,19 +45,11 @@ def test_a_mutant_is_caught(mutant: Mutant) -> None:
     mutant.try_seed(result.seeds)
 
 
-def _is_run_elsewhere(mutant: Mutant, catch: Catch) -> bool:
-    """`test_scenarios` runs all scenarios, and `test_simulation` runs the first seeds with unchanged knobs."""
-    if mutant.scenario is not None:
-        return True
-    is_short = catch.chaos_seconds <= CHAOS_SECONDS
-    return catch.seed in SEEDS and is_short and mutant.knobs_of(catch.seed) == draw(catch.seed)
-
-
-#: The simulations that catch a mutant, without duplicates.
+#: The simulations that catch a mutant, without duplicates. `test_scenarios` runs the scenarios.
 _SIMULATIONS = {
     f"{mutant.profile.__name__}-{catch.seed}-{catch.chaos_seconds:g}": (mutant, catch)
     for mutant in MUTANTS
-    if (catch := _CAUGHT.get(mutant.name)) and not _is_run_elsewhere(mutant, catch)
+    if (catch := _CAUGHT.get(mutant.name)) and mutant.scenario is None
 }
 
 

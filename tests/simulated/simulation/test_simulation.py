@@ -13,8 +13,9 @@ from simulation.case import Case, kind_of, read_case
 from simulation.knobs import draw
 from simulation.mutants import MUTANTS, applied
 from simulation.probes import PROBES, watched
-from simulation.run import CHAOS_SECONDS, SEEDS, Totals, run_chunk
+from simulation.run import Totals, run_chunk
 from simulation.shrink import shrink
+from support.sample_sizes import slow_after
 
 #: Events that must occur in some simulation. Otherwise the simulations are too quiet to be meaningful.
 _RARE = {
@@ -63,12 +64,14 @@ _EVENTFUL = (35, 27, 42, 77, 18, 59, 14, 65, 2, 7, 76, 25, 74, 54, 46, 307, 845,
 _PROBES = 120
 #: If they stop doing so after a code change, more seeds are tried: the batch size, and the limit.
 _MORE, _MOST = 25, 600
+#: Limits the chaos phase of the other seeds. `python tests simulation` has no such limit.
+_CHAOS_SECONDS = 5.0
 
 
-@pytest.mark.parametrize("seed", [seed for seed in SEEDS if seed not in _EVENTFUL])
+@pytest.mark.parametrize("seed", slow_after(5, [seed for seed in range(1, 131) if seed not in _EVENTFUL]))
 def test_a_group_stays_safe_and_recovers(seed: int) -> None:
     case = Case(seed)
-    case.with_change("chaos", min(CHAOS_SECONDS, case.knobs().chaos)).run()
+    case.with_change("chaos", min(_CHAOS_SECONDS, case.knobs().chaos)).run()
 
 
 #: Seeds that have failed, by what has to hold in each.
@@ -103,11 +106,11 @@ def test_the_simulations_cover_rare_events() -> None:
     pytest.fail(f"in {totals.seeds} simulations, {sorted(missing)} never occurred, and {met} probes were reached")
 
 
-@pytest.mark.parametrize("seed", range(300))
-def test_the_drawn_faults_leave_a_working_majority(seed: int) -> None:
-    knobs = draw(seed)
-    unable = sum(priority < 0 for priority in knobs.priorities) + knobs.stay_dead
-    assert 2 * unable < knobs.members
+def test_the_drawn_faults_leave_a_working_majority() -> None:
+    for seed in range(300):
+        knobs = draw(seed)
+        unable = sum(priority < 0 for priority in knobs.priorities) + knobs.stay_dead
+        assert 2 * unable < knobs.members, f"seed {seed}"
 
 
 # ---------------------------------------------------------------------------------------------------------------------

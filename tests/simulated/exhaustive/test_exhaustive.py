@@ -50,7 +50,7 @@ def test_a_violation_an_incomplete_search_or_a_changed_state_count_is_reported()
 
 @pytest.mark.parametrize(
     ("mutant", "harm_only"),
-    [pytest.param(mutant, False, id=f"{mutant.name}-invariant") for mutant in MUTANTS]
+    [pytest.param(each, False, id=f"{each.name}-invariant") for each in MUTANTS]
     + [
         pytest.param(mutant, True, id=f"{mutant.name}-harm", marks=pytest.mark.slow)
         for mutant in MUTANTS

@@ -12,15 +12,15 @@ from conformance.holds import enqueue, in_threads, take
 from support.waiting import MAX_WAIT
 
 BAD_OPTIONS = [
-    ({"permits": 0}, "permits=0: .* 1 to 1000"),
+    ({"permits": 0}, "permits=0 is invalid.* 1 to 1000"),
     ({"permits": 1001}, "permits=1001"),
     ({"permits": True}, "permits=True"),
     ({"permits": 2.0}, "permits=2.0"),
     ({"permits": "2"}, "permits='2'"),
     ({"shared": True, "permits": 2}, "shared=True and permits=2"),
-    ({"priority": 1001}, "priority=1001: .* -1000 to 1000"),
+    ({"priority": 1001}, "priority=1001 is invalid.* -1000 to 1000"),
     ({"priority": 0.5}, "priority=0.5"),
-    ({"lock_delay": -1}, "lock_delay=-1: .* 0 to 60"),
+    ({"lock_delay": -1}, "lock_delay=-1 is invalid.* 0 to 60"),
     ({"lock_delay": 60.1}, "lock_delay=60.1"),
     ({"lock_delay": float("nan")}, "lock_delay=nan"),
     ({"lock_delay": True}, "lock_delay=True"),

@@ -240,7 +240,7 @@ def test_fenced_resources(tmp_path):
 #: Objects that coord creates, and methods that only compare their argument.
 EXEMPT = re.compile(
     r"(Conflict|Entry|Event|Health|HeuristicMixed|Hold|JobRun|Reconciler|Leader|LockInfo|Member|Moved|StaleToken"
-    r"|Status|Watch|Keys\.\w+|Rights\.\w+|Transactions\.resolve)\("
+    r"|Status|Watch|Keys\.\w+|Permissions\.\w+|Transactions\.resolve)\("
 )
 
 

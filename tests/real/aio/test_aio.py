@@ -21,7 +21,7 @@ from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
 
-@pytest.fixture(scope="module", params=["node", "etcd"])
+@pytest.fixture(scope="module", params=["node", pytest.param("etcd", marks=pytest.mark.slow)])
 def etcd(request):
     """An etcd server, or None for the tests on a Node."""
     if request.param == "node":
@@ -51,13 +51,12 @@ def lose_session(etcd):
     return support.lose_session if etcd is None else revoke_lease
 
 
-@pytest.mark.parametrize("count", [200, pytest.param(2000, marks=pytest.mark.slow)])
-def test_many_concurrent_writes(one, count: int) -> None:
+def test_many_concurrent_writes(one) -> None:
     async def main() -> None:
         async with one() as node:
             config = node.config
-            results = await asyncio.gather(*(config.put(f"many/{number}", number) for number in range(count)))
-            assert len(set(results)) == count
+            results = await asyncio.gather(*(config.put(f"many/{number}", number) for number in range(2000)))
+            assert len(set(results)) == 2000
 
     run(main())
 

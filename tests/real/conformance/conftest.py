@@ -37,10 +37,10 @@ from conformance.forking import Fork
 from support.waiting import MAX_WAIT, until
 
 #: The kinds of coordinator that have an implementation of their own. By default, a test runs on the first entry point
-#: in each row that its markers allow.
+#: in each row that its markers allow. A test with the fixture `fork` runs on `fork` instead of `worker`.
 _KINDS = (
     ("single", "node"),
-    ("fork", "worker", "open", "connect", "cache", "helper", "process"),
+    ("worker", "fork", "open", "connect", "cache", "helper", "process"),
     ("etcd",),
     ("aio-open", "aio-node", "aio-etcd"),
 )
@@ -69,6 +69,8 @@ def pytest_generate_tests(metafunc):
     assert entries, f"{metafunc.definition.name} runs on no entry point"
     default = {entry.name for entry in entries}
     if not metafunc.definition.get_closest_marker("smoke"):
+        if "fork" in metafunc.fixturenames and "fork" in default:
+            default.discard("worker")
         default = {next((name for name in names if name in default), None) for names in _KINDS}
     cases = [(entry, f"on={entry.name}", () if entry.name in default else pytest.mark.slow) for entry in entries]
     if "size" not in metafunc.fixturenames:

@@ -201,7 +201,7 @@ def test_registers_and_decisions(here, cli, name):
     cli("register", "forget", f"{name}/order")
     assert here.registers(name, decisions=True) == []
     register.delete()
-    assert "absent" in cli("register", "get", name, code=1)
+    assert "does not exist" in cli("register", "get", name, code=1)
 
 
 @pytest.mark.not_on("connect")

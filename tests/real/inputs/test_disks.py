@@ -61,7 +61,7 @@ def test_a_directory_without_permission(tmp_path: Path) -> None:
 @pytest.mark.parametrize("which", ["leader", "follower"])
 def test_a_disk_that_fills_up(tmp_path: Path, which: str) -> None:
     """The member stops with an error, and its process and the group continue. After a restart, it catches up."""
-    with Group(tmp_path, wal_segment_bytes=1 << 20) as group:
+    with Group(tmp_path, forked=True, wal_segment_bytes=1 << 20) as group:
         group["a"].call("put", key="before", value=1)
         leader, follower = group.leader(), group.followers()[0]
         full, other = (leader, follower) if which == "leader" else (follower, leader)

@@ -26,6 +26,7 @@ from coord.machine import commands
 from coord.raft.batch import encode_entry
 from support.node_group import QUICK, STEADY
 from support.public_parameters import parameters
+from support.shard_workers import short_delays  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
 

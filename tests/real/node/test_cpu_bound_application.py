@@ -23,8 +23,8 @@ USUAL = 0.005
 
 
 @pytest.fixture
-def hurrying(monkeypatch):
-    """Who hurries as told by loops; others in this process may hurry, too, so the interval itself proves nothing."""
+def lowered_by(monkeypatch):
+    """The loops that have lowered the switch interval. Other threads may lower it too, so its value proves nothing."""
     now = set()
     monkeypatch.setattr(loops, "lower_switch_interval", now.add)
     monkeypatch.setattr(loops, "restore_switch_interval", now.discard)
@@ -46,23 +46,23 @@ def test_a_caller_lowers_the_switch_interval_before_it_wakes_the_loop(tmp_path, 
                 done.append(what)
             act(*arguments)
 
-        monkeypatch.setattr(loops, "lower_switch_interval", lambda who: note("hurry", lower_switch_interval, who))
+        monkeypatch.setattr(loops, "lower_switch_interval", lambda who: note("lower", lower_switch_interval, who))
         monkeypatch.setattr(loop.transport, "wake", lambda: note("wake", wake))
         node.config["x"] = 1
-        assert done == ["hurry", "wake"]
+        assert done == ["lower", "wake"]
 
 
 class LoopStub:
-    """As much of a loop as one turn needs."""
+    """The attributes that one iteration of `Loop` needs."""
 
-    def __init__(self, hurrying, in_flight):
+    def __init__(self, lowered_by, in_flight):
         self._many, self._flooded, self._due, self._next_beat, self._beat = False, False, math.inf, math.inf, 1.0
         self._fork_guard = SimpleNamespace(lock=nullcontext())
         self._engine = SimpleNamespace(in_flight=in_flight, counters=SimpleNamespace(busy=0.0))
-        self.at_work, self.asleep, self._hurrying = [], [], hurrying
+        self.at_work, self.asleep, self._lowered_by = [], [], lowered_by
 
     def _work(self):
-        self.at_work.append(self in self._hurrying)
+        self.at_work.append(self in self._lowered_by)
         return math.inf
 
     def _record_lag(self, lag):
@@ -73,19 +73,19 @@ class LoopStub:
     ("in_flight", "at_work", "asleep"),
     [(0, True, False), (1, True, True), (FEW_WAITERS, True, True), (FEW_WAITERS + 1, False, False)],
 )
-def test_the_interval_is_low_during_work_and_with_few_requests_in_flight(hurrying, in_flight, at_work, asleep):
-    loop = LoopStub(hurrying, in_flight)
+def test_the_interval_is_low_during_work_and_with_few_requests_in_flight(lowered_by, in_flight, at_work, asleep):
+    loop = LoopStub(lowered_by, in_flight)
     for _ in range(2):
         Loop._iterate(loop)
-        loop.asleep.append(loop in hurrying)
+        loop.asleep.append(loop in lowered_by)
     assert (loop.at_work[-1], loop.asleep) == (at_work, [asleep] * 2)
 
 
 @pytest.mark.parametrize(
     ("works", "sleeps", "cause"), [(2.0, 0.0, "the last iteration took 2.00 s"), (0.0, 2.0, "the application")]
 )
-def test_the_lag_warning_names_the_likely_cause(hurrying, monkeypatch, works, sleeps, cause):
-    now, said, loop = [0.0], [], LoopStub(hurrying, 0)
+def test_the_lag_warning_names_the_likely_cause(lowered_by, monkeypatch, works, sleeps, cause):
+    now, said, loop = [0.0], [], LoopStub(lowered_by, 0)
 
     def work():
         now[0] += works
@@ -104,7 +104,7 @@ def test_the_lag_warning_names_the_likely_cause(hurrying, monkeypatch, works, sl
     assert line.startswith(f"stand: the background thread woke 1.00 s late. Likely cause: {cause}")
 
 
-def test_what_is_under_way():
+def test_requests_in_flight_are_counted():
     core = SimpleNamespace(leader="b", commit=3, log=SimpleNamespace(last_index=5))
     member = SimpleNamespace(core=core, unanswered=1, registers=SimpleNamespace(paxos=None))
     client = SimpleNamespace(connection=SimpleNamespace(address="ipc://b"), unanswered=1, queries=[2, 3])

@@ -329,7 +329,8 @@ def test_the_addresses_of_another_group(durable: Group, directory: str, name: st
     """In the other group, the node's name is taken, is free, or is reserved for a new member."""
     durable.leader().cluster.add("e", address(directory, "e"), learner=True)
     said = refused(durable, name, directory, group="orders", join=join)
-    assert re.search(f"refused by group 'coord': . (knows|is waiting for) .*'{name}'.*correct the peers setting", said)
+    reason = {"c": "expects", "d": "knows no member", "e": "is waiting for"}[name]
+    assert re.search(f"refused by group 'coord': . {reason} '{name}'.*correct the peers setting", said)
     durable.leader().config["k"] = 6
     converged(*durable.nodes.values())
 

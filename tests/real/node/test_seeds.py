@@ -9,6 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 import coord
+from cli.harness import run
 from coord.transports.curve import new_secret, public_of
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
@@ -50,7 +51,14 @@ def hosts(directory):
         yield Hosts(directory, stack)
 
 
-@pytest.mark.parametrize(("way", "keys"), [("thread", False), ("process", True), ("open", False)])
+@pytest.mark.parametrize(
+    ("way", "keys"),
+    [
+        ("open", True),
+        pytest.param("thread", False, marks=pytest.mark.slow),
+        pytest.param("process", True, marks=pytest.mark.slow),
+    ],
+)
 def test_the_same_call_bootstraps_joins_rejoins_and_replaces(hosts, way, keys):
     if keys:
         hosts.generate_keys()
@@ -77,7 +85,7 @@ def test_bootstrap_with_attached_clients_logs_no_unknown_peers(hosts, caplog):
     assert not [line for line in caplog.messages if "is not in the receiver's group" in line and "~" in line]
 
 
-@pytest.mark.parametrize("configured_with", ["seeds", "peers"])
+@pytest.mark.parametrize("configured_with", ["seeds", pytest.param("peers", marks=pytest.mark.slow)])
 def test_any_host_name_is_a_valid_member_name(hosts, configured_with):
     hosts.names = {place: f"1{place}.Db_x-y.".ljust(253, "n") for place in "abcd"}
     hosts.generate_keys()
@@ -161,9 +169,9 @@ def test_the_command_joins_is_demoted_and_leaves(hosts):
     process = hosts.stack.enter_context(subprocess.Popen([*program, "node", *data, *flags]))
     hosts.stack.callback(process.kill)
     hosts.await_voters(a, "abcd")
-    subprocess.run([*program, "member", "demote", "d", *data, "--timeout", "60"], check=True)
+    assert run("member", "demote", "d", *data, "--timeout", "60").returncode == 0
     hosts.await_voters(a, "abc")
-    subprocess.run([*program, "member", "promote", "d", *data, "--timeout", "60"], check=True)
+    assert run("member", "promote", "d", *data, "--timeout", "60").returncode == 0
     hosts.await_voters(a, "abcd")
     process.terminate()
     assert process.wait(MAX_WAIT) == 0

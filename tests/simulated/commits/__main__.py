@@ -1,26 +1,19 @@
-"""Two-phase commits in virtual time, seed after seed; or the first seed that catches each known mistake."""
+"""Simulate two-phase commits in virtual time for many seeds, or find a seed that catches each mutant."""
 
 from __future__ import annotations
 
 import argparse
+import gc
 import logging
+import sys
 from collections import Counter
 
 from commits.failover import FailoverSimulation
-from commits.mutants import MUTANTS, first_catch
+from commits.mutants import MUTANTS, first_catch, record_seed, recorded_seeds
 from commits.simulation import CommitSimulation
 
-parser = argparse.ArgumentParser(prog="python tests commits", description=__doc__)
-parser.add_argument("--first", type=int, default=0)
-parser.add_argument("--seeds", type=int, default=300)
-parser.add_argument("--mutants", action="store_true")
-options = parser.parse_args()
-seeds = range(options.first, options.first + options.seeds)
-logging.disable()
-if options.mutants:
-    for name in MUTANTS:
-        print(f"{name}: {first_catch(name, seeds)}"[:200], flush=True)
-else:
+
+def run_seeds(seeds):
     seen = Counter()
     for seed in seeds:
         try:
@@ -28,3 +21,34 @@ else:
         except Exception as error:
             raise RuntimeError(f"seed {seed}") from error
     print(f"{len(seeds)} seeds, no violation: {dict(seen)}")
+
+
+def report_mutant(name, seeds, record):
+    """Try the mutant's recorded seed and then `seeds`. Print the result, and return whether the mutant was caught."""
+    recorded = recorded_seeds()
+    catch = first_catch(name, dict.fromkeys([recorded.get(name, seeds.start), *seeds]))
+    if catch is None:
+        print(f"{name}: NOT CAUGHT", flush=True)
+        return False
+    seed, violation = catch
+    print(f"{name}: seed {seed}: {violation}"[:200], flush=True)
+    if record:
+        record_seed(name, seed)
+    return True
+
+
+parser = argparse.ArgumentParser(prog="python tests commits", description=__doc__)
+parser.add_argument("--first", type=int, default=0, help="the first seed")
+parser.add_argument("--seeds", type=int, default=300, help="how many seeds to run")
+parser.add_argument("--mutants", action="store_true", help="find a seed that catches each mutant")
+parser.add_argument("--record", action="store_true", help="with --mutants: save the seeds for the test suite")
+options = parser.parse_args()
+if options.record and not options.mutants:
+    parser.error("--record requires --mutants")
+seeds = range(options.first, options.first + options.seeds)
+logging.disable()
+gc.set_threshold(50_000)  # see conftest.py
+if options.mutants:
+    missed = [name for name in MUTANTS if not report_mutant(name, seeds, options.record)]
+    sys.exit(bool(missed))
+run_seeds(seeds)

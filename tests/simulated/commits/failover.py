@@ -1,4 +1,4 @@
-"""The simulation of `world`, plus databases that lose acknowledged commits in a failover, and one with two names.
+"""Extends `CommitSimulation` with databases that lose acknowledged commits in a failover, and one with two names.
 
 With odd seeds the group evicts commits after a second, so that some branches reappear too late and must be reported.
 """
@@ -9,7 +9,7 @@ from contextlib import nullcontext
 from functools import partial
 from unittest.mock import patch
 
-from commits.simulation import SECONDS, CommitSimulation, require
+from commits.simulation import CommitSimulation, require
 from coord.machine import outcomes
 from coord.machine.cluster_clock import NANOSECONDS
 
@@ -17,8 +17,8 @@ SECOND_NAME = "post"
 
 
 class FailoverSimulation(CommitSimulation):
-    def __init__(self, seed):
-        super().__init__(seed)
+    def __init__(self, seed, short=False):
+        super().__init__(seed, short)
         self.evicts = seed % 2
         self.stock, self.bills, self.mail = self.shared
         self.stock.clock = lambda: self.group.now  # `bills` has no prepared_ages()
@@ -43,7 +43,7 @@ class FailoverSimulation(CommitSimulation):
         super().step(node, share, connection)
 
     def fail_over(self):
-        while self.group.now < SECONDS:
+        while self.group.now < self.faults_until:
             self.scheduler.sleep(self.rng.uniform(1, 4))
             database = self.rng.choice((self.stock, self.bills))
             for _, connection in self.connections:

@@ -1,8 +1,9 @@
-"""Mistakes in two-phase commit, each as the words that put it into the product."""
+"""Mutants of two-phase commit, and the seeds that catch them."""
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+import json
+from pathlib import Path
 
 from commits.failover import FailoverSimulation
 from commits.simulation import CommitSimulation, Violation, protocol_2
@@ -17,8 +18,9 @@ from coord.transactions.participants.decision_table import DecisionTable
 from coord.transactions.recovery import Branch, RecoveryRunner
 from simulation.rewrite import Edit, rewritten
 
+_SEEDS_FILE = Path(__file__).with_name("mutant_seeds.json")
 _NEEDED = "not table.records[id].unfinished and not is_open(state, id)"
-#: Hunted under protocol version 2, because remembered commits would hide several of them.
+#: These run under protocol version 2, because remembered commits would hide several of them.
 _OF_PROTOCOL_2 = {
     "an abort is forgotten while its coordinator may go on": Edit(
         rules, "_forget", _NEEDED, f"{_NEEDED} or table.records[id].state == ABORTED"
@@ -39,7 +41,7 @@ _OF_PROTOCOL_2 = {
         "[_resolve(state, 1, (0, 0, 0, 0, id, state.transactions.records[id].marker, False)) for id in "
         "state.transactions.of_session(session.opened)]; _forget(state,",
     ),
-    "what is forgotten is called aborted": Edit(rules, "decision_of", "else FORGOTTEN", "else ABORTED"),
+    "a forgotten transaction is reported as aborted": Edit(rules, "decision_of", "else FORGOTTEN", "else ABORTED"),
     "a commit overrules an abort": Edit(rules, "_commit", "!= UNDECIDED", "not in (UNDECIDED, ABORTED)"),
     "an intent is aborted without its database": Edit(rules, "_resolve", " or witness != record.marker", ""),
     "the lock is released with the decision": Edit(rules, "_keep", "not record.unfinished", "record.state != INTENT"),
@@ -98,13 +100,31 @@ _OF_FAILOVER = {
 MUTANTS = _OF_PROTOCOL_2 | _OF_FAILOVER
 
 
+def simulate(name, seed):
+    """Run the short simulation that suits the mutant `name`, without applying the mutant."""
+    if name in _OF_FAILOVER:
+        return FailoverSimulation(seed, short=True).run()
+    with protocol_2():
+        return CommitSimulation(seed, short=True).run()
+
+
 def first_catch(name, seeds):
-    """The first of these seeds in which an oracle sees the mistake, and what it says; None if there is none."""
-    world, protocol = (FailoverSimulation, nullcontext) if name in _OF_FAILOVER else (CommitSimulation, protocol_2)
-    with protocol(), rewritten([MUTANTS[name]]):
+    """Return the first of `seeds` in which a checker catches the mutant, and the violation. Return None if none does."""
+    with rewritten([MUTANTS[name]]):
         for seed in seeds:
             try:
-                world(seed).run()
+                simulate(name, seed)
             except (Violation, state_snapshot.DamagedState) as error:
                 return seed, str(error)
     return None
+
+
+def recorded_seeds():
+    """Return the seed that catches each mutant, by name."""
+    return json.loads(_SEEDS_FILE.read_text(encoding="utf-8"))
+
+
+def record_seed(name, seed):
+    seeds = recorded_seeds() | {name: seed}
+    text = json.dumps({name: seeds[name] for name in MUTANTS if name in seeds}, indent=2)
+    _SEEDS_FILE.write_text(text + "\n", encoding="utf-8")

@@ -1,6 +1,6 @@
-"""One seed: workers commit and recover transactions on a simulated group, and die, stand still or are cut off anywhere.
+"""Workers that commit and recover transactions on a simulated group, and are killed, paused or partitioned at any step.
 
-There are two groups of participants: databases that all hosts share, and one of each host with the same name on all.
+Some databases are shared by all hosts. Each host also has its own database, which has the same name on every host.
 """
 
 from __future__ import annotations
@@ -22,7 +22,9 @@ from coord.testing import Group
 from coord.wire import version
 from support.actors import Scheduler
 
-GRACE, SECONDS = 1.0, 15.0
+GRACE = 1.0
+#: Virtual seconds with faults, in a full and in a short run, and the seconds for recovery afterwards.
+FAULT_SECONDS, SHORT_FAULT_SECONDS, RECOVERY_SECONDS = 15.0, 8.0, 15.0
 FAULTS = ["paused", *["killed", "slow"] * 3, *["deaf", "disconnected"] * 2]
 OPTIONS = coord.Options(
     transaction_grace=GRACE, default_timeout=1.5, session_ttl=3.0, election_timeout=(0.75, 1.5), snapshot_entries=100
@@ -33,9 +35,9 @@ class Violation(AssertionError):
     pass
 
 
-def require(condition, otherwise):
+def require(condition, message):
     if not condition:
-        raise Violation(otherwise)
+        raise Violation(message)
 
 
 @contextmanager
@@ -54,7 +56,7 @@ class Attempt:
     key: str
     databases: list
     tx: object
-    #: It adds one to the counter; it holds the lock, and saw these rows at its beginning.
+    #: Whether it increments the counter. If it holds the lock: its token, and the rows that it saw when it started.
     counts: bool = False
     token: int = 0
     saw: dict = field(default_factory=dict)
@@ -62,7 +64,10 @@ class Attempt:
 
 
 class CommitSimulation:
-    def __init__(self, seed):
+    """A short run injects faults for less time, and ends as soon as recovery has nothing left to do."""
+
+    def __init__(self, seed, short=False):
+        self.short, self.faults_until = short, SHORT_FAULT_SECONDS if short else FAULT_SECONDS
         self.rng = rng = random.Random(seed)
         self.group = Group(virtual=True, seed=seed, options=OPTIONS).start()
         self.scheduler = Scheduler(self.group)
@@ -74,7 +79,7 @@ class CommitSimulation:
         mixed = (self.transact, self.transact, self.locked, self.count, self.ask)
         self.jobs = (self.locked,) if seed % 4 == 3 else mixed
         self.attempts, self.connections, self.seen = [], [], Counter()
-        #: The numbers that writes of the map alone have given the counter.
+        #: The counter values that were written by transactions without a database.
         self.counted = []
         #: (database, row) of commits that a failover lost. The next holder of the lock may miss these.
         self.reappeared = set()
@@ -86,12 +91,16 @@ class CommitSimulation:
             for node in self.group.running:
                 self.begin(node)
             self.group.loss = self.rng.choice((0, 0, 0.05))
-            while self.group.now < SECONDS:
+            while self.group.now < self.faults_until:
                 self.group.run(0.5)
                 self.check_snapshots()
                 self.check_branches()
             self.fault_rate = self.group.loss = 0
-            self.group.run(15.0)
+            for _ in range(int(RECOVERY_SECONDS / 0.25)):
+                self.group.run(0.25)
+                self.check_branches()
+                if self.short and not self.scheduler.actors and not self.leftovers(self.group.leader()):
+                    break
             self.check_final_state()
         return self.seen
 
@@ -153,7 +162,7 @@ class CommitSimulation:
     # -- work
 
     def work(self, node):
-        while self.group.now < SECONDS:
+        while self.group.now < self.faults_until:
             self.scheduler.sleep(self.rng.uniform(0, 0.4))
             with suppress(coord.Unavailable, coord.OutcomeUnknown, coord.LockLost, coord.Conflict, ConnectionError):
                 self.rng.choice(self.jobs)(node)
@@ -195,7 +204,7 @@ class CommitSimulation:
             session_is_open = machine.session_opened_at(int(error.id.split("-")[1]))
             require(
                 reported != "no longer known" or not session_is_open or attempt.reported,
-                f"{error.id} was forgotten unheard",
+                f"{error.id} was forgotten before its outcome was reported",
             )
         attempt.reported.add(reported)
         self.seen[reported] += 1
@@ -221,7 +230,7 @@ class CommitSimulation:
                 self.rng.choice((node.transactions.status, node.transactions.resolve))(attempt.tx.id).state
             )
 
-    # -- oracles
+    # -- checkers
 
     def check_snapshots(self):
         for node in self.group.running[:1]:
@@ -237,20 +246,25 @@ class CommitSimulation:
             if any(key in one.rows for one in attempt.databases):
                 whole = all(key in one.rows or {key} in one.prepared.values() for one in attempt.databases)
                 require(whole, f"{attempt.tx.id} is half done")
-                require("aborted" not in attempt.reported, f"{attempt.tx.id}: told {attempt.reported}")
+                require("aborted" not in attempt.reported, f"{attempt.tx.id} was reported as {attempt.reported}")
+
+    def leftovers(self, leader):
+        """Return the records, prepared branches and decision rows that recovery has yet to remove."""
+        ledgers = [ledger for node in self.group.running for ledger in caller_of(node).ledgers.values()]
+        in_doubt = {id for ledger in ledgers for id in ledger.in_doubt}
+        records = caller_of(leader).loop.engine.machine.transactions.records
+        found = [f"record {record}" for id, record in records.items() if id not in in_doubt]
+        for database in self.databases:
+            found += [f"prepared branch {xid}" for xid in database.prepared]
+            found += [f"decision row {id}" for id, outcome in database.decisions.items() if outcome == "commit"]
+        return found
 
     def check_final_state(self):
         self.group.wait_converged()
         node = self.group.leader()
         written = dict(node.config.items("row/", linearizable=True))
-        left = caller_of(node).loop.engine.machine.transactions.records
-        in_doubt = {
-            id for each in self.group.running for one in caller_of(each).ledgers.values() for id in one.in_doubt
-        }
-        require(not node.transactions.in_doubt() and left.keys() <= in_doubt, f"records are left: {left}")
-        for database in self.databases:
-            require(not database.prepared, f"left prepared: {database.prepared}")
-            require("commit" not in database.decisions.values(), f"rows are left: {database.decisions}")
+        leftovers = [*node.transactions.in_doubt(), *self.leftovers(node)]
+        require(not leftovers, f"recovery is incomplete: {leftovers}")
         for attempt in self.attempts:
             done = attempt.key in written
             require(
@@ -258,7 +272,7 @@ class CommitSimulation:
             )
             require(
                 ("aborted" if done else "committed") not in attempt.reported,
-                f"{attempt.tx.id}: told {attempt.reported}",
+                f"{attempt.tx.id} was reported as {attempt.reported}",
             )
         numbers = [*filter(None, written.values()), *self.counted]
         require(len(set(numbers)) == len(numbers), f"an update of the counter was lost: {sorted(numbers)}")

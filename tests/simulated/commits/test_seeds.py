@@ -1,4 +1,4 @@
-"""Fixed seeds of the simulation of two-phase commit, and for each known mistake one that catches it."""
+"""Fixed seeds of the simulation of two-phase commit, and the recorded seed of each mutant."""
 
 from __future__ import annotations
 
@@ -7,48 +7,44 @@ from collections import Counter
 import pytest
 
 from commits.failover import FailoverSimulation
-from commits.mutants import MUTANTS, first_catch
+from commits.mutants import MUTANTS, first_catch, recorded_seeds, simulate
 from commits.simulation import FAULTS, CommitSimulation, protocol_2
 
-#: Where the hunt begins: `python tests commits --mutants` tells.
-FIRST = {
-    "an intent does not keep the lock": 31,
-    "a resolver rolls back the branch of an intent": 10,
-    "databases of one name are taken for the same": 16,
-    '"abort" is forgotten': 8,
-    '"abort" is not written': 8,
-    "after a commit that fails the others are rolled back": 12,
-    "no answer of the database counts as an abort": 12,
-    "a commit that fails is acknowledged": 1,
-    "a put ignores intents": 1,
-    "a transaction ignores intents": 1,
-    "an intent ends with its session": 1,
-    "an intent is aborted without its database": 1,
-    "a row is deleted before it is mirrored": 4,
-    "an evicted commit is presumed to have aborted": 1,
-    "a branch of any age is presumed to have aborted": 1,
-}
 
-
-def test_seeds():
-    seen = sum((CommitSimulation(seed).run() for seed in range(10)), Counter())
+@pytest.mark.parametrize(
+    "seeds", [pytest.param((0, 3), id="two"), pytest.param((1, 2, *range(4, 10)), id="eight", marks=pytest.mark.slow)]
+)
+def test_transactions_stay_atomic_under_faults(seeds):
+    seen = sum((CommitSimulation(seed).run() for seed in seeds), Counter())
     assert seen.keys() >= {*FAULTS, "committed", "aborted", "in doubt"}
 
 
-def test_seeds_under_protocol_2():
+@pytest.mark.parametrize("seed", [10, pytest.param(11, marks=pytest.mark.slow)])
+def test_transactions_stay_atomic_under_protocol_2(seed):
     with protocol_2():
-        assert all(CommitSimulation(seed).run()["committed"] for seed in (10, 11))
+        assert CommitSimulation(seed).run()["committed"]
 
 
-def test_seeds_with_failovers():
-    seen = sum((FailoverSimulation(seed).run() for seed in range(2)), Counter())
+@pytest.mark.parametrize("short", [True, pytest.param(False, marks=pytest.mark.slow)], ids=["short", "full"])
+def test_transactions_stay_atomic_across_database_failovers(short):
+    seen = sum((FailoverSimulation(seed, short).run() for seed in range(2)), Counter())
     assert seen["reappeared"] > seen["reported"] > 0
 
 
 def test_a_seed_repeats():
-    assert CommitSimulation(1).run() == CommitSimulation(1).run()
+    assert CommitSimulation(1, short=True).run() == CommitSimulation(1, short=True).run()
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_a_mistake_is_caught(name):
-    assert first_catch(name, range(FIRST.get(name, 0), 150))
+def test_a_mutant_is_caught(name):
+    seed = recorded_seeds().get(name, 0)
+    assert first_catch(name, [seed]), (
+        f"Seed {seed} does not catch this mutant. Any change to the timing of messages can cause that. "
+        "Run `python tests commits --mutants --record` to find new seeds."
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", MUTANTS)
+def test_the_seed_of_a_mutant_passes_without_the_mutant(name):
+    simulate(name, recorded_seeds().get(name, 0))

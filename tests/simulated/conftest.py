@@ -1,7 +1,7 @@
-"""What the tests of simulated things share: garbage is looked for more seldom.
+"""Makes garbage collection less frequent in simulated tests.
 
-A world is full of objects that refer to each other and last as long as it does, so that looking for garbage among them
-at the usual pace takes a fifth of its time, and finds none.
+A simulation holds many long-lived objects with reference cycles. At the default threshold, the collector takes a fifth
+of the time and frees nothing.
 """
 
 from __future__ import annotations

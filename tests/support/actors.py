@@ -1,6 +1,6 @@
-"""Many callers that block, in one virtual group: each is a greenlet, which gives way wherever it would wait.
+"""Runs many blocking callers in one virtual group. Each is a greenlet that yields wherever it would wait.
 
-So the product's own blocking code runs in the simulation, and the seed decides every interleaving.
+The product's blocking code therefore runs in the simulation, and the seed determines every interleaving.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Actor:
 class Scheduler:
     def __init__(self, group):
         self.group, self.actors = group, []
-        #: Nodes whose callers stand still.
+        #: Nodes whose callers are paused.
         self.paused = set()
         self._dead = []
         self._main, self._runtime = getcurrent(), group._runtime
@@ -34,7 +34,7 @@ class Scheduler:
         self.actors.append(Actor(node, greenlet(function, self._main)))
 
     def host(self, node):
-        """What `node` would run on threads of its own is run by actors."""
+        """Run the executor tasks of `node` as actors instead of on threads."""
         scheduler = self
 
         class Executor:
@@ -45,7 +45,7 @@ class Scheduler:
         return node
 
     def kill(self, node):
-        """No line of its callers runs any more, not even a `finally`."""
+        """Kill `node`. Its callers run no further code, not even `finally` blocks."""
         self.group.kill(node)
         self._dead += [actor for actor in self.actors if actor.node is node]
         self.actors = [actor for actor in self.actors if actor.node is not node]
@@ -53,7 +53,7 @@ class Scheduler:
     def wait(self, attempt, seconds, what=""):
         met = False
 
-        def condition():  # some have an effect, which must happen once
+        def condition():  # `attempt` may have a side effect, so it must succeed only once
             nonlocal met
             return (met := met or attempt())
 
@@ -69,7 +69,7 @@ class Scheduler:
         self.wait(bool, seconds)
 
     def close(self):
-        """Unwind all actors, before the garbage collector does at any time."""
+        """Unwind all actors now. Otherwise the garbage collector would do so at an arbitrary time."""
         self.group.close()
         for actor in self.actors + self._dead:
             while actor.greenlet:

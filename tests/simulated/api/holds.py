@@ -1,4 +1,4 @@
-"""What tests of locks do all the time, in virtual time as in real threads."""
+"""Helpers for lock tests, in virtual time and with real threads."""
 
 from __future__ import annotations
 
@@ -16,6 +16,6 @@ def take(node: coord.Node, name: str = "lock", timeout: float = MAX_WAIT, **opti
 
 
 def idle(node: coord.Node, name: str = "lock") -> bool:
-    """Nobody has it, wants it, or keeps it back, and this member has nothing on its way."""
+    """Return whether the lock has no holder, waiter or lock-delay, and this member has no pending request."""
     info = node.lock(name).describe()
     return (info.permits, info.why, len(node._caller.running_loop().engine.requests)) == (0, "", 0)

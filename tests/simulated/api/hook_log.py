@@ -1,4 +1,4 @@
-"""What the hooks of a candidate were called with, and whether that is in order; in virtual time as in real threads."""
+"""Records the calls of a candidate's hooks, and checks their order."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from coord.api.leadership import Leadership
 
 
 class HookLog:
-    """What the hooks of one candidate were called with."""
+    """The calls of one candidate's hooks."""
 
     def __init__(self, election: Election) -> None:
         self.lines: list[tuple[str, int]] = []
@@ -27,7 +27,7 @@ class HookLog:
             assert leadership.stopping.is_set()
 
     def check(self) -> list[str]:
-        """The reasons, if all is in order: pairs of the same token, which grows from pair to pair."""
+        """Assert that the calls form pairs with increasing tokens, and return the reasons for the revocations."""
         elected, revoked = self.lines[::2], self.lines[1::2]
         assert all(what == "elected" for what, _ in elected), self.lines
         assert all(what != "elected" for what, _ in revoked), self.lines

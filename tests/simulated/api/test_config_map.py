@@ -1,4 +1,4 @@
-"""What the config map does by the clock."""
+"""Deadlines of config map calls."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import coord
 from coord.testing import Group
 
 
-def test_an_update_that_is_always_beaten_ends_at_its_deadline() -> None:
+def test_an_update_that_always_conflicts_ends_at_its_deadline() -> None:
     with Group(members=1, virtual=True) as group:
         config = group.leader().config
 

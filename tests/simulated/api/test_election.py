@@ -1,4 +1,4 @@
-"""Elections as their users see them: standing, leading, resigning, and who leads."""
+"""The election API: campaigning, leading, resigning and observing."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def queue_length(group: Group, member: str = "a") -> int:
         ({"name": "j", "value": "v" * 4096}, "value"),
     ],
 )
-def test_what_cannot_be_is_refused_at_once(arguments: dict[str, Any], named: str) -> None:
+def test_invalid_arguments_are_rejected_immediately(arguments: dict[str, Any], named: str) -> None:
     with pytest.raises(coord.ConfigurationError, match=named):
         coord.Node(registry=None).election(**arguments)
 
@@ -66,7 +66,7 @@ def test_a_name_is_a_str_and_may_be_long() -> None:
         node.election("job", value={1, 2})
 
 
-def test_after_close_there_is_no_way_back(group: Group) -> None:
+def test_a_closed_election_cannot_be_used(group: Group) -> None:
     election = group["a"].election("job")
     assert election.close()
     assert election.close()
@@ -96,7 +96,7 @@ def test_lead_enters_when_elected_and_resigns_at_the_end(group: Group) -> None:
         assert other.token > first
 
 
-def test_lead_is_over_in_time_and_leaves_nothing_behind(group: Group) -> None:
+def test_lead_times_out_and_leaves_no_request(group: Group) -> None:
     campaign(group, "a")
     started_at = group.now
     with pytest.raises(coord.LockTimeout, match="job"), group["b"].election("job").lead(timeout=2):
@@ -106,7 +106,7 @@ def test_lead_is_over_in_time_and_leaves_nothing_behind(group: Group) -> None:
     assert queue_length(group) == 0
 
 
-def test_lead_raises_if_it_was_lost_unless_something_else_is_on_its_way(group: Group) -> None:
+def test_lead_raises_after_a_loss_unless_another_exception_is_propagating(group: Group) -> None:
     election = group["a"].election("job")
 
     def lead(then: Callable[[], object]) -> None:
@@ -143,7 +143,7 @@ def test_one_candidate_serves_one_thread(group: Group) -> None:
         assert election.is_leader
 
 
-def test_a_leadership_is_no_lock_but_can_be_released(group: Group) -> None:
+def test_a_leadership_is_not_a_lock_but_can_be_released(group: Group) -> None:
     election = group["a"].election("job")
     election.volunteer()
     seen: list[Leadership] = []
@@ -163,7 +163,7 @@ def test_a_leadership_is_no_lock_but_can_be_released(group: Group) -> None:
 # -- run
 
 
-def test_run_returns_what_the_function_did_or_raises_it(group: Group) -> None:
+def test_run_propagates_the_result_or_exception_of_the_function(group: Group) -> None:
     election = group["a"].election("job")
     assert election.run(lambda leadership, x, y=0: (leadership.held(), x, y), 1, y=2) == (True, 1, 2)
     assert election.leader() is None
@@ -173,7 +173,7 @@ def test_run_returns_what_the_function_did_or_raises_it(group: Group) -> None:
     assert group["b"].election("job").run(lambda leadership: "next") == "next"
 
 
-def test_run_stands_again_after_each_loss(group: Group) -> None:
+def test_run_campaigns_again_after_each_loss(group: Group) -> None:
     election = group["a"].election("job", lock_delay=0)
     tokens: list[int] = []
 
@@ -194,7 +194,7 @@ def test_run_stands_again_after_each_loss(group: Group) -> None:
     assert tokens == sorted(set(tokens))
 
 
-def test_run_stands_again_when_the_leadership_is_too_short_for_the_function(group: Group) -> None:
+def test_run_campaigns_again_if_the_leadership_is_too_short_for_the_function(group: Group) -> None:
     election, terms = group["a"].election("job"), []
 
     def work(leadership: Leadership) -> int:
@@ -253,7 +253,7 @@ def test_resign_can_name_a_successor(group: Group) -> None:
         b.resign(to=3)
 
 
-def test_a_higher_priority_is_elected_first_and_deposes_nobody(group: Group) -> None:
+def test_a_higher_priority_is_elected_first_but_does_not_preempt(group: Group) -> None:
     a, b = campaign(group, "a", "b")
     group.wait_until(lambda: queue_length(group) == 1)
     c = group["c"].election("job", priority=5)
@@ -286,7 +286,7 @@ def test_when_a_leader_dies_another_is_elected(
     assert least <= group.now - died <= most
 
 
-def test_a_leader_cut_off_stops_before_another_begins(group: Group) -> None:
+def test_a_partitioned_leader_stops_before_another_starts(group: Group) -> None:
     a, b = campaign(group, "a", "b", lock_delay=0)
     leaderships = []
     a.on_revoked(lambda leadership, reason: leaderships.append(reason))
@@ -308,7 +308,7 @@ def test_a_leader_cut_off_stops_before_another_begins(group: Group) -> None:
     group.wait_until(lambda: a.is_leader, what="the one that was cut off to stand again by itself")
 
 
-def test_a_paused_leader_knows_by_the_clock(group: Group) -> None:
+def test_a_paused_leader_detects_the_loss_from_its_clock(group: Group) -> None:
     a, b = campaign(group, "a", "b", lock_delay=0)
     group.wait_until(lambda: queue_length(group) == 1)
     group.pause("a")
@@ -343,7 +343,7 @@ def test_a_leadership_whose_lease_ran_out_does_not_come_back_with_the_session(gr
 # -- who leads
 
 
-def test_what_a_leader_publishes_is_seen_by_all(group: Group) -> None:
+def test_all_members_see_the_value_that_a_leader_publishes(group: Group) -> None:
     (election,) = campaign(group, "a", value={"at": "10.0.0.1"})
     for name in group.names:
         leader = group.wait_until(group[name].election("job").leader)
@@ -365,7 +365,7 @@ def test_what_a_leader_publishes_is_seen_by_all(group: Group) -> None:
         leadership.update_value("late")
 
 
-def test_an_observation_tells_of_every_leader_and_of_nobody(group: Group) -> None:
+def test_an_observation_reports_every_leader_and_every_vacancy(group: Group) -> None:
     with group["c"].election("job").observe() as observation:
         assert next(observation) is None
         a, b = campaign(group, "a", "b")
@@ -387,7 +387,7 @@ def test_an_observation_tells_of_every_leader_and_of_nobody(group: Group) -> Non
         next(observation)
 
 
-def test_who_observes_slowly_gets_the_newest(group: Group) -> None:
+def test_a_slow_observer_gets_the_newest_leader(group: Group) -> None:
     election = group["a"].election("job")
     observation = group["b"].election("job").observe()
     group.run(0.1)
@@ -444,7 +444,7 @@ def test_an_observation_ends_with_its_member_and_not_only_by_close(group: Group)
         next(observation)
 
 
-def test_an_observation_nobody_reads_any_more_is_let_go_of(group: Group) -> None:
+def test_an_abandoned_observation_is_released(group: Group) -> None:
     election = group["a"].election("job")
     watchers = group["a"]._caller.running_loop().engine.own.watchers
     for _ in election.observe():
@@ -501,7 +501,7 @@ def test_leader_only_runs_where_the_leader_is(group: Group) -> None:
     assert ran == [leader.name] * 2
 
 
-def test_leader_only_goes_by_any_candidate_of_the_process_and_can_raise(group: Group) -> None:
+def test_leader_only_accepts_any_candidate_of_the_process_and_can_raise(group: Group) -> None:
     job = group["a"].leader_only("job", otherwise="raise")(lambda: "ran")
     with group["a"].election("job").lead():
         assert job() == "ran"
@@ -518,7 +518,7 @@ def test_leader_only_goes_by_any_candidate_of_the_process_and_can_raise(group: G
     assert election.leader() is None, "who resigned shall not be made to stand by calling a function"
 
 
-def test_leader_only_gives_the_leadership_to_who_asks_for_it(group: Group) -> None:
+def test_leader_only_passes_the_leadership_to_a_function_that_asks_for_it(group: Group) -> None:
     @group["a"].leader_only("job")
     def job(what: str, *, leadership: Leadership | None = None) -> tuple[str, int]:
         assert leadership is not None

@@ -1,5 +1,8 @@
-"""What hooks may rely on, whatever befalls the leader: exactly one revoked for each elected, in order, never two terms
-at once, and nobody else before the work has stopped."""
+"""Election hooks under faults.
+
+Each `on_elected` call is followed by exactly one `on_revoked` call. Leaderships never overlap, and the next one starts
+only after the previous leader's work has stopped.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ def group() -> Iterator[Group]:
 # -- the contract
 
 
-def test_hooks_come_in_order_and_say_why(group: Group) -> None:
+def test_hooks_are_called_in_order_with_a_reason(group: Group) -> None:
     election = group["a"].election("job", lock_delay=0)
     hooks = HookLog(election)
     assert election.on_elected(hooks.elected) == hooks.elected, "usable as a decorator"
@@ -42,7 +45,7 @@ def test_hooks_come_in_order_and_say_why(group: Group) -> None:
     assert hooks.check() == ["resigned", "expired", "closed"]
 
 
-def test_none_is_called_for_who_was_never_elected(group: Group) -> None:
+def test_no_hook_is_called_for_a_candidate_that_was_never_elected(group: Group) -> None:
     leading, waiting = group["a"].election("job"), group["b"].election("job")
     hooks = HookLog(waiting)
     leading.volunteer()
@@ -56,7 +59,7 @@ def test_none_is_called_for_who_was_never_elected(group: Group) -> None:
     assert hooks.lines == []
 
 
-def test_none_is_called_for_a_term_that_is_over_before_its_first_hook(group: Group) -> None:
+def test_no_hook_is_called_for_a_leadership_that_ends_before_its_first_hook(group: Group) -> None:
     election = group["a"].election("job")
     hooks = HookLog(election)
     for _ in range(5):
@@ -68,7 +71,7 @@ def test_none_is_called_for_a_term_that_is_over_before_its_first_hook(group: Gro
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_exactly_one_revoked_for_each_elected_whatever_happens(seed: int) -> None:
+def test_each_election_is_revoked_exactly_once_under_random_faults(seed: int) -> None:
     """Sessions lost, leaders cut off, paused, killed and restarted, resigning: and never do two of them lead."""
     rng = random.Random(seed)
     with Group(virtual=True, seed=seed) as group:
@@ -131,7 +134,9 @@ def inject_fault(
 # -- a hook that raises
 
 
-def test_a_hook_that_raises_has_resigned_and_stands_again_later(group: Group, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_candidate_whose_hook_raises_resigns_and_campaigns_again_later(
+    group: Group, caplog: pytest.LogCaptureFixture
+) -> None:
     election, other = group["a"].election("job"), group["b"].election("job")
     hooks, after = HookLog(election), []
 
@@ -158,7 +163,7 @@ def test_a_hook_that_raises_has_resigned_and_stands_again_later(group: Group, ca
     assert "ZeroDivisionError: the first time" in caplog.text
 
 
-def test_a_revoked_hook_that_raises_keeps_nobody_from_anything(group: Group) -> None:
+def test_an_exception_in_on_revoked_blocks_nothing(group: Group) -> None:
     election, called = group["a"].election("job"), []
 
     @election.on_revoked
@@ -215,7 +220,7 @@ def test_the_function_that_run_called_may_resign(group: Group) -> None:
 # -- jeopardy
 
 
-def test_jeopardy_is_told_once_each_time_while_the_work_runs(group: Group) -> None:
+def test_each_jeopardy_is_reported_once_while_the_work_runs(group: Group) -> None:
     election = group["a"].election("job")
     received: list[tuple[float, bool]] = []
     election.on_jeopardy(lambda leadership: received.append((leadership.remaining(), leadership.held())))

@@ -1,4 +1,4 @@
-"""What people try in their first hour: the first call of a job, a read right after the start, a lock that is busy."""
+"""Typical first calls: a job, a read right after the start, and a busy lock."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_with_statement_waits_as_long_as_its_lock_says(group: Group) -> None:
         assert hold.held()
 
 
-def test_without_a_majority_nobody_waits_who_does_not_want_to(group: Group) -> None:
+def test_nonblocking_calls_do_not_wait_without_a_majority(group: Group) -> None:
     """It took the whole `default_timeout`."""
     alone = followers(group)[0]
     group.partition([alone])
@@ -66,7 +66,7 @@ def test_without_a_majority_nobody_waits_who_does_not_want_to(group: Group) -> N
     assert alone.lock("x").acquire(blocking=False)
 
 
-def test_the_first_read_after_a_start_is_not_of_the_time_before(group: Group) -> None:
+def test_the_first_read_after_a_start_is_not_stale(group: Group) -> None:
     back, other = followers(group)
     other.config["flag"] = "old"
     group.wait_converged()
@@ -75,7 +75,7 @@ def test_the_first_read_after_a_start_is_not_of_the_time_before(group: Group) ->
     assert group.restart(back.name).config.get("flag", "DEFAULT") == "new"
 
 
-def test_without_a_majority_the_first_read_says_what_was_known(group: Group) -> None:
+def test_without_a_majority_the_first_read_returns_the_local_copy(group: Group) -> None:
     back, other = followers(group)
     other.config["flag"] = "old"
     other.config["later"] = "so that all have noted on disk that the flag is committed"
@@ -90,7 +90,7 @@ def test_without_a_majority_the_first_read_says_what_was_known(group: Group) -> 
     assert not node.wait_ready(1.0)
 
 
-def test_several_keys_are_read_as_new_as_one(group: Group) -> None:
+def test_reads_of_several_keys_are_as_fresh_as_reads_of_one(group: Group) -> None:
     a, b = followers(group)
     a.config["k/1"], a.config["k/2"] = 1, 2
     assert b.config.keys("k/", linearizable=True) == ["k/1", "k/2"]

@@ -1,4 +1,4 @@
-"""Linearizable reads of a leader that has a lease: in the caller's thread, and never of what is not the newest."""
+"""A leader with a lease serves linearizable reads in the caller's thread, and never returns stale data."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from coord.testing import Group
 LEASES = Options(lease_reads=True)
 
 
-def test_the_leader_reads_without_asking_anybody() -> None:
+def test_the_leader_reads_without_a_round_trip() -> None:
     with Group(members=3, options=LEASES, virtual=True) as group:
         leader = group.leader()
         leader.config["a"] = 1
@@ -22,7 +22,7 @@ def test_the_leader_reads_without_asking_anybody() -> None:
         assert (group.now, leader._caller.running_loop().engine.counters.iterations) == (started_at, iterations)
 
 
-def test_a_leader_that_was_replaced_does_not_take_the_old_for_the_new() -> None:
+def test_a_deposed_leader_serves_no_stale_read() -> None:
     with Group(members=3, options=LEASES, virtual=True) as group:
         old = group.leader()
         old.config["a"] = 1
@@ -34,7 +34,7 @@ def test_a_leader_that_was_replaced_does_not_take_the_old_for_the_new() -> None:
             old.config.get("a", linearizable=True, timeout=1)
 
 
-def test_not_while_leadership_is_handed_over() -> None:
+def test_no_lease_reads_during_a_leadership_transfer() -> None:
     """Whoever is handed it is elected at once, whatever was promised to the old leader."""
     with Group(members=3, options=LEASES, virtual=True) as group:
         leader, follower = group.leader(), group.followers()[0]
@@ -47,7 +47,7 @@ def test_not_while_leadership_is_handed_over() -> None:
         assert set(found) == {float("-inf")}
 
 
-def test_not_while_others_may_know_more() -> None:
+def test_no_lease_reads_while_followers_may_have_applied_more() -> None:
     """A follower that is told of a commit answers whoever made it; from then on the leader's copy must have it too."""
     with Group(members=3, options=LEASES, virtual=True) as group:
         leader = group.leader()

@@ -1,4 +1,4 @@
-"""Locks in a group whose members die, pause, are cut off and lose their sessions."""
+"""Locks in a group whose members die, pause, are partitioned and lose their sessions."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def token_of(node: coord.Node, name: str = "lock") -> int:
     return holder.token
 
 
-def test_the_deadline_is_one_and_absolute(group: Group) -> None:
+def test_acquire_has_one_absolute_deadline(group: Group) -> None:
     """However often what it waits for seems near (kazoo's `acquire(timeout=1)` once took 3.4 s)."""
     take(group["a"])
     for _ in range(3):
@@ -40,7 +40,7 @@ def test_the_deadline_is_one_and_absolute(group: Group) -> None:
     assert len(group["b"]._caller.running_loop().engine.requests) == 0
 
 
-def test_the_deadline_holds_without_a_quorum_and_for_the_paused(group: Group) -> None:
+def test_the_deadline_holds_without_a_quorum_and_on_a_paused_member(group: Group) -> None:
     node = group.followers()[0]
     group.partition(*group.names)
     started_at = group.now
@@ -59,7 +59,7 @@ def test_the_deadline_holds_without_a_quorum_and_for_the_paused(group: Group) ->
     group.wait_until(lambda: idle(node), what="nothing left of what timed out")
 
 
-def test_what_timed_out_on_its_way_is_not_granted_later(group: Group) -> None:
+def test_a_request_that_timed_out_in_flight_is_not_granted_later(group: Group) -> None:
     leader, (follower, other) = group.leader(), group.followers()
     group.delay = 0.5
     assert follower.lock("lock").acquire(timeout=0.7) is None
@@ -78,7 +78,7 @@ def test_the_wait_ends_when_another_member_releases(group: Group) -> None:
     assert other.token > hold._request.token
 
 
-def test_it_goes_on_through_a_change_of_leader(group: Group) -> None:
+def test_a_lock_survives_a_change_of_leader(group: Group) -> None:
     leader, (a, b) = group.leader(), group.followers()
     hold = take(a)
     group.after(0.5, group.kill, leader)
@@ -113,7 +113,7 @@ def test_with_fencing_there_is_no_delay(group: Group) -> None:
 
 
 @pytest.mark.parametrize("reclaim", [False, True])
-def test_a_lost_lock_is_kept_back_but_for_who_reclaims_it(group: Group, reclaim: bool) -> None:
+def test_the_lock_delay_does_not_apply_to_a_holder_that_reclaims(group: Group, reclaim: bool) -> None:
     hold = take(group["a"], lock_delay=20.0)
     token = hold.token
     group.lose_lock_now("a")
@@ -128,7 +128,7 @@ def test_a_lost_lock_is_kept_back_but_for_who_reclaims_it(group: Group, reclaim:
     assert (group.now - started_at < 2.0) is reclaim
 
 
-def test_a_holder_cut_off_knows_before_anybody_else_can_hold(group: Group) -> None:
+def test_a_partitioned_holder_detects_the_loss_before_the_next_grant(group: Group) -> None:
     leader, (cut, other) = group.leader(), group.followers()
     hold = take(cut, fenced=True)
     changes: list[tuple[float, bool]] = []
@@ -170,7 +170,7 @@ def test_a_holder_has_time_to_stop(group: Group) -> None:
         hold.check()
 
 
-def test_when_nobody_could_decide_anything_nothing_is_lost(group: Group) -> None:
+def test_a_lock_survives_the_loss_of_the_quorum(group: Group) -> None:
     node = group.followers()[0]
     hold = take(node)
     token = hold.token
@@ -184,7 +184,7 @@ def test_when_nobody_could_decide_anything_nothing_is_lost(group: Group) -> None
     assert idle(node)
 
 
-def test_a_block_whose_lock_was_lost_says_so(group: Group) -> None:
+def test_a_block_whose_lock_was_lost_raises(group: Group) -> None:
     node = group["b"]
 
     def lose(error: Exception | None) -> None:
@@ -202,7 +202,7 @@ def test_a_block_whose_lock_was_lost_says_so(group: Group) -> None:
     take(node, reclaim=True).release()
 
 
-def test_a_block_within_one_whose_lock_was_lost(group: Group) -> None:
+def test_a_nested_block_whose_lock_was_lost(group: Group) -> None:
     """Inside, the same handle holds again; at the end of the outer block that does not count."""
     lock, reached = group["b"].lock("lock", reclaim=True), []
 
@@ -218,7 +218,7 @@ def test_a_block_within_one_whose_lock_was_lost(group: Group) -> None:
     assert reached == [False]
 
 
-def test_a_block_is_not_entered_with_what_is_not_sure(group: Group) -> None:
+def test_a_block_is_not_entered_with_an_unconfirmed_hold(group: Group) -> None:
     node = group.followers()[0]
     hold = take(node)
     group.partition([node.name])
@@ -230,7 +230,7 @@ def test_a_block_is_not_entered_with_what_is_not_sure(group: Group) -> None:
     group.wait_until(lambda: idle(node), what="it to be given up")
 
 
-def test_a_block_that_cannot_prove_it_says_so_too(group: Group) -> None:
+def test_a_block_that_cannot_confirm_its_hold_raises(group: Group) -> None:
     node = group.followers()[0]
 
     def lose() -> None:
@@ -265,7 +265,7 @@ def test_callbacks_for_the_loss(group: Group) -> None:
     assert len(received) == 3
 
 
-def test_who_waits_in_a_lost_session_is_asked_again(group: Group) -> None:
+def test_a_waiter_that_loses_its_session_requests_the_lock_again(group: Group) -> None:
     hold = take(group["a"])
     group.after(1.0, group.lose_lock_now, "b")
     group.after(5.0, hold.release)
@@ -296,7 +296,7 @@ def test_a_member_that_learns_by_snapshot_that_it_was_granted() -> None:
         assert other.check_sequencer(granted.sequencer)
 
 
-def test_a_release_that_nobody_answers_goes_on(group: Group) -> None:
+def test_an_unanswered_release_continues_in_the_background(group: Group) -> None:
     node = group.followers()[0]
     hold = take(node)
     group.partition(*group.names)
@@ -312,7 +312,7 @@ def test_a_release_that_nobody_answers_goes_on(group: Group) -> None:
     assert not hold.lost.is_set()
 
 
-def test_a_block_that_ends_without_an_answer_says_that_and_not_that_it_was_lost(group: Group) -> None:
+def test_an_unanswered_release_at_the_end_of_a_block_is_not_reported_as_a_loss(group: Group) -> None:
     node = group.followers()[0]
 
     def work() -> None:
@@ -345,7 +345,7 @@ def test_a_release_that_the_end_of_the_session_overtakes(late: bool) -> None:
         assert not hold.lost.is_set()
 
 
-def test_a_clean_stop_lets_the_next_in_at_once(group: Group) -> None:
+def test_a_clean_stop_passes_the_lock_on_immediately(group: Group) -> None:
     take(group["b"])
     group["b"].stop()
     started_at = group.now
@@ -366,7 +366,7 @@ def test_a_sequencer_is_checked_anywhere(group: Group) -> None:
     assert b.check_sequencer(text, linearizable=False) is False
 
 
-def test_a_grant_that_came_in_a_pause_is_not_given_before_it_is_sure(group: Group) -> None:
+def test_a_grant_that_arrived_during_a_pause_is_confirmed_first(group: Group) -> None:
     """The session is over by the time the member goes on: it asks again, and is granted in the next."""
     leader, (paused, _) = group.leader(), group.followers()
     hold = take(leader, fenced=True)
@@ -416,14 +416,14 @@ def test_a_pause_right_after_the_grant_is_noticed(group: Group, monkeypatch: pyt
     assert idle(node)
 
 
-def test_a_pause_that_lasts_beyond_the_deadline_gives_none(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acquire_returns_none_after_a_pause_beyond_its_deadline(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     node = group.followers()[0]
     pause_after_next_answer(monkeypatch, group, node.name)
     assert node.lock("lock").acquire(timeout=3.0) is None
     group.wait_until(lambda: idle(node), what="nothing left of it")
 
 
-def test_a_pause_that_cost_the_session_asks_again(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acquire_retries_after_a_pause_that_ended_the_session(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     leader, (node, _) = group.leader(), group.followers()
     pause_after_next_answer(monkeypatch, group, node.name, lambda: group.partition([node.name]))
     group.after(30.0, group.heal)

@@ -1,4 +1,4 @@
-"""Traps around locks, leases and elections that somebody has fallen into here: a scenario for each."""
+"""Regression tests for known pitfalls of locks, leases and elections."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def replica_of(node: coord.Node) -> Any:
     return node._caller.running_loop().engine
 
 
-def test_an_open_that_found_no_room_is_tried_again(group: Group) -> None:
+def test_opening_a_session_is_retried_if_the_queue_was_full(group: Group) -> None:
     replica = replica_of(group.followers()[0])
     tried: list[float] = []
     replica.restart_outbox = lambda: tried.append(group.now)
@@ -41,7 +41,7 @@ def test_an_open_that_found_no_room_is_tried_again(group: Group) -> None:
     assert 0.9 <= tried[0] - started_at <= 1.5
 
 
-def test_only_what_was_asked_of_the_leader_moves_cluster_time(group: Group) -> None:
+def test_only_responses_from_the_leader_advance_cluster_time(group: Group) -> None:
     """A time from nowhere would be stamped into entries by the next leader, and all others refuse those."""
     leader, victim = group.leader(), group.followers()[0]
     other = next(node for node in group.running if node not in (leader, victim))
@@ -103,7 +103,7 @@ def test_a_directory_from_another_machine_proves_nothing(tmp_path: Path) -> None
     assert [opened(boot) for boot in starts] == [False, True, False, False, False, False]
 
 
-def test_a_leadership_that_was_over_for_a_moment_is_over(group: Group) -> None:
+def test_a_leadership_that_expired_briefly_stays_lost(group: Group) -> None:
     """An acknowledgement that had waited through a pause brought the lease back before anybody saw that it had ended:
     the work had stopped, and nobody was told."""
     group.delay = 0.05

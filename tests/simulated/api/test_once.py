@@ -1,4 +1,4 @@
-"""Jobs that are done one time in each period: whoever calls them, dies, is paused or has another date."""
+"""Jobs run once per period, even if callers die, pause or disagree about the date."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def state(node: coord.Node, key: str = "monday") -> dict[str, Any]:
     return node.config.get(f"{RECORDS}report/{key}", linearizable=True)
 
 
-def test_of_all_that_call_it_one_runs(group: Group) -> None:
+def test_only_one_of_several_callers_runs_the_job(group: Group) -> None:
     journal = Journal()
     jobs = [journal.job(node) for node in group.running for _ in range(5)]
     assert [job() for job in jobs] == [f"monday by {group.running[0].name}", *[None] * 14]
@@ -58,7 +58,7 @@ def test_of_all_that_call_it_one_runs(group: Group) -> None:
     assert record.ended is not None and record.ended >= record.began
 
 
-def test_each_period_has_its_run_and_an_old_one_can_be_made_up(group: Group) -> None:
+def test_each_period_runs_once_and_an_old_one_can_be_backfilled(group: Group) -> None:
     journal, today = Journal(), ["monday"]
     job = journal.job(group["a"], key=lambda: today[0])
     assert job() and not job()
@@ -85,7 +85,7 @@ def test_while_it_runs_others_skip_it_or_wait(group: Group) -> None:
     assert patient.run().outcome == "done"
 
 
-def test_one_that_raises_rests_and_is_tried_again(group: Group) -> None:
+def test_a_job_that_raises_is_retried_after_a_delay(group: Group) -> None:
     fails = [True]
 
     @group["a"].once("report", key="monday", retry=30.0)
@@ -104,7 +104,7 @@ def test_one_that_raises_rests_and_is_tried_again(group: Group) -> None:
     assert state(group["a"])["tries"] == 2
 
 
-def test_it_is_given_up_after_so_many_attempts(group: Group) -> None:
+def test_a_job_is_given_up_after_its_last_attempt(group: Group) -> None:
     @group["a"].once("report", key="monday", attempts=2, retry=0.0)
     def report() -> None:
         raise KeyError("again")
@@ -136,7 +136,7 @@ def test_the_next_call_takes_over_from_a_worker_that_died(group: Group) -> None:
     assert state(other)["tries"] == 2
 
 
-def test_who_is_cut_off_beyond_its_lease_can_note_nothing(group: Group) -> None:
+def test_a_worker_that_is_partitioned_beyond_its_lease_cannot_record_its_result(group: Group) -> None:
     journal = Journal()
     followers = [node for node in group.running if node is not group.leader()]
     cut, other = followers
@@ -201,7 +201,7 @@ def test_older_periods_are_forgotten_and_the_newest_is_not(group: Group) -> None
     assert job.run().outcome == "done"
 
 
-def test_hosts_a_day_apart_do_not_make_each_other_forget(group: Group) -> None:
+def test_hosts_whose_dates_differ_do_not_delete_each_others_records(group: Group) -> None:
     journal = Journal()
     early = journal.job(group["a"], key="tuesday", keep=100.0, retry=0.0)
     late = journal.job(group["b"], key="monday", keep=100.0, retry=0.0)
@@ -270,7 +270,7 @@ def test_names_may_hold_slashes_and_keys_anything(group: Group) -> None:
         {"keep": "2 d"},
     ],
 )
-def test_what_cannot_be_is_refused_at_once(group: Group, options: dict[str, Any]) -> None:
+def test_invalid_arguments_are_rejected_immediately(group: Group, options: dict[str, Any]) -> None:
     with pytest.raises(coord.ConfigurationError):
         group["a"].once("report", **{"key": "monday", **options})
 
@@ -284,7 +284,7 @@ def test_a_coroutine_is_refused(group: Group) -> None:
         group["a"].once("report", key=lambda: 7)(lambda: None)()
 
 
-def test_stop_waits_for_the_work_and_lets_none_begin(group: Group) -> None:
+def test_stop_waits_for_running_jobs_and_starts_no_new_ones(group: Group) -> None:
     node = group["a"]
     seen = []
 

@@ -1,6 +1,4 @@
-"""Party, Barrier, DoubleBarrier and Counter: what they promise, and what becomes of it when members die, are cut off,
-lose their session, or get another leader.
-"""
+"""Party, Barrier, DoubleBarrier and Counter under kills, partitions, lost sessions and leader changes."""
 
 from __future__ import annotations
 
@@ -56,7 +54,7 @@ def cut_off_and_fail(group: Group) -> None:
 
 
 @pytest.mark.parametrize("make", [Party, Barrier, Counter, lambda node, name: DoubleBarrier(node, name, 1)])
-def test_a_name_that_cannot_be_is_refused(make: Callable[[coord.Node, Any], Any]) -> None:
+def test_an_invalid_name_is_rejected(make: Callable[[coord.Node, Any], Any]) -> None:
     node = coord.Node(registry=None)
     for name in ("", LONGEST + "x", "\ud800"):
         with pytest.raises(coord.ConfigurationError, match="name"):
@@ -68,13 +66,13 @@ def test_a_name_that_cannot_be_is_refused(make: Callable[[coord.Node, Any], Any]
 
 
 @pytest.mark.parametrize("count", [0, -1, COUNT_MAX + 1, 1.0, True, "2"])
-def test_a_count_that_cannot_be_is_refused(count: Any) -> None:
+def test_an_invalid_count_is_rejected(count: Any) -> None:
     with pytest.raises(coord.ConfigurationError, match="count="):
         DoubleBarrier(coord.Node(registry=None), "x", count)
 
 
 @pytest.mark.parametrize("default", [1 << 63, -(1 << 63) - 1, 1.0, True, None])
-def test_a_default_that_cannot_be_is_refused(default: Any) -> None:
+def test_an_invalid_default_is_rejected(default: Any) -> None:
     with pytest.raises(coord.ConfigurationError, match="default="):
         Counter(coord.Node(registry=None), "x", default)
 
@@ -89,7 +87,7 @@ def test_the_longest_names_work(group: Group) -> None:
     assert Counter(node, LONGEST).add(1) == 1
 
 
-def test_one_name_is_not_taken_for_the_beginning_of_another(group: Group) -> None:
+def test_a_name_is_not_treated_as_a_prefix_of_another(group: Group) -> None:
     """Names may have slashes in them."""
     a, b = group["a"], group["b"]
     Party(a, "x").join()
@@ -127,7 +125,7 @@ def test_members_come_and_go(group: Group) -> None:
     assert keys(group["c"]) == ["coord/party/workers/c"]
 
 
-def test_a_member_that_stops_is_gone_at_once_and_one_that_dies_with_its_session(group: Group) -> None:
+def test_a_stopped_member_leaves_immediately_and_a_dead_one_when_its_session_expires(group: Group) -> None:
     victim, other = followers(group)
     watcher = Party(group.leader(), "p")
     Party(victim, "p").join()
@@ -141,7 +139,7 @@ def test_a_member_that_stops_is_gone_at_once_and_one_that_dies_with_its_session(
     group.wait_until(lambda: not list(watcher), 2 * TTL, "the end of the one that died")
 
 
-def test_who_loses_the_session_joins_again_by_itself(group: Group) -> None:
+def test_a_member_rejoins_automatically_after_losing_its_session(group: Group) -> None:
     """kazoo's Party does not: the application has to notice, and to call join() again."""
     node, other = followers(group)
     party = Party(node, "p", 1)
@@ -158,7 +156,7 @@ def test_who_loses_the_session_joins_again_by_itself(group: Group) -> None:
     assert party.joined
 
 
-def test_a_member_that_was_cut_off_is_expired_and_joins_again(group: Group) -> None:
+def test_a_partitioned_member_expires_and_rejoins(group: Group) -> None:
     node, other = followers(group)
     party, view = Party(node, "p", "v"), Party(other, "p")
     party.join()
@@ -170,7 +168,7 @@ def test_a_member_that_was_cut_off_is_expired_and_joins_again(group: Group) -> N
     group.wait_until(lambda: view.members() == {node.name: "v"}, 30, "its coming back")
 
 
-def test_a_leader_that_is_cut_off_joins_again(group: Group) -> None:
+def test_a_partitioned_leader_rejoins(group: Group) -> None:
     old = group.leader()
     others = followers(group)
     Party(old, "p").join()
@@ -182,7 +180,7 @@ def test_a_leader_that_is_cut_off_joins_again(group: Group) -> None:
     group.wait_until(lambda: list(view) == [old.name], 30, "its coming back")
 
 
-def test_a_change_of_leader_moves_nobody(group: Group) -> None:
+def test_a_change_of_leader_does_not_change_the_party(group: Group) -> None:
     one, two = followers(group)
     Party(one, "p", 1).join()
     Party(two, "p", 2).join()
@@ -196,7 +194,7 @@ def test_a_change_of_leader_moves_nobody(group: Group) -> None:
     assert seen == [expected], "nobody left, and nobody came"
 
 
-def test_who_has_left_does_not_come_again(group: Group) -> None:
+def test_a_member_that_left_does_not_rejoin(group: Group) -> None:
     node, other = followers(group)
     party, view = Party(node, "p"), Party(other, "p")
     party.join()
@@ -209,7 +207,7 @@ def test_who_has_left_does_not_come_again(group: Group) -> None:
     assert (seen, party.joined) == ([{}], False)
 
 
-def test_who_leaves_while_the_session_is_lost_does_not_come_again(group: Group) -> None:
+def test_a_member_that_leaves_without_a_session_does_not_rejoin(group: Group) -> None:
     """The moment at which joining again and leaving meet, whichever it is."""
     node, other = followers(group)
     for number in range(40):
@@ -223,7 +221,7 @@ def test_who_leaves_while_the_session_is_lost_does_not_come_again(group: Group) 
         assert view.members(linearizable=True) == {}, f"came again, in try {number}"
 
 
-def test_who_was_stopped_does_not_come_again(group: Group) -> None:
+def test_a_stopped_member_does_not_rejoin(group: Group) -> None:
     node, other = followers(group)
     party, view = Party(node, "p"), Party(other, "p")
     with party:
@@ -249,7 +247,7 @@ def test_a_process_that_starts_again_has_to_join_again(group: Group) -> None:
     assert list(view) == [node.name]
 
 
-def test_what_a_predecessor_left_is_not_taken_for_ones_own(group: Group) -> None:
+def test_a_member_does_not_adopt_the_key_of_its_predecessor(group: Group) -> None:
     """It goes in the moment in which the new session is opened, so to find it there is not to have joined."""
     node, _ = followers(group)
     Party(node, "p", "v").join()
@@ -264,7 +262,7 @@ def test_what_a_predecessor_left_is_not_taken_for_ones_own(group: Group) -> None
     assert entry.session == again.session.id, "joined by the session of a dead process"
 
 
-def test_who_is_kept_out_when_coming_again_tries_until_it_may(group: Group, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_rejected_rejoin_is_retried_until_it_succeeds(group: Group, caplog: pytest.LogCaptureFixture) -> None:
     node, other = followers(group)
     party, key = Party(node, "p", "v"), f"coord/party/p/{node.name}"
     party.join()
@@ -313,7 +311,7 @@ def test_handles_of_one_coordinator_are_one_member_until_the_last_leaves(group: 
     assert one.members() == {}
 
 
-def test_what_could_not_join_in_time_is_withdrawn(group: Group) -> None:
+def test_a_join_that_timed_out_is_withdrawn(group: Group) -> None:
     node, other = followers(group)
     party, view = Party(node, "p"), Party(other, "p")
     group.partition([node])
@@ -330,7 +328,7 @@ def test_what_could_not_join_in_time_is_withdrawn(group: Group) -> None:
     assert seen[-1] == {}
 
 
-def test_what_could_not_leave_in_time_leaves_later(group: Group) -> None:
+def test_a_leave_that_timed_out_completes_later(group: Group) -> None:
     node, other = followers(group)
     party, view = Party(node, "p"), Party(other, "p")
     party.join()
@@ -345,7 +343,7 @@ def test_what_could_not_leave_in_time_leaves_later(group: Group) -> None:
         cut_off_and_fail(group)
 
 
-def test_to_join_again_while_leaving_is_to_have_joined(group: Group) -> None:
+def test_a_join_overrides_a_pending_leave(group: Group) -> None:
     node, other = followers(group)
     party = Party(node, "p")
     party.join()
@@ -359,7 +357,7 @@ def test_to_join_again_while_leaving_is_to_have_joined(group: Group) -> None:
     assert list(Party(other, "p").members(linearizable=True)) == [node.name]
 
 
-def test_a_refused_value_is_told_and_nothing_is_left(group: Group) -> None:
+def test_a_rejected_value_raises_and_leaves_no_key(group: Group) -> None:
     node = group.leader()
     with pytest.raises(coord.QuotaExceeded):
         Party(node, "p", "x" * (1 << 18)).join()
@@ -370,13 +368,13 @@ def test_a_refused_value_is_told_and_nothing_is_left(group: Group) -> None:
         Party(node, "p", object())
 
 
-def test_what_is_no_members_key_is_no_member(group: Group) -> None:
+def test_unrelated_keys_are_not_listed_as_members(group: Group) -> None:
     node = group.leader()
     node.config["coord/party/p/intruder"] = 1
     assert Party(node, "p").members() == {}
 
 
-def test_a_watch_is_told_the_members_at_once_and_after_each_change(group: Group) -> None:
+def test_a_watch_reports_the_members_initially_and_after_each_change(group: Group) -> None:
     node, other = followers(group)
     view = Party(group.leader(), "p")
     seen: list[dict[str, Any]] = []
@@ -401,7 +399,7 @@ def test_a_watch_is_told_the_members_at_once_and_after_each_change(group: Group)
     assert (len(seen), late[-1]) == (4, {})
 
 
-def test_changes_at_one_moment_are_told_as_one(group: Group) -> None:
+def test_changes_in_one_revision_are_reported_once(group: Group) -> None:
     """All that a session held goes in one revision; that of two values is not to be told twice."""
     leader = group.leader()
     config, seen = leader.config, list[Any]()
@@ -490,7 +488,7 @@ def test_a_barrier_holds_all_until_it_is_removed(group: Group) -> None:
     assert not barrier.remove()
 
 
-def test_a_barrier_is_believed_to_be_up_before_ones_own_copy_says_so(group: Group) -> None:
+def test_a_barrier_blocks_even_if_the_local_copy_is_stale(group: Group) -> None:
     """What somebody was told by another way is older than the question, so the answer must know of it."""
     node, other = followers(group)
     assert other.config.get("x", linearizable=True) is None
@@ -511,7 +509,7 @@ def test_a_barrier_outlives_its_maker_and_a_change_of_leader(group: Group) -> No
     assert group.now - started_at > 3 * TTL - 0.001
 
 
-def test_a_barrier_that_cannot_be_asked_for_lets_nobody_through(group: Group) -> None:
+def test_a_barrier_that_cannot_be_read_blocks(group: Group) -> None:
     node, other = followers(group)
     group.partition([node])
     started_at = group.now
@@ -529,7 +527,7 @@ def test_a_barrier_that_cannot_be_asked_for_lets_nobody_through(group: Group) ->
     assert group.now - started_at > 7.999, "it cannot have known"
 
 
-def test_who_waits_at_a_barrier_when_stopped_is_told(group: Group) -> None:
+def test_a_stop_interrupts_a_wait_at_a_barrier(group: Group) -> None:
     node, _ = followers(group)
     Barrier(node, "go").create()
     group.after(1.0, group.kill, node)
@@ -579,7 +577,7 @@ def all_go(group: Group, *participants: Participant) -> None:
     group.wait_until(lambda: all(one.ended for one in participants), 30, "all to end")
 
 
-def test_all_begin_together_and_end_together_again_and_again(group: Group) -> None:
+def test_participants_enter_and_leave_together_in_every_round(group: Group) -> None:
     a, b, c = (Participant(group[name]) for name in group.names)
     for _ in range(3):
         a.comes()
@@ -614,7 +612,7 @@ def test_enter_and_leave_wait(group: Group) -> None:
     assert a.waits
 
 
-def test_who_waits_in_vain_was_never_there(group: Group) -> None:
+def test_a_participant_that_times_out_does_not_count(group: Group) -> None:
     a, b, c = (Participant(group[name]) for name in group.names)
     started_at = group.now
     assert not a.barrier.enter(timeout=2)
@@ -625,7 +623,7 @@ def test_who_waits_in_vain_was_never_there(group: Group) -> None:
     assert b.waits
 
 
-def test_misuse_is_told(group: Group) -> None:
+def test_misuse_raises(group: Group) -> None:
     a = DoubleBarrier(group["a"], "d", 1)
     with pytest.raises(coord.NotHeld):
         a.leave()
@@ -648,7 +646,7 @@ def test_misuse_is_told(group: Group) -> None:
 
 
 @pytest.mark.parametrize("value", [None, 1, "gate", [1], [[1, 2]], [["a"]], [["a", [1]]], {"a": 1}])
-def test_a_gate_that_somebody_has_set_by_hand_does_no_harm(group: Group, value: Any) -> None:
+def test_a_gate_key_that_was_set_manually_is_harmless(group: Group, value: Any) -> None:
     a, b = (Participant(group[name], count=2) for name in "ab")
     group["c"].config["coord/double-barrier/d/gate"] = value
     group["c"].config["coord/double-barrier/d/seat"] = value
@@ -656,7 +654,7 @@ def test_a_gate_that_somebody_has_set_by_hand_does_no_harm(group: Group, value: 
     all_go(group, a, b)
 
 
-def test_who_dies_while_waiting_does_not_count(group: Group) -> None:
+def test_a_participant_that_dies_while_waiting_does_not_count(group: Group) -> None:
     leader, (one, two) = group.leader(), followers(group)
     alive, dying, late, spare = (Participant(node) for node in (leader, one, two, two))
     alive.comes()
@@ -671,7 +669,7 @@ def test_who_dies_while_waiting_does_not_count(group: Group) -> None:
     group.wait_until(lambda: alive.inside and late.inside, 1, "all to begin")
 
 
-def test_who_dies_inside_has_left(group: Group) -> None:
+def test_a_participant_that_dies_inside_has_left(group: Group) -> None:
     dead, _ = followers(group)
     all_three = [Participant(group[name]) for name in group.names]
     all_come(group, *all_three)
@@ -688,7 +686,7 @@ def test_who_dies_inside_has_left(group: Group) -> None:
     all_go(group, one, two, three)
 
 
-def test_who_loses_the_session_while_waiting_comes_again(group: Group) -> None:
+def test_a_waiting_participant_rejoins_after_losing_its_session(group: Group) -> None:
     node, other = followers(group)
     one = Participant(node, count=2)
     one.comes()
@@ -701,7 +699,7 @@ def test_who_loses_the_session_while_waiting_comes_again(group: Group) -> None:
     group.wait_until(lambda: one.inside, 1, "the one that waits")
 
 
-def test_who_loses_the_session_inside_neither_waits_again_nor_is_waited_for(group: Group) -> None:
+def test_a_participant_that_loses_its_session_inside_neither_waits_nor_blocks_others(group: Group) -> None:
     node, other = followers(group)
     lost, well = Participant(node, count=2), Participant(other, count=2)
     all_come(group, lost, well)
@@ -732,7 +730,7 @@ def test_the_next_round_begins_when_the_last_of_this_one_has_left(group: Group) 
     group.wait_until(lambda: all(one.inside for one in second), 20, "the next round to begin")
 
 
-def test_who_has_come_too_many_waits_for_the_next_round(group: Group) -> None:
+def test_a_surplus_participant_waits_for_the_next_round(group: Group) -> None:
     node, other = followers(group)
     five = [Participant(one, count=2) for one in (node, other, node, other, node)]
     for one in five:
@@ -746,7 +744,7 @@ def test_who_has_come_too_many_waits_for_the_next_round(group: Group) -> None:
     assert [one.waits for one in five].count(True) == 1
 
 
-def test_a_change_of_leader_while_they_come(group: Group) -> None:
+def test_a_change_of_leader_while_participants_arrive(group: Group) -> None:
     leader, (one, two) = group.leader(), followers(group)
     first, second = Participant(one, count=2), Participant(two, count=2)
     first.comes()
@@ -757,7 +755,7 @@ def test_a_change_of_leader_while_they_come(group: Group) -> None:
     all_go(group, first, second)
 
 
-def test_who_is_cut_off_may_have_been_let_through_and_is_told_that_nobody_knows(group: Group) -> None:
+def test_a_partitioned_participant_gets_an_unknown_outcome(group: Group) -> None:
     node, other = followers(group)
     victim, well = Participant(node, count=2), Participant(other, count=2)
     group.after(1.0, group.partition, [node])
@@ -779,7 +777,7 @@ def test_who_is_cut_off_may_have_been_let_through_and_is_told_that_nobody_knows(
     all_come(group, victim, well)
 
 
-def test_the_deadline_and_the_last_one_to_come_meet(group: Group) -> None:
+def test_participants_agree_if_a_deadline_races_with_the_last_arrival(group: Group) -> None:
     """Either both are let through or neither: never does one begin who counts on somebody that has given up."""
     node, other = followers(group)
     outcomes = set()
@@ -797,7 +795,7 @@ def test_the_deadline_and_the_last_one_to_come_meet(group: Group) -> None:
 
 
 @pytest.mark.parametrize("fault", ["partition", "kill", "lose"])
-def test_whoever_ends_at_any_moment_the_others_agree(group: Group, fault: str) -> None:
+def test_the_survivors_agree_if_a_participant_fails_at_any_moment(group: Group, fault: str) -> None:
     """Whoever lives is let through with all that live of a round, or with none."""
     outcomes = set()
     for number in range(12):
@@ -829,7 +827,7 @@ def test_whoever_ends_at_any_moment_the_others_agree(group: Group, fault: str) -
     assert fault == "lose" or False in outcomes, "the moments tried were not the interesting ones"
 
 
-def test_who_is_stopped_while_waiting_is_told(group: Group) -> None:
+def test_a_stop_interrupts_a_waiting_participant(group: Group) -> None:
     node, other = followers(group)
     group.after(1.0, node.stop)
     with pytest.raises(coord.ClosedError):
@@ -873,7 +871,7 @@ def test_a_counter_counts(group: Group) -> None:
     assert isinstance(counter, Counter)
 
 
-def test_a_counter_can_be_asked_for_what_ones_own_copy_does_not_know(group: Group) -> None:
+def test_a_counter_can_be_read_linearizably(group: Group) -> None:
     node, other = followers(group)
     assert Counter(other, "n").get() == 0
     group.delay = 0.05
@@ -927,7 +925,7 @@ def test_a_lost_session_counts_nothing_twice(group: Group) -> None:
     assert Counter(other, "n").get() == 20
 
 
-def test_a_caller_without_an_answer_is_told_what_that_means(group: Group) -> None:
+def test_the_error_of_an_unanswered_add_shows_whether_it_may_have_counted(group: Group) -> None:
     """Unavailable: it was not counted. OutcomeUnknown: once, or not at all."""
     node, other = followers(group)
     counter, view = Counter(node, "n"), Counter(other, "n")

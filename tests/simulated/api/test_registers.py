@@ -143,7 +143,7 @@ def test_a_decision_that_was_sent_stays_unknown_when_its_member_stops(group):
     assert group["b"].decided("job") == "a"
 
 
-def test_tombstones_go_once_all_acceptors_are_there(group):
+def test_tombstones_are_dropped_once_all_acceptors_are_reachable(group):
     paxos(group["a"])._collector.keep = 5
     group.pause("c")
     for number in range(20):
@@ -191,7 +191,7 @@ def test_one_vote_against_aborts(group):
 
 @pytest.mark.parametrize("where", ["coordinator", "participant"])
 @pytest.mark.parametrize(("error", "retryable"), [(ConnectionError(), True), (sqlite3.IntegrityError(), False)])
-def test_only_an_error_of_the_moment_is_worth_a_retry(group, where, error, retryable):
+def test_only_a_transient_error_is_retryable(group, where, error, retryable):
     def fail(*arguments):
         raise error
 
@@ -269,7 +269,7 @@ def test_a_branch_that_was_prepared_after_its_abort_is_rolled_back(group):
     assert not databases[0].rows
 
 
-def test_what_three_phase_commit_refuses(group):
+def test_three_phase_commit_rejects_invalid_use(group):
     tx, _ = three_phase(group)
     for reason, wrong in {
         "At least three participants": lambda: group["a"].transaction(protocol="3pc", participants=["a", "b"]),

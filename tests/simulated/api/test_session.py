@@ -1,4 +1,4 @@
-"""The session of a coordinator, as its user sees it: its states, what ends it, and what it takes with it."""
+"""A coordinator's session: its states, the events that end it, and the keys and holds that end with it."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_a_session_that_is_renewed_stays_valid_and_writes_nothing_to_the_log(gro
         assert 8.4 < group[name].session.remaining() <= OPTIONS.lease
 
 
-def test_cut_off_it_goes_through_all_states_and_comes_back_anew(group: Group) -> None:
+def test_a_partitioned_session_goes_through_all_states_and_is_reopened(group: Group) -> None:
     """ZooKeeper's clients learn that they have expired only once they are connected again."""
     settled(group)
     victim = followers(group)[0]
@@ -73,7 +73,7 @@ def test_cut_off_it_goes_through_all_states_and_comes_back_anew(group: Group) ->
     assert seen == [JEOPARDY, SUSPENDED, EXPIRED, SUSPENDED, VALID]
 
 
-def test_without_a_quorum_nobody_can_be_ended_so_all_come_back(group: Group) -> None:
+def test_no_session_expires_without_a_quorum(group: Group) -> None:
     """Chubby's grace period: an outage of the group itself need not cost a single lock."""
     settled(group)
     ids = {name: group[name].session.id for name in group.names}
@@ -92,7 +92,7 @@ def test_without_a_quorum_nobody_can_be_ended_so_all_come_back(group: Group) -> 
     assert (hold.held(), hold.token, hold.lost.is_set()) == (True, token, False)
 
 
-def test_after_the_grace_it_is_over_whatever_the_group_says_later(group: Group) -> None:
+def test_a_session_stays_expired_after_the_grace_period(group: Group) -> None:
     settled(group)
     hold = group["a"].lock("x").acquire()
     assert hold is not None
@@ -130,9 +130,7 @@ def test_a_change_of_leader_costs_no_jeopardy(group: Group) -> None:
     assert all(group[name].session.state == VALID for name in alive)
 
 
-def test_a_member_that_stood_still_is_in_jeopardy_until_it_is_answered(
-    group: Group, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_paused_member_is_in_jeopardy_until_its_next_renewal(group: Group, caplog: pytest.LogCaptureFixture) -> None:
     settled(group)
     victim = followers(group)[0]
     seen = states_of(victim)
@@ -145,7 +143,7 @@ def test_a_member_that_stood_still_is_in_jeopardy_until_it_is_answered(
     assert "JEOPARDY: this process was paused" in caplog.text, "the group is not to blame"
 
 
-def test_after_a_pause_of_the_process_it_is_over_at_once(group: Group) -> None:
+def test_a_session_ends_immediately_after_a_long_pause(group: Group) -> None:
     """SIGSTOP: what was believed before is judged by the clock, before anything else has run."""
     settled(group)
     victim = followers(group)[0]
@@ -179,7 +177,7 @@ def test_the_leaders_own_session_follows_the_same_rule(group: Group) -> None:
     assert next_hold.token > hold._request.token
 
 
-def test_closing_ends_it_at_once(group: Group) -> None:
+def test_closing_ends_the_session_immediately(group: Group) -> None:
     settled(group)
     victim, other = followers(group)
     hold = victim.lock("x").acquire()
@@ -193,7 +191,7 @@ def test_closing_ends_it_at_once(group: Group) -> None:
     assert group.now - started_at < 2.0, "a clean end needs no delay"
 
 
-def test_a_restarted_process_takes_over_at_once(group: Group) -> None:
+def test_a_restarted_process_takes_over_immediately(group: Group) -> None:
     """Its data directory is locked, so its predecessor is certainly dead: no ttl, and no delay, is waited for."""
     settled(group)
     victim, other = followers(group)
@@ -222,7 +220,7 @@ def test_every_member_has_one_session_however_many_ask_first(group: Group) -> No
 # The host's own life.
 
 
-def test_a_host_that_has_begun_to_beat_must_go_on(group: Group) -> None:
+def test_an_application_that_has_called_beat_must_continue(group: Group) -> None:
     """etcd's lease is kept alive by a background thread long after the code that needed it hangs (etcd #17470)."""
     settled(group)
     victim, other = followers(group)
@@ -241,7 +239,7 @@ def test_a_host_that_has_begun_to_beat_must_go_on(group: Group) -> None:
     assert 24.0 <= group.now - started_at <= 28.0
 
 
-def test_a_beat_in_time_saves_it_and_infinity_ends_the_duty(group: Group) -> None:
+def test_a_timely_beat_keeps_the_session_and_infinity_disables_the_check(group: Group) -> None:
     settled(group)
     victim = followers(group)[0]
     victim.session.beat(1.0)
@@ -254,7 +252,7 @@ def test_a_beat_in_time_saves_it_and_infinity_ends_the_duty(group: Group) -> Non
 
 
 @pytest.mark.parametrize("within", [0, -1.0, "1", True and "yes", float("nan")])
-def test_a_beat_that_makes_no_sense_is_refused(group: Group, within: Any) -> None:
+def test_an_invalid_beat_is_rejected(group: Group, within: Any) -> None:
     with pytest.raises(ValueError, match="within="):
         group["a"].session.beat(within)
 

@@ -1,4 +1,4 @@
-"""Three-phase commits of whole members, which are killed and cut off at random moments."""
+"""Three-phase commits on members that are killed and partitioned at random moments."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from coord.testing import Group
 
 
 def commits(seed):
-    """Returns what the callers were told."""
+    """Run some commits under faults, and count the outcomes that their callers saw."""
     rng, reported = random.Random(seed), {}
     databases = {name: Database("db", name, False) for name in "abc"}
 
@@ -63,7 +63,7 @@ def commits(seed):
     return Counter(reported.values())
 
 
-def test_all_databases_end_alike_and_nothing_stays_locked():
+def test_all_databases_agree_and_no_branch_stays_prepared():
     assert sum(map(commits, range(25)), Counter()).keys() == {"committed", "aborted", "in doubt"}
 
 

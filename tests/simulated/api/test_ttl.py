@@ -1,4 +1,4 @@
-"""Keys and holds with a ttl, by the clock and under faults; and mistakes that these tests must notice."""
+"""Keys and holds with a TTL under clock drift and faults, and mutants that these tests must catch."""
 
 from __future__ import annotations
 
@@ -119,8 +119,8 @@ def early_ends(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("judge", [overlaps, early_ends])
-def test_nothing_ends_in_the_group_while_its_owner_counts_on_it(checker, seed):
+@pytest.mark.parametrize("checker", [overlaps, early_ends])
+def test_nothing_expires_in_the_group_while_its_owner_relies_on_it(checker, seed):
     assert set(checker(seed)) == {False}
 
 
@@ -162,7 +162,7 @@ MUTANTS = {
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_a_planted_mistake_is_noticed(name):
+def test_a_mutant_is_caught(name):
     checker, *edit = MUTANTS[name]
     with rewritten([Edit(*edit)]):
         # Which seeds show a mistake changes with the timing of any message, so search until one does.
@@ -170,7 +170,7 @@ def test_a_planted_mistake_is_noticed(name):
 
 
 @pytest.mark.parametrize("outage", ["all down", "all apart"])
-def test_the_clock_of_a_key_stands_still_without_a_leader(group, outage):
+def test_a_ttl_does_not_count_down_without_a_leader(group, outage):
     group.leader().config.put("k", 1, ttl=30)
     group.run(10)
     if outage == "all apart":
@@ -216,7 +216,7 @@ def test_renewals_keep_a_lock_across_leaders_and_the_next_gets_a_whole_ttl(group
 
 
 @pytest.mark.parametrize("first", [None, 1000])
-def test_a_holder_that_is_cut_off_is_told_in_time(group, first):
+def test_a_partitioned_holder_is_notified_in_time(group, first):
     node = group.followers()[0]
     hold = node.lock("l", ttl=first).acquire()
     hold.renew(2)
@@ -225,7 +225,7 @@ def test_a_holder_that_is_cut_off_is_told_in_time(group, first):
     assert hold.lost.wait(0.2)
 
 
-def test_a_renewal_that_comes_too_late_keeps_the_lock_for_nobody(group):
+def test_a_late_renewal_does_not_extend_a_lost_hold(group):
     node = group.followers()[0]
     hold = node.lock("l", ttl=1).acquire()
     group.cut(group.leader(), node)

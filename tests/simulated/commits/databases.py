@@ -1,5 +1,4 @@
-"""Databases in memory. `step` is called before and after everything that they do, and may wait, raise or never
-return."""
+"""In-memory databases. They call `step` before and after each operation, and it may wait, raise or never return."""
 
 from __future__ import annotations
 

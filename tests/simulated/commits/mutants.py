@@ -109,7 +109,7 @@ def simulate(name, seed):
 
 
 def first_catch(name, seeds):
-    """Return the first of `seeds` in which a checker catches the mutant, and the violation. Return None if none does."""
+    """Return the first of `seeds` in which a checker catches the mutant, and the violation, or None."""
     with rewritten([MUTANTS[name]]):
         for seed in seeds:
             try:

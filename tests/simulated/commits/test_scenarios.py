@@ -1,4 +1,4 @@
-"""What transactions promise their callers, one story for each."""
+"""The guarantees of transactions, with one scenario for each."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def recover(group, database):
     group.run(40)
 
 
-def test_the_map_alone_is_a_transaction_of_the_map(group):
+def test_a_transaction_without_a_database_is_a_config_transaction(group):
     with group["a"].transaction() as tx:
         tx.put("k", 1)
     assert (tx.id, tx.revision) == ("", group["a"].config.entry("k").revision)
@@ -118,7 +118,7 @@ def test_ephemeral_keys_of_an_intent_end_with_its_session(group):
     assert group["b"].config.items() == [("plain", 1)]
 
 
-def test_whoever_meets_a_dead_intent_on_its_own_database_resolves_it(group):
+def test_a_blocked_transaction_resolves_an_abandoned_intent_on_its_database(group):
     tx, database = begin(group["a"], True, "before mark", lambda: (group.kill("a"), lose()))
     tx.put("k", 1)
     with suppress(coord.TransactionAborted):
@@ -130,7 +130,7 @@ def test_whoever_meets_a_dead_intent_on_its_own_database_resolves_it(group):
     assert group["b"].transactions.in_doubt() == []
 
 
-def test_by_hand(group):
+def test_manual_resolution(group):
     transactions = group["b"].transactions
     tx, _ = begin(group["a"], False, "before tpc_commit")
     tx.put("k", 1)
@@ -146,7 +146,7 @@ def test_by_hand(group):
         tx.commit()
 
 
-def test_best_effort_is_asked_for_by_name(group):
+def test_best_effort_must_be_requested_explicitly(group):
     mail = Mock(["commit", "rollback"], **{"commit.side_effect": OSError})
     tx, database = begin(group["a"], True)
     with pytest.raises(coord.ConfigurationError, match="best effort"):
@@ -198,7 +198,7 @@ def test_after_ctrl_c_every_connection_is_given_back(group, step):
 
 
 @pytest.mark.parametrize(("error", "retryable"), [(ConnectionError, True), (TypeError, False)])
-def test_only_what_may_pass_is_retryable(group, error, retryable):
+def test_only_transient_errors_are_retryable(group, error, retryable):
     tx, _ = begin(group["a"], False, "before tpc_prepare", Mock(side_effect=error))
     tx.put("k", 1)
     with pytest.raises(coord.TransactionAborted) as caught:
@@ -269,14 +269,14 @@ def test_neither_long_nor_dropped_transactions_keep_records(group):
     assert (table(group["b"]).records, table(group["b"]).closed) == ({}, {})
 
 
-def test_enlist_warns_when_nobody_recovers(group, caplog):
+def test_enlist_warns_if_no_worker_runs_recovery(group, caplog):
     recover(group, begin(group["a"], False)[1])
     begin(group["a"], False), begin(group["c"], False)
     logs.flush(60)
     assert caplog.text.count("No worker recovers transactions on 'db'") == 1
 
 
-def test_recovery_tells_once_of_a_branch_that_another_group_has_left(group, caplog):
+def test_recovery_logs_a_branch_of_another_group_once(group, caplog):
     database, xid = Database("db", "1", False), coord.Xid(FORMAT_ID, "0123456789abcdef-1-1", "db")
     database.prepared[xid] = {"row"}
     recover(group, database)

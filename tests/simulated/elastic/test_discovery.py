@@ -166,7 +166,7 @@ def test_answers_that_share_one_process_lead_to_one_group(seed):
 
 
 def accepted_but_not_started(replicas, seed):
-    """Return a world, and the initial members in a membership that one of its processes has just accepted."""
+    """Return a simulation, and the initial members in a membership that one of its processes has just accepted."""
     sim = ElasticSimulation(seed)
     pods = sim.deploy(replicas)
     assert sim.run_until(
@@ -360,7 +360,7 @@ def test_former_members_are_no_longer_dialed():
 
 
 def two_groups(sizes, **arguments):
-    """Return a world in which DNS has hidden two groups from each other, and their pods. Conflicts do not fail it."""
+    """Return a simulation with two groups that DNS hides from each other, and their pods. Conflicts are allowed."""
     sim = ElasticSimulation(1, expect=1, **arguments)
     sim.checkers.allow_second_group = True
     stopped = sim.stopped

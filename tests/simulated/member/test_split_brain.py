@@ -1,4 +1,4 @@
-"""Two groups of one name that list each other: one stops. Stray members and stale lists stop nobody."""
+"""If two groups with the same name list each other, one stops. Stray members and stale lists stop no group."""
 
 import pytest
 
@@ -150,7 +150,7 @@ def test_a_known_conflict_lasts_while_the_other_group_has_no_leader():
     machines.expect("", stopped="a")
 
 
-def test_a_member_that_was_added_but_founded_another_group_is_noticed():
+def test_a_member_that_was_added_but_bootstrapped_another_group_is_detected():
     machines = Machines().alone("a").up("a", "abc").expect("a").change("a", ADD, "b").change("a", ADD, "c").down("a")
     machines.up("bc", "abc").expect("bc").up("a", "abc").expect("bc", stopped="a")
 

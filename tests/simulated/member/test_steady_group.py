@@ -1,4 +1,4 @@
-"""What a steady group spends, in turns and in virtual time."""
+"""The costs of a stable group, in loop iterations and in virtual time."""
 
 import pytest
 
@@ -68,7 +68,7 @@ def test_a_lock_on_one_follower_sends_the_other_no_urgent_notice(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_write_after_a_quiet_time_puts_no_session_in_doubt(seed):
+def test_a_write_after_an_idle_period_keeps_sessions_valid(seed):
     with Group(members=3, virtual=True, seed=seed, options=Options(session_ttl=60)) as group:
         group.run(5)
         for node in group.running:

@@ -1,4 +1,4 @@
-"""What these tests share: a machine fed by hand, and a group in virtual time."""
+"""Shared helpers: a state machine that the test drives directly, and functions for a virtual group."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Bugs of etcd's leases, locks and elections, and of its watches, that must not happen here: one test for each.
+"""Bugs in etcd's leases, locks and elections that coord must not have.
 
-Numbers are those of etcd's issues.
+Each test is named after the bug. The numbers are etcd's issue numbers.
 """
 
 from __future__ import annotations

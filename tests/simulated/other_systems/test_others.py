@@ -1,4 +1,4 @@
-"""Bugs and traps of Consul, Kubernetes, Hazelcast and PySyncObj that must not happen here: one test for each."""
+"""Bugs of Consul, Kubernetes, Hazelcast and PySyncObj that coord must not have. Tests are named after the bugs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bugs of etcd's watches, and of its clients' retries, that must not happen here: one test for each."""
+"""Bugs in etcd's watches and client retries that coord must not have. Tests are named after the bugs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bugs and traps of ZooKeeper, Curator and kazoo that must not happen here: one test for each."""
+"""Bugs of ZooKeeper, Curator and kazoo that coord must not have. Tests are named after the bugs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Random schedules of the registers' code alone, or of three-phase commit; or what catches each known mistake."""
+"""Run random schedules of registers or of three-phase commit, or report how each mutant is caught."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whether the calls on one register are linearizable, by a search through their orders."""
+"""Checks that the calls on one register are linearizable, by searching their possible orders."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ class Violation(AssertionError):
     pass
 
 
-def require(condition, otherwise):
+def require(condition, message):
     if not condition:
-        raise Violation(otherwise)
+        raise Violation(message)
 
 
 @dataclass
@@ -35,7 +35,7 @@ class RecordedCall:
 
 
 def _after(call, value, version):
-    """The register after this call, with the highest version that was told; None if its answer does not fit."""
+    """Return the value and the highest reported version after `call`, or None if its response is impossible."""
     if call.kind not in WRITES:
         return (value, version) if call.answer[2] == value else None
     if call.kind == INCREMENT:

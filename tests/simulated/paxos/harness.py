@@ -1,4 +1,4 @@
-"""`coord.paxos` alone: members with lists for disks, and frames that go where and when a test says."""
+"""Runs `coord.paxos` in isolation. Disks are lists, and the test controls the delivery of every frame."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Member:
         self.start()
 
     def start(self):
-        """After a loss of power."""
+        """Start from the synced data, as after a power failure."""
         self.unsynced = []
         self.paxos = Paxos((self.name, 1), self, self, self.cluster.rng, max_keys=10_000, max_bytes=1 << 20)
         self.paxos.start(self.cluster.now, self.disk, self.synced)
@@ -77,7 +77,7 @@ class Cluster:
         self.announce_roster(self.members)
 
     def towards(self, voters, rescanned=False):
-        """One step of the roster, which no member knows yet."""
+        """Advance the roster by one step, without notifying the members."""
         self.roster = self.roster.towards([(one, 1) for one in self.members], [(one, 1) for one in voters], rescanned)
 
     def announce_roster(self, names):
@@ -111,7 +111,7 @@ class Cluster:
         member.flush()
 
     def run(self, among=None, but=()):
-        """Deliver what goes between these members, except frames with a message of these kinds."""
+        """Deliver the frames between the members `among`, except those with a message of a kind in `but`."""
         among = among or self.members
         for _ in range(10_000):
             fitting = (
@@ -121,10 +121,10 @@ class Cluster:
                 return
             self.frames.remove(frame)
             self.deliver(frame)
-        require(False, "the members never fall silent")
+        require(False, "the members never stop sending")
 
     def take(self):
-        """All frames on their way, which are lost unless they are put back."""
+        """Remove and return all frames in flight."""
         taken, self.frames = self.frames, []
         return taken
 
@@ -135,16 +135,16 @@ class Cluster:
                 self.members[name].flush()
 
     def settle(self, among=None):
-        """Until these members have nothing left to do."""
+        """Run until the members `among` are idle."""
         for _ in range(200):
             self.run(among)
             if (due := min(self.members[name].due for name in among or self.members)) == math.inf:
                 return
             self.wait(max(0.0, due - self.now) + 1e-9, among)
-        require(False, "the members do not come to an end")
+        require(False, "the members never become idle")
 
     def do(self, among, *arguments, **more):
-        """A whole call of the first of these members, which the others never hear of."""
+        """Complete a call on the first member of `among`. Frames to other members are dropped."""
         before = self.take()
         recorded = self.call(among[0], *arguments, **more)
         self.settle(among)

@@ -1,4 +1,4 @@
-"""Mistakes in registers and three-phase commit: the words that put each into the product, and what catches it."""
+"""Mutants of registers and three-phase commit, each with the scenario or random schedule that catches it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from paxos.schedules import registers, three_phase
 from simulation.rewrite import Edit, rewritten
 
 _OTHER_EPOCH = "epoch != context.roster.epoch"
-#: A story, or a kind of schedule; and the edit.
+#: The scenario or random schedule that catches each mutant, followed by the fields of its edits.
 MUTANTS = {
     "an accept ignores the promise": (registers, synod, "accept", "offered[1] < cell[0]", "offered[1] < cell[1]"),
     "an accept does not raise the promise": (
@@ -27,7 +27,7 @@ MUTANTS = {
         "else offered",
         "else (cell[0], *offered[1:])",
     ),
-    "a warm ballot is used again": (
+    "a pre-promised ballot is reused": (
         registers,
         Proposer,
         "on_accepted",
@@ -148,7 +148,7 @@ MUTANTS = {
         "pass",
     ),
     "a snapshot lacks the cells": (registers, Paxos, "cut", "self.acceptor.cells.copy()", "{}"),
-    "a site speaks before the sync": (
+    "a site sends before the sync": (
         scenarios.a_site_loses_power_after_its_vote,
         CommitProtocol,
         "_send",
@@ -180,9 +180,9 @@ MUTANTS = {
 
 
 def first_catch(name, seeds=range(5000)):
-    """What has caught the mistake; None: nothing."""
-    catch, *words = MUTANTS[name]
-    with rewritten([Edit(*words[start : start + 4]) for start in range(0, len(words), 4)]):
+    """Return the scenario, the seed and the violation that catch the mutant, or None."""
+    catch, *fields = MUTANTS[name]
+    with rewritten([Edit(*fields[start : start + 4]) for start in range(0, len(fields), 4)]):
         for seed in [()] if catch in scenarios.SCENARIOS else zip(seeds):
             try:
                 catch(*seed)

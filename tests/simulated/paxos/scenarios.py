@@ -1,4 +1,4 @@
-"""Schedules that chance finds seldom. Each ends with the judge, and has a mistake that it catches."""
+"""Scripted schedules that random search rarely finds. Each ends with a check, and catches at least one mutant."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Random schedules: frames are lost, doubled and kept for long, disks lag, members lose power, and acceptors change."""
+"""Random schedules with lost, duplicated and delayed frames, slow disks, power failures and acceptor changes."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Faults:
 
 
 def registers(seed):
-    """Raises Violation; returns what happened."""
+    """Run one schedule of register calls, and return counts of its events. Raises Violation."""
     voters = random.Random(seed).choice(("abc", "abc", "abc", "abcde"))
     cluster = Cluster(voters, "fg", seed)
     rng, faults = cluster.rng, Faults(cluster)
@@ -87,7 +87,7 @@ def registers(seed):
 
 
 class Worker(Member):
-    """With a database, on which it does each job some time later."""
+    """A member with a database, whose operations complete after a delay."""
 
     def __init__(self, cluster, name):
         self.branches = {}
@@ -154,7 +154,7 @@ def three_phase(seed):
         outcomes = {COMMIT if cluster.members[name].branches.get(id) == COMMIT else ABORT for name in names}
         require(
             len(outcomes) == 1 and reported.get(id) in (None, *outcomes),
-            f"{id} ended as {outcomes}, told {reported.get(id)}",
+            f"{id} ended as {outcomes}, reported {reported.get(id)}",
         )
         seen[outcomes.pop().decode()] += 1
     require(not any(member.paxos.commits.records for member in cluster.members.values()), "records are left")

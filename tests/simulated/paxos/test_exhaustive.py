@@ -23,7 +23,7 @@ GIVEN_UP = b"given up"
 
 
 def search(first, following, is_mixed):
-    """How many states there are, and the first with mixed outcomes."""
+    """Return the number of states visited, and the first state with mixed outcomes or None."""
     seen, queue = {first}, deque([first])
     while queue:
         state = queue.popleft()
@@ -99,21 +99,21 @@ def test_no_order_mixes_outcomes():
     ],
     ids=["no quorum", "promises are ignored", "any precommit commits", "one vote is enough"],
 )
-def test_a_wrong_rule_does(edit):
+def test_a_mutant_mixes_outcomes(edit):
     with rewritten([edit]):
-        # In the smaller scopes that show them.
+        # Two smaller scopes are enough to catch these mutants.
         assert quorum_form(ballots=BALLOTS[:2])[1] or quorum_form(phase=YES)[1]
 
 
 @pytest.mark.parametrize(
     "left", [lambda cell: (cell[0], *synod.EMPTY[1:]), lambda cell: (cell[1], *cell[1:])], ids=["precommit", "promise"]
 )
-def test_and_so_does_a_crash_that_loses_a(left):
+def test_a_crash_that_loses_durable_state_mixes_outcomes(left):
     assert quorum_form(lambda site: ParticipantState(site.phase, left(site.cell)), BALLOTS[:2], YES)[1]
 
 
 @pytest.mark.parametrize(("sides", "breaks"), [([SITES], False), ([(0,), (1, 2)], True)], ids=["together", "cut"])
-def test_the_textbook_form_breaks_when_sites_are_cut_off(sides, breaks):
+def test_the_textbook_protocol_breaks_in_a_partition(sides, breaks):
     """All have voted yes, and the coordinator dies while it sends its precommits. The sites that reach each other
     commit if one of them has it, and abort otherwise."""
 

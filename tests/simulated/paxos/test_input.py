@@ -1,4 +1,4 @@
-"""What registers take from the wire and the disk, and from whom."""
+"""Validation, formats and permissions of the input to registers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from storage.builders import PATH, fresh_storage
 
 
 def scenario(deliver):
-    """With a message of every kind."""
+    """Run a scenario that sends a message of every kind."""
     cluster = Cluster("abc", "f", member=Worker)
     cluster.deliver = lambda frame: deliver(cluster, frame)
     cluster.towards("ab")
@@ -77,7 +77,7 @@ def test_the_formats(rewrite):
         assert from_text(agrees(golden, to_text(name, disk.read(f"{PATH}/{name}", 0, 2000)), rewrite))
 
 
-def test_rights_go_by_the_name():
+def test_permissions_apply_to_the_register_name():
     permissions = parse_permissions(["read=seen/", "write=own/"])
     calls = [(kind, key) for key in ("rown/1", "dseen/1", "r") for kind in (GET, LIST, SET, INCREMENT)]
     allowed = [call for call in calls if not permissions.denies_query("register", (1, *call, b"", 0))]

@@ -1,4 +1,4 @@
-"""Fixed schedules, the stories, and the mistakes that they catch."""
+"""Random schedules with fixed seeds, scripted scenarios, and the mutants that they catch."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ def test_three_phase():
     assert sum(map(three_phase, range(500)), Counter()).keys() == {"committed", "aborted", "blocked"}
 
 
-@pytest.mark.parametrize("story", SCENARIOS)
-def test_a_story(scenario):
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_scenario(scenario):
     scenario()
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_a_mistake_is_caught(name):
+def test_a_mutant_is_caught(name):
     assert first_catch(name)

@@ -1,8 +1,7 @@
-"""Simulated members and simulated clients of theirs, in virtual time, while frames are lost, doubled and late, members
-die and come back, links are cut or reset, and clients stand still.
+"""Members and their clients in virtual time.
 
-The clients are the product's own `Remote`; what each wants is a few small machines here, driven by answers. What must
-hold is checked as it goes: it is in the assertions.
+Frames are lost, duplicated and delayed, members die and restart, links are cut or reset, and clients pause. Each client
+is a real `Remote` with a workload that its responses drive. Assertions check the safety properties during the run.
 """
 
 from __future__ import annotations
@@ -44,12 +43,12 @@ OPTIONS = replace(
     history_revisions=60,
 )
 COUNTER, LOCK = "p/counter", "lock"
-#: What the places of side connections begin with.
+#: The prefix of the places of inline connections.
 INLINE = "side-"
 
 
 class ClientSimulation(Simulation):
-    """Three members, and clients at places of their own."""
+    """Three members, and clients on separate hosts."""
 
     def __init__(self, seed: int, clients: int = 3, *, rough: bool = True) -> None:
         self.rng = random.Random(seed)
@@ -68,9 +67,9 @@ class ClientSimulation(Simulation):
         self.clients = {
             name: SimClient(self, name, rough) for name in (f"client-{number}" for number in range(clients))
         }
-        #: Who waits at each side connection.
+        #: The callback that waits on each inline connection.
         self.inline_calls: dict[str, Callable[[bytes | None], None]] = {}
-        #: Every token granted, in the order of being told.
+        #: Every token granted, in the order of the notifications.
         self.tokens: list[int] = []
         for name in NAMES:
             self.start(name)
@@ -85,15 +84,15 @@ class ClientSimulation(Simulation):
             super()._arrived(target, source, frame)
 
     def holders(self) -> list[str]:
-        """Who relies on the lock now."""
+        """Return the clients that currently rely on the lock."""
         return [name for name, client in self.clients.items() if client.relies()]
 
     def disturb(self, until: float) -> None:
-        """Something goes wrong, and soon another thing."""
+        """Inject a random fault, and schedule the next one."""
         now, rng = self.timeline.now, self.rng
         if now >= until:
             return
-        what = rng.choice(("kill", "kill", "cut", "cut", "heal", "pause", "stand still", "break", "leave", "reset"))
+        what = rng.choice(("kill", "kill", "cut", "cut", "heal", "pause", "pause client", "break", "leave", "reset"))
         name, client = rng.choice(NAMES), rng.choice(list(self.clients.values()))
         if what == "kill" and len(self.alive()) == len(NAMES):
             self.kill(name)
@@ -107,7 +106,7 @@ class ClientSimulation(Simulation):
             self.heal()
         elif what == "pause":
             self.pause(name, rng.uniform(0.1, 1.5))
-        elif what == "stand still":
+        elif what == "pause client":
             client.pause(rng.choice((0.3, 1.0, 3.0)))
         elif what == "break":
             client.events.append(PeerEvent(DOWN, address_of(name)))
@@ -115,12 +114,12 @@ class ClientSimulation(Simulation):
         elif what == "reset":
             self.reset(client, name)
         elif what == "leave" and client.remote.connection.selector.attached_address is not None:
-            client.remote.connection._detach("for the sake of it")
+            client.remote.connection._detach("for the test")
             client.schedule_iteration()
         self.timeline.after(rng.uniform(0.02, 0.6), self.disturb, until)
 
     def reset(self, client: SimClient, name: str) -> None:
-        """Reset the connections of the member `name` and of the client's home, which drops the frames in flight."""
+        """Reset the connections of the member `name` and of `client`, which drops the frames in flight."""
         self.network.reset(between([name], NAMES))
         if (attached := client.remote.connection.selector.attached_address) is not None:
             self.network.reset(between([client.name], NAMES))
@@ -133,7 +132,7 @@ class ClientSimulation(Simulation):
 
 
 class SimClient:
-    """One client, and what it wants."""
+    """One client and its workload."""
 
     def __init__(self, sim: ClientSimulation, name: str, rough: bool) -> None:
         self.sim = sim
@@ -159,21 +158,21 @@ class SimClient:
             rng=self.rng,
             now=sim.timeline.now,
         )
-        # What came of it.
+        # Results.
         self.added = self.unknown = self.conflicts = 0
         self.grants = self.losses = 0
         self.request: LockRequest | None = None
         self.busy = False
         self.wants = True
         self.read_last = self.wrote_last = 0
-        #: Side calls that were answered, and that went the general way after all.
+        #: Inline calls that were answered, and those that fell back to the general path.
         self.inline_answers = self.sent_again = 0
         self.watched: list[int] = []
         self.restarts = 0
         self.mirror = KeyMirror(lambda: None, lambda error: None)
         sim.timeline.after(0.0, self._begin)
 
-    # The world's side.
+    # The interface to the simulation.
 
     def _send(self, address: str, frame: bytes) -> bool:
         place = self.sim.place_at(address)
@@ -216,14 +215,14 @@ class SimClient:
         events, self.events = self.events, []
         proposals, self.proposals = self.proposals, []
         due = self.remote.iterate(now, frames, events, proposals)
-        # An answer may lead to a request, which the next turn sends.
+        # An answer may lead to a request, which the next iteration sends.
         was_overdue, self._is_overdue = self._is_overdue, due <= now - 1e-9
-        assert frames or not (was_overdue and self._is_overdue), f"{self.name} wants turns without end"
+        assert frames or not (was_overdue and self._is_overdue), f"{self.name} is in a busy loop"
         holders = self.sim.holders()
         assert len(holders) <= 1, f"{holders} all rely on one lock"
         self.schedule_iteration(max(due, now + 1e-4))
 
-    # What it wants.
+    # The workload.
 
     def _begin(self) -> None:
         if not self.wants:
@@ -245,7 +244,7 @@ class SimClient:
 
         self.sim.timeline.after(self.rng.uniform(0.0, longest), act)
 
-    # A caller's side call. The turns go on meanwhile, however long the caller stands still.
+    # Inline calls. The loop continues even while the caller is paused.
 
     def _call(self, call: Proposal | Query) -> None:
         attached = inline_calls.address_for(self.remote, call) if self.rng.random() < 0.7 else None
@@ -270,7 +269,7 @@ class SimClient:
             return
         self.inline_answers += 1
         self.remote.numbering.advance()
-        if not (isinstance(call, Proposal) and call.queued):  # or the turns tell it, too
+        if not (isinstance(call, Proposal) and call.queued):  # otherwise the loop also completes it
             call.done(answer)
 
     def _use_general_path(self, call: Proposal | Query) -> None:
@@ -280,7 +279,7 @@ class SimClient:
             self.proposals.append(call)
         self.schedule_iteration()
 
-    # Adding one, again and again, by compare and set.
+    # Increments by compare-and-set.
 
     def _add(self) -> None:
         if not self.wants:
@@ -345,7 +344,7 @@ class SimClient:
         self.losses += 1
         self.later(self._acquire)
 
-    # Reading, which never goes back.
+    # Monotonic reads.
 
     def _read(self) -> None:
         if self.wants:
@@ -363,17 +362,17 @@ class SimClient:
     def _ask(self, query: str, arguments: tuple[Any, ...], done: Any, *, linearizable: bool = False) -> None:
         self._call(Query(query, arguments, done, linearizable=linearizable, min_index=self.remote.seen.value))
 
-    # Being told, without a gap.
+    # A watch without gaps.
 
     def _watch(self, place: Any) -> None:
         self.remote.subscriptions.watch(COUNTER, place, _Watcher(self))
 
     def on_changes(self, changes: list[KeyChange]) -> None:
         for change in changes:
-            assert change.record is not None, "nobody deletes it"
+            assert change.record is not None, "the counter is never deleted"
             value = decode_value(change.record.value)
             assert isinstance(value, int)
-            assert not self.watched or value == self.watched[-1] + 1, f"told of {value} after {self.watched[-1]}"
+            assert not self.watched or value == self.watched[-1] + 1, f"notified of {value} after {self.watched[-1]}"
             self.watched.append(value)
 
 
@@ -402,6 +401,6 @@ class _Watcher:
 
 
 def settled(client: SimClient) -> bool:
-    """Nothing is under way, and it has been told everything."""
+    """Return whether the client has no request in flight."""
     request = client.request
     return not client.busy and len(client.remote.numbering) == 0 and (request is None or request.state in (OVER, HELD))

@@ -1,4 +1,4 @@
-"""A member that was down gets its clients back, while they work, and then all stay where they are."""
+"""Busy clients return to a member that was down, and then stay there."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from remote.simulation import OPTIONS, ClientSimulation
 
 
 def start(clients=1, max_version=NEWEST):
-    """Return a world whose clients are attached to member "a", and a list of its (client, message type) from now on."""
+    """Return a simulation whose clients are attached to member "a", and a log of its (client, message type)."""
     sim = ClientSimulation(1, clients, rough=False)
     sim.network.conditions.jitter = 0.0
     for client in sim.clients.values():

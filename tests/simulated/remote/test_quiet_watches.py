@@ -1,4 +1,4 @@
-"""Watches of keys that do not change survive a change of the home, and cost nothing when other keys are written."""
+"""Watches of unchanged keys survive a move to another member, and cost nothing when other keys are written."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from remote.simulation import NAMES, OPTIONS
 
 
 def quiet_watch(monkeypatch, **options):
-    """Return a world, and a watch in it that has reported its only key. No timer advances it during the test."""
+    """Return a simulation, and a watch in it that has reported its only key. No timer advances it during the test."""
     monkeypatch.setattr(simulation_module, "OPTIONS", replace(OPTIONS, session_ttl=30.0, **options))
     sim = ReadSimulation(0, [[]], rough=False)
     sim.run(1)
@@ -27,7 +27,7 @@ def quiet_watch(monkeypatch, **options):
     return sim, watch
 
 
-def test_a_watch_continues_when_its_home_restarts_from_a_snapshot(monkeypatch):
+def test_a_watch_continues_when_its_member_restarts_from_a_snapshot(monkeypatch):
     sim, watch = quiet_watch(monkeypatch, snapshot_entries=30, history_revisions=10_000)
     attached = sim.processes[sim.readers[0].client.remote.connection.member_name]
     while not attached.replica.counters.snapshots_taken:

@@ -1,5 +1,7 @@
-"""Short lives of a group and its clients, each from a seed; more with `COORD_EXAMPLES`. What must hold at all
-times is asserted in `sim`; what must hold in the end, here."""
+"""A group and its clients under random faults. `COORD_EXAMPLES` runs more seeds.
+
+`remote.simulation` checks the invariants during the run. This module checks the final state.
+"""
 
 from __future__ import annotations
 
@@ -10,19 +12,19 @@ from remote.simulation import COUNTER, ClientSimulation, SimClient, settled
 from support.sample_sizes import histories
 
 ROUGH_SECONDS = 20.0
-#: After the last fault: longer than a session, its grace, and the longest rest of a client without a home.
+#: After the last fault: longer than a session, its grace, and the longest backoff of a detached client.
 CALM_SECONDS = 40.0
 
 
 def is_up_to_date(sim: ClientSimulation, client: SimClient) -> bool:
-    """It knows of everything that the members agree on."""
+    """Return whether the members agree, and the client has seen their newest revision."""
     revisions = {process.replica.machine.store.revision for process in sim.alive()}
     value = decoded(sim)
     return len(revisions) == 1 and client.mirror.includes(max(revisions)) and client.watched[-1:] == [value]
 
 
 def left_behind(sim: ClientSimulation, client: SimClient) -> set[int]:
-    """Requests of its session in the group that nobody there would ever release."""
+    """Return the lock requests that the group has for the client's session, but that the client has forgotten."""
     newest = max((process.replica.machine for process in sim.alive()), key=lambda machine: machine.applied_index)
     session = newest.sessions.get(client.remote.numbering.session)
     known = {request.id for request in client.remote.requests._live}
@@ -52,17 +54,17 @@ def run_with_faults(seed: int) -> ClientSimulation:
 
 
 @pytest.mark.parametrize("seed", range(histories(4)))
-def test_a_life(seed: int) -> None:
+def test_clients_stay_consistent_under_random_faults(seed: int) -> None:
     sim = run_with_faults(seed)
     record, value = sim.alive()[0].replica.machine.store.get(COUNTER), decoded(sim)
     clients = list(sim.clients.values())
     added, unknown = sum(client.added for client in clients), sum(client.unknown for client in clients)
     assert isinstance(value, int)
     assert added <= value <= added + unknown, f"{value} after {added} additions and {unknown} that may have happened"
-    assert added > 20 and len(sim.tokens) > 3, f"{added} additions, {len(sim.tokens)} grants: nothing went on"
+    assert added > 20 and len(sim.tokens) > 3, f"{added} additions, {len(sim.tokens)} grants: too little progress"
     assert any(client.inline_answers for client in clients) and any(client.sent_again for client in clients)
     for client in clients:
         assert left_behind(sim, client) == set(), f"{client.name} holds or waits, and does not know of it"
-        assert client.watched[-1] == value, f"{client.name} was not told of the last change"
+        assert client.watched[-1] == value, f"{client.name} was not notified of the last change"
         copied = client.mirror.copy.get(COUNTER)
         assert copied is not None and record is not None and copied[:5] == record[:5], "its copy is not what is there"

@@ -26,7 +26,7 @@ def test_reads_under_faults(seed):
 
 
 def steady(*caches):
-    """A world with one client, whose home is a follower, after its caches have loaded some keys."""
+    """Return a simulation and its one reader, which is attached to a follower, with some keys in its caches."""
     sim = ReadSimulation(0, [caches], rough=False)
     (reader,) = sim.readers
     sim.run(1)
@@ -143,7 +143,7 @@ def paused_member():
 
 
 def isolate_member(sim, reader, name=""):
-    """Partition the client's home, or the member `name`, from the other members, which then write."""
+    """Partition the client's attached member, or the member `name`, from the other members, which then write."""
     name = name or reader.client.remote.connection.member_name
     sim.cut(between([name], NAMES))
     sim.put("r", member=reader.client.remote.connection.leader)
@@ -197,12 +197,12 @@ MUTANTS = {
         GOES_BACK,
         Edit(RemoteReader, "get", "self._view.caches.doubt()", "pass"),
     ),
-    "a cache is as fresh as the home": (
+    "a cache is as fresh as the member": (
         (random_faults, cache_without_changes),
         TOO_OLD,
         Edit(Caches, "_confirmed", "cache.age.expect(revision,", "cache.age.expect(-1,"),
     ),
-    "max_age is checked at the home, and the cache is read": (
+    "max_age is checked at the member, and the cache is read": (
         (random_faults, cache_without_changes_and_max_age),
         BEYOND_MAX_AGE,
         Edit(RemoteView, "config_as_of", "min_index = max(min_index, self._fresh", "max(min_index, self._fresh"),
@@ -217,7 +217,7 @@ MUTANTS = {
         TOO_OLD,
         Edit(Freshness, "renewal_answered", "message.index, sent_at", "message.index, self._replica.now"),
     ),
-    "the next home may be older than the age": (
+    "the next member may be older than the age": (
         (move_to_a_member_that_is_behind,),
         TOO_OLD,
         Edit(MemberConnection, "confirm", "self._owner.seen.raise_to(revision)", "pass"),

@@ -1,4 +1,4 @@
-"""A group in virtual time: timeouts take no real time, runs are deterministic, and no call waits forever."""
+"""A group in virtual time: waits take no real time, runs are deterministic, and no call blocks forever."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_exactly_the_timeout_passes(group: Group) -> None:
         assert group.now - started_at == pytest.approx(seconds)
 
 
-def test_run_lets_time_pass_and_ends_what_has_a_ttl(group: Group) -> None:
+def test_run_advances_time_and_expires_keys(group: Group) -> None:
     group["a"].config.put("k", 1, ttl=60)
     group.run(55)
     assert group["a"].config["k"] == 1

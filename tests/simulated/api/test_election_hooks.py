@@ -16,6 +16,7 @@ from api.hook_log import HookLog
 from coord.api.election import Election
 from coord.api.leadership import Leadership
 from coord.testing import Group
+from support.slow import seed_parameters
 
 TTL = coord.Options().session_ttl
 
@@ -70,7 +71,7 @@ def test_no_hook_is_called_for_a_leadership_that_ends_before_its_first_hook(grou
     assert hooks.check() == ["resigned"]
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seed_parameters(1, 3))
 def test_each_election_is_revoked_exactly_once_under_random_faults(seed: int) -> None:
     """Sessions lost, leaders cut off, paused, killed and restarted, resigning: and never do two of them lead."""
     rng = random.Random(seed)

@@ -5,10 +5,11 @@ import pytest
 from coord import Options, TooStale
 from coord.testing import Group
 from coord.wire import version
+from support.slow import seed_parameters
 
 HEARTBEAT = Options().heartbeat
 #: Some simulated members never take the fast path.
-SEEDS = range(4)
+SEEDS = seed_parameters(2, 4)
 
 
 def engine(node):

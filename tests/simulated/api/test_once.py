@@ -14,6 +14,7 @@ from coord.api import job_rules
 from coord.api.job_records import RECORDS
 from coord.api.once import records
 from coord.testing import Group
+from support.slow import slow
 
 TTL = coord.Options().session_ttl
 #: How long a lock stays closed after its holder was lost, with a session that has to run out before.
@@ -201,11 +202,12 @@ def test_older_periods_are_forgotten_and_the_newest_is_not(group: Group) -> None
     assert job.run().outcome == "done"
 
 
-def test_hosts_whose_dates_differ_do_not_delete_each_others_records(group: Group) -> None:
+@pytest.mark.parametrize("rounds", [8, *slow(20)])
+def test_hosts_whose_dates_differ_do_not_delete_each_others_records(group: Group, rounds: int) -> None:
     journal = Journal()
     early = journal.job(group["a"], key="tuesday", keep=100.0, retry=0.0)
     late = journal.job(group["b"], key="monday", keep=100.0, retry=0.0)
-    for _ in range(20):
+    for _ in range(rounds):
         early()
         late()
         group.run(30.0)

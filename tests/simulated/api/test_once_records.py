@@ -16,6 +16,7 @@ from coord.api.once import JobSettings, records
 from coord.calls.caller import caller_of
 from coord.system import logs
 from coord.testing import Group
+from support.slow import slow
 
 DAY, YEAR = 86_400.0, 365 * 86_400.0
 
@@ -261,7 +262,7 @@ def test_a_failure_that_is_dated_in_the_future_does_not_stall_the_job(start, ahe
     assert stop_for(group, ahead, -YEAR).once("report", key="today", retry=600.0)(succeed)()
 
 
-@pytest.mark.parametrize("error", [-YEAR, -90.0, 90.0, YEAR])
+@pytest.mark.parametrize("error", [-YEAR, *slow(-90.0, 90.0), YEAR])
 def test_a_wrong_clock_does_not_change_the_retry_delay(start, ahead, error):
     group, ahead["a"] = start(3), error
     wrong, right = (group[name].once("report", key="today", retry=10.0)(fail) for name in "ab")

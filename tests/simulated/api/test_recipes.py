@@ -19,6 +19,7 @@ from coord.api.recipes.party import Party
 from coord.api.recipes.reconciler import Reconciler
 from coord.system import logs
 from coord.testing import Group
+from support.slow import slow
 
 TTL = coord.Options().session_ttl
 #: The sizes of names are in bytes: two of them for each of these.
@@ -794,7 +795,7 @@ def test_participants_agree_if_a_deadline_races_with_the_last_arrival(group: Gro
     assert outcomes == {True, False}, "the moments tried were not the interesting ones"
 
 
-@pytest.mark.parametrize("fault", ["partition", "kill", "lose"])
+@pytest.mark.parametrize("fault", [*slow("partition"), "kill", "lose"])
 def test_the_survivors_agree_if_a_participant_fails_at_any_moment(group: Group, fault: str) -> None:
     """Whoever lives is let through with all that live of a round, or with none."""
     outcomes = set()

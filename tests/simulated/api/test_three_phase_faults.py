@@ -11,6 +11,7 @@ import pytest
 import coord
 from commits.databases import Database
 from coord.testing import Group
+from support.slow import slow
 
 
 def commits(seed):
@@ -63,8 +64,9 @@ def commits(seed):
     return Counter(reported.values())
 
 
-def test_all_databases_agree_and_no_branch_stays_prepared():
-    assert sum(map(commits, range(25)), Counter()).keys() == {"committed", "aborted", "in doubt"}
+@pytest.mark.parametrize("seeds", [range(8), *slow(range(8, 25))], ids=["first", "more"])
+def test_all_databases_agree_and_no_branch_stays_prepared(seeds):
+    assert sum(map(commits, seeds), Counter()).keys() == {"committed", "aborted", "in doubt"}
 
 
 def test_a_commit_with_a_zero_timeout_is_aborted_before_it_starts():

@@ -18,11 +18,12 @@ from coord.machine.lock_table import LockTable
 from coord.raft import leader
 from coord.testing import Group
 from simulation.rewrite import Edit, rewritten
+from support.slow import seed_parameters
 
 #: Sessions outlast every fault, so it is the ttl that ends a hold.
 OPTIONS = coord.Options(session_ttl=60.0)
 TTLS = (0.5, 1.0, 3.0, 8.0)
-SEEDS = range(12)
+SEEDS = seed_parameters(2, 12)
 DRIFT = OPTIONS.clock_drift
 
 

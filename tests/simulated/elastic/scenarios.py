@@ -367,7 +367,7 @@ def recreate(run: Run) -> Results:
 def late_bootstrap(run: Run) -> Results:
     """Pods that started before a group bootstrap after it has vanished. Their tokens must be higher."""
     sim = run.sim()
-    sim.wall_start += 5  # a minute ends between the two starts
+    sim.wall_start += 7  # a minute ends between the two starts
     waiting = sim.deploy(3, listed_after=math.inf)
     sim.run(3)
     first = [sim.create_pod() for _ in range(3)]

@@ -130,8 +130,8 @@ class ElasticSimulation(Simulation):
         #: Every pod that was ever created, by name.
         self.pods: dict[str, Pod] = {}
         self.clients: dict[str, Client] = {}
-        #: The Unix time at virtual time 0. By default a minute ends 7 s later, which keeps the lock gate short.
-        self.wall_start = _WALL_START - 7.0
+        #: The Unix time at virtual time 0. A minute ends just after a bootstrap, which keeps the lock gate short.
+        self.wall_start = _WALL_START - 9.0
         #: Whether a new pod gets the lowest free address, instead of one that was never used.
         self.reuse_addresses = False
         #: The names of members that began a clean stop.

@@ -1,7 +1,6 @@
-"""Bootstrap by DNS, joining, spares and split-brain detection. ``COORD_WORLDS``: how many random cases."""
+"""Bootstrap by DNS, joining, spares and split-brain detection."""
 
 import math
-import os
 
 import pytest
 
@@ -12,8 +11,9 @@ from coord.testing.network import NetworkConditions
 from coord.transports.base import UNNAMED_PREFIX
 from coord.wire.peer_messages import BootstrapMessage
 from elastic.simulation import ElasticSimulation
+from support.slow import seed_parameters, slow
 
-WORLDS = range(int(os.environ.get("COORD_WORLDS", "2")))
+SEEDS = seed_parameters(1, 2)
 SILENT = "tcp://10.9.9.9:7400"
 
 
@@ -146,7 +146,7 @@ def test_two_processes_of_one_name_prevent_the_bootstrap():
 # The agreement.
 
 
-@pytest.mark.parametrize("seed", WORLDS)
+@pytest.mark.parametrize("seed", SEEDS)
 def test_answers_that_share_one_process_lead_to_one_group(seed):
     sim = ElasticSimulation(seed, conditions=NetworkConditions(jitter=0.05, loss=0.1, duplicate=0.05, late=0.03))
     pods = sim.deploy(5)
@@ -177,8 +177,8 @@ def accepted_but_not_started(replicas, seed):
     return sim, [pod for pod in pods if pod.member in initial_members.members], initial_members.group_number
 
 
-@pytest.mark.parametrize("seed", WORLDS)
-@pytest.mark.parametrize("lost", [1, 2, 3])
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("lost", [1, 2, *slow(3)])
 def test_initial_members_may_be_deleted_during_the_bootstrap(lost, seed):
     sim, initial_members, number = accepted_but_not_started(6, seed)
     for pod in initial_members[:lost]:
@@ -234,6 +234,7 @@ def test_a_static_list_needs_only_the_expected_seeds():
     assert sim.leader().replica.core.membership.protocol == 3
 
 
+@pytest.mark.slow
 def test_thirty_processes_bootstrap_one_group():
     sim = ElasticSimulation(1)
     pods = sim.deploy(30)

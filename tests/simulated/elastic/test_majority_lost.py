@@ -19,6 +19,7 @@ from coord.storage.promise import PROMISE, load_promise
 from coord.testing.disk import DATA
 from elastic.simulation import ElasticSimulation, Pod
 from simulation.rewrite import Edit, rewritten
+from support.slow import slow
 
 #: Long enough for a recovery to happen, if anything allows it.
 LONG = 80.0
@@ -74,7 +75,7 @@ def assert_recovers(sim: ElasticSimulation, kept: set[str]) -> None:
     assert kept and kept <= keys(sim.leader())
 
 
-@pytest.mark.parametrize("seed", [0, 2, 4])
+@pytest.mark.parametrize("seed", [0, *slow(2, 4)])
 def test_the_last_of_three_grants_within_150_seconds_and_keeps_its_writes(seed, caplog):
     sim = serving(seed=seed)
     sim.run(10 * seed)  # the wait for the first grant depends on the time within the minute
@@ -270,7 +271,7 @@ def test_two_candidates_with_different_dns_answers_cannot_both_get_a_shared_surv
     assert not best.rejoining
 
 
-@pytest.mark.parametrize("replacements", [0, 2])
+@pytest.mark.parametrize("replacements", [0, *slow(2)])
 def test_a_voter_that_returns_after_the_recovery_joins_the_new_group(replacements):
     sim = serving()
     late, dead, survivor = sim.running()
@@ -349,7 +350,7 @@ def test_a_damaged_promise_keeps_the_member_from_starting():
     assert "may have promised to leave its group" in str(sim.start(survivor.name))
 
 
-@pytest.mark.parametrize("seed", [2, 4])
+@pytest.mark.parametrize("seed", [2, *slow(4)])
 def test_faults_during_a_recovery_leave_one_group(seed):
     rng = random.Random(seed)
     sim = serving(rng.randint(5, 8), seed=seed, voters=rng.choice([3, 5]))

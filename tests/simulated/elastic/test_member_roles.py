@@ -1,4 +1,4 @@
-"""Admission, promotion, replacement and clean stops in whole groups. The policy alone is in `tests/pure/elastic`."""
+"""Admission, promotion, replacement and clean stops in whole groups. The policy alone is in `tests/pure/member`."""
 
 import math
 
@@ -10,6 +10,7 @@ from coord.testing.disk import SimDisk
 from coord.testing.hardware import StartArguments
 from coord.wire.peer_messages import Leave
 from elastic.simulation import ElasticSimulation
+from support.slow import seed_parameters
 
 
 def settled(replicas, seed=1, **arguments):
@@ -97,7 +98,7 @@ def test_a_learner_is_promoted_only_once_dns_lists_it():
     sim.wait_until_settled(4)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seed_parameters(1, 3))
 def test_a_leader_hands_over_to_the_newest_member(seed):
     sim = settled(3, seed)
     newest = sim.add_pod()
@@ -111,7 +112,7 @@ def test_a_leader_hands_over_to_the_newest_member(seed):
     assert newest.replica.core.term == term + 1
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seed_parameters(1, 3))
 def test_the_last_voter_stays_when_all_stop(seed):
     sim = settled(5, seed)
     pods = sim.running()
@@ -120,7 +121,7 @@ def test_the_last_voter_stays_when_all_stop(seed):
     assert list(last.replica.core.membership.members) == [last.member]
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seed_parameters(1, 3))
 def test_spares_take_over_when_all_members_stop(seed):
     sim = settled(9, seed)
     sim.workload.write(sim.leader().process)
@@ -237,7 +238,7 @@ def increment(sim):
     return results[0][1]
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", seed_parameters(1, 2))
 def test_registers_survive_rollouts_kills_and_shrinking(seed):
     sim = settled(3, seed)
     assert increment(sim) == 1

@@ -6,13 +6,13 @@ import pytest
 
 from elastic.mutants import MUTANTS, first_catch
 from elastic.scenarios import SCENARIOS, Run
-from support.sample_sizes import seeds
+from support.slow import seed_parameters
 
 
+@pytest.mark.parametrize("seed", seed_parameters(1, 2))
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_scenario(name):
-    for seed in seeds(2):
-        assert SCENARIOS[name](Run(seed))
+def test_scenario(name, seed):
+    assert SCENARIOS[name](Run(seed))
 
 
 def test_a_seed_repeats():

@@ -5,9 +5,10 @@ import pytest
 from coord import Options
 from coord.machine.overwrites import Overwrites
 from coord.testing import Group
+from support.slow import seed_parameters
 
 HEARTBEAT = Options().heartbeat
-SEEDS = range(4)
+SEEDS = seed_parameters(1, 4)
 
 
 def engine(node):

@@ -8,6 +8,7 @@ import coord
 from coord.machine import commands, replies
 from coord.testing import Group
 from other_systems.harness import TTL, MachineHarness, followers, must
+from support.slow import slow
 
 # ---------------------------------------------------------------------------------------------------------------------
 # ZooKeeper.
@@ -95,7 +96,7 @@ def test_the_sequence_counter_has_32_bits_and_wraps(harness: MachineHarness) -> 
 # Curator.
 
 
-@pytest.mark.parametrize("issue", [444, 498, 504, 620, 652, 653, 696])
+@pytest.mark.parametrize("issue", [444, *slow(498, 504, 620, 652, 653, 696)])
 def test_curator_leader_latch_has_two_leaders(issue: int) -> None:
     """Again and again, by callbacks that race over whose node is whose. Here who leads is one record in one state."""
     with Group(virtual=True, seed=issue) as group:

@@ -9,15 +9,17 @@ import pytest
 from paxos.mutants import MUTANTS, first_catch
 from paxos.scenarios import SCENARIOS
 from paxos.schedules import registers, three_phase
+from support.slow import slow
 
 
-@pytest.mark.parametrize("first", range(0, 5000, 1000))
+@pytest.mark.parametrize("first", [0, *slow(*range(500, 5000, 500))])
 def test_registers(first):
-    assert sum(map(registers, range(first, first + 1000)), Counter()).keys() >= {"epochs", "forwards", "dropping"}
+    assert sum(map(registers, range(first, first + 500)), Counter()).keys() >= {"epochs", "forwards", "dropping"}
 
 
-def test_three_phase():
-    assert sum(map(three_phase, range(500)), Counter()).keys() == {"committed", "aborted", "blocked"}
+@pytest.mark.parametrize("first", [0, *slow(250)])
+def test_three_phase(first):
+    assert sum(map(three_phase, range(first, first + 250)), Counter()).keys() == {"committed", "aborted", "blocked"}
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)

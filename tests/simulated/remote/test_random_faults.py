@@ -9,7 +9,7 @@ import pytest
 
 from coord.machine.values import decode_value
 from remote.simulation import COUNTER, ClientSimulation, SimClient, settled
-from support.sample_sizes import histories
+from support.slow import seed_parameters
 
 ROUGH_SECONDS = 20.0
 #: After the last fault: longer than a session, its grace, and the longest backoff of a detached client.
@@ -53,7 +53,7 @@ def run_with_faults(seed: int) -> ClientSimulation:
     return sim
 
 
-@pytest.mark.parametrize("seed", range(histories(4)))
+@pytest.mark.parametrize("seed", seed_parameters(1, 4))
 def test_clients_stay_consistent_under_random_faults(seed: int) -> None:
     sim = run_with_faults(seed)
     record, value = sim.alive()[0].replica.machine.store.get(COUNTER), decoded(sim)

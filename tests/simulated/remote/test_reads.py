@@ -16,10 +16,10 @@ from coord.wire.client_messages import WatchUpdate
 from remote.reads import BEYOND_MAX_AGE, GOES_BACK, TOO_OLD, ReadSimulation, read_under_faults
 from remote.simulation import NAMES
 from simulation.rewrite import Edit, rewritten
-from support.sample_sizes import histories
+from support.slow import seed_parameters
 
 
-@pytest.mark.parametrize("seed", range(histories(2)))
+@pytest.mark.parametrize("seed", seed_parameters(1, 2))
 def test_reads_under_faults(seed):
     outcomes = read_under_faults(seed).outcomes
     assert min(outcomes["cached"], outcomes["asked"]) > 20, outcomes

@@ -12,8 +12,9 @@ from coord.remote.engine import Remote
 from coord.testing.network import between
 from remote.simulation import NAMES, ClientSimulation, SimClient
 from simulation.rewrite import Edit, rewritten
+from support.slow import seed_parameters
 
-SEEDS = range(3)
+SEEDS = seed_parameters(1, 3)
 FAULTS_FROM, FAULTS_UNTIL = 2.0, 4.0
 #: Seconds after the last fault. A lost reply is requested after 1 s, and that request may have been dropped too.
 BOUND = 3.0

@@ -10,7 +10,7 @@ import coord
 from coord.wire.shard_layout import plan_key
 from shards.deployment import Deployment
 from shards.faults import run_seed
-from support.sample_sizes import seeds
+from support.slow import seed_parameters, slow
 
 #: The default session TTL plus the default lock-delay.
 EXPIRY_SECONDS = 20
@@ -81,7 +81,7 @@ def test_a_fifth_worker_takes_12_of_64_items_and_disturbs_no_other():
         assert stopped_items(deployment) == sorted(fifth.items())
 
 
-@pytest.mark.parametrize(("interval", "surge"), [(0.05, False), (1, True), (4, False)])
+@pytest.mark.parametrize(("interval", "surge"), [(0.05, False), (1, True), *slow((4, False))])
 def test_a_rolling_replacement_leaves_no_item_without_an_owner_for_a_second(interval, surge):
     with Deployment(count=32, members=1) as deployment:
         for old in deployment.start(8):
@@ -205,6 +205,6 @@ def test_a_minority_owns_nothing_and_gets_its_share_back():
         deployment.wait_until_even(seconds=15)
 
 
-def test_random_faults():
-    for seed in seeds(9):
-        run_seed(seed)
+@pytest.mark.parametrize("seed", seed_parameters(3, 9))
+def test_random_faults(seed):
+    run_seed(seed)

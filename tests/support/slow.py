@@ -1,0 +1,19 @@
+"""Parameters for the variants of a test that only the full suite runs."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from support.sample_sizes import histories
+
+
+def slow(*values: Any) -> list[Any]:
+    """Return each value as a parameter of a slow test. A tuple provides several arguments."""
+    return [pytest.param(*(value if isinstance(value, tuple) else [value]), marks=pytest.mark.slow) for value in values]
+
+
+def seed_parameters(default: int, full: int) -> list[Any]:
+    """Return `full` seeds, of which the first `default` run by default. `COORD_EXAMPLES` scales both numbers."""
+    return [*range(histories(default)), *slow(*range(histories(default), histories(full)))]

@@ -140,14 +140,14 @@ def test_repeated_backfills_between_rare_calls_do_not_repeat_the_current_period(
 def test_a_slow_host_keeps_the_record_of_its_period(start, ahead, warnings, function):
     group, day = start(3), {"a": "monday", "b": "monday"}
     ahead["b"] = -2 * DAY
-    fast, slow = (
+    fast, lagging = (
         group[name].once("report", key=lambda name=name: day[name], keep=10.0, retry=0, attempts=1)(function)
         for name in "ab"
     )
     for day["a"] in ("monday", "tuesday", "wednesday"):
         outcome(fast)
     for day["b"] in ("monday", *["tuesday"] * 8):
-        assert {outcome(slow), outcome(fast)} == {"done" if function is succeed else "given_up"}
+        assert {outcome(lagging), outcome(fast)} == {"done" if function is succeed else "given_up"}
         group.run(4.0)
     assert not warnings()
 

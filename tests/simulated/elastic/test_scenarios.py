@@ -8,6 +8,19 @@ from elastic.mutants import MUTANTS, first_catch
 from elastic.scenarios import SCENARIOS, Run
 from support.slow import seed_parameters
 
+#: Where the search for a catching seed starts. `python tests elastic --mutants` prints these seeds.
+FIRST_SEEDS = {
+    "join=True does not prevent a bootstrap": 4,
+    "a spare helps to bootstrap": 1,
+    "a majority of the answer is a quorum": 1,
+    "a proposer ignores an accepted membership": 3,
+    "a needed voter is demoted": 1,
+    "a learner that DNS omits is promoted": 1,
+    "the wait ends before the epoch's minute": 3,
+    "the wait has no margin for clock skew": 4,
+    "the wait is shorter than session_ttl": 1,
+}
+
 
 @pytest.mark.parametrize("seed", seed_parameters(1, 2))
 @pytest.mark.parametrize("name", SCENARIOS)
@@ -25,4 +38,4 @@ def test_a_seed_repeats():
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_mutant_is_caught(name):
-    assert first_catch(MUTANTS[name], range(40)) is not None
+    assert first_catch(MUTANTS[name], range(FIRST_SEEDS.get(name, 0), 40)) is not None

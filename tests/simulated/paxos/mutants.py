@@ -179,7 +179,7 @@ MUTANTS = {
 }
 
 
-def first_catch(name, seeds=range(5000)):
+def first_catch(name, seeds):
     """Return the scenario, the seed and the violation that catch the mutant, or None."""
     catch, *fields = MUTANTS[name]
     with rewritten([Edit(*fields[start : start + 4]) for start in range(0, len(fields), 4)]):

@@ -8,6 +8,7 @@ import pytest
 
 from scheduling.deployment import DAY, HOUR, MINUTE, Deployment, utc
 from support import dst_cases
+from support.slow import slow
 
 NOON = utc("2026-06-01 12:00")
 YEAR = 365 * DAY
@@ -49,15 +50,16 @@ def test_runs_follow_debian_cron_when_the_clocks_change(case):
 # -- clocks that differ
 
 
-def test_no_due_time_runs_twice_with_clocks_90_s_ahead_and_behind():
+@pytest.mark.parametrize("minutes", [15, *slow(100)])
+def test_no_due_time_runs_twice_with_clocks_90_s_ahead_and_behind(minutes):
     with Deployment(NOON + 1) as site:
         site.set_clock("a", 90)
         site.set_clock("c", -90)
         site.declare(MINUTE)
         site.group.run(1)
-        site.run_through(NOON + 30 * half for half in range(1, 201))
+        site.run_through(NOON + 30 * half for half in range(1, 2 * minutes + 1))
         assert not repeated(site)
-        assert set(site.dues()) >= {NOON + minute * MINUTE for minute in range(1, 101)}
+        assert set(site.dues()) >= {NOON + minute * MINUTE for minute in range(1, minutes + 1)}
 
 
 @pytest.mark.parametrize("order", ["ab", "ba"], ids=["declares first", "declares last"])

@@ -1,6 +1,6 @@
 """A real `coord.Client` in a simulated process. Its threads are greenlets, so its blocking code runs in virtual time.
 
-Unlike `actors.Stage`, this polls a thread's condition only after its own process has run. It scales to 1,024 threads.
+Unlike `actors.Scheduler`, this polls a thread's condition only after its own process has run. It scales to 1,024 threads.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class ClientProcess:
     def receive(self, source, frame):
         self._frames.append((address_of(source).encode(), frame))
 
-    def told(self, kind, place, why=""):
+    def queue_peer_event(self, kind, place, why=""):
         """Report that the connection to the member `place` has opened (UP) or closed."""
         if address_of(place) in self._peers:
             self._events.append(PeerEvent(UP if kind == UP else DOWN, address_of(place)))
@@ -83,7 +83,7 @@ class ClientProcess:
         added, self._peers = sorted(peers.keys() - self._peers), set(peers)
         for place in map(self.simulation.place_at, added):
             if self.simulation.live_process(place) and self.simulation.network.is_connected(self.name, place):
-                self.told(UP, place)
+                self.queue_peer_event(UP, place)
 
     def iterate(self):
         now = self.replica.now = self.simulation.local_time(self.name)

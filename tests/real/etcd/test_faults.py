@@ -22,7 +22,7 @@ from coord.etcd.epoch import raise_epoch
 from coord.etcd.layout import Layout
 from coord.machine.lock_table import EPOCH_SHIFT
 from coord.system.clock import clock
-from support.etcd_servers import Etcd, program, soon
+from support.etcd_servers import Etcd, Server, program, soon
 from support.node_group import QUICK, STEADY
 from support.safety import never
 from support.waiting import MAX_WAIT, until
@@ -332,7 +332,10 @@ def test_a_watch_ends_behind_a_proxy_that_will_close_its_connection(etcd, monkey
 # -- servers
 
 
-def test_locks_writes_and_watches_survive_killed_paused_and_partitioned_leaders():
+@pytest.mark.parametrize(
+    "faults", [["partition"], pytest.param(["pause", "partition", "kill"], marks=pytest.mark.slow)], ids="-".join
+)
+def test_locks_writes_and_watches_survive_the_loss_of_the_leader(faults):
     tokens, written, stop, holds = [], [], threading.Event(), []
 
     def contend(client):
@@ -355,11 +358,11 @@ def test_locks_writes_and_watches_survive_killed_paused_and_partitioned_leaders(
         watches = [client.config.watch("n", conflate=False, timeout=MAX_WAIT) for client in clients]
         running = [pool.submit(contend, client) for client in clients]
         try:
-            for fault in (lambda server: server.freeze(), etcd.isolate, lambda server: server.kill()):
+            for fault in faults:
                 progress()
                 leader = etcd.leader()
                 term = kv.term_of(leader.status())
-                fault(leader)
+                {"pause": Server.freeze, "partition": etcd.isolate, "kill": Server.kill}[fault](leader)
                 until(lambda term=term: clients[0].status().term > term, "another leader")
                 progress()
                 leader.kill()

@@ -44,13 +44,13 @@ def test_waiting_items_share_one_watch_and_none_waits_for_another(etcd):
 
 
 def test_a_worker_requests_a_few_locks_at_a_time(alone, monkeypatch):
-    ask, requests, unanswered = LockRequests.ask, [], []
+    acquire, requests, unanswered = LockRequests.acquire, [], []
 
     def recording(self, request):
         requests.append(request)
         unanswered.append(sum(one.state in (NEW, SUBMITTED) for one in requests))
-        ask(self, request)
+        acquire(self, request)
 
-    monkeypatch.setattr(LockRequests, "ask", recording)
+    monkeypatch.setattr(LockRequests, "acquire", recording)
     Worker(alone.shards("mail", count=ITEMS)).wait_for(ITEMS)
     assert max(unanswered) == 16

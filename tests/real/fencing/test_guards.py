@@ -865,7 +865,7 @@ def run_writers(path: Path, observe: Callable[[], None]) -> list[list[str]]:
             process.communicate()
 
 
-@pytest.mark.parametrize("journal_mode", ["delete", "wal"])
+@pytest.mark.parametrize("journal_mode", ["delete", pytest.param("wal", marks=pytest.mark.slow)])
 def test_many_processes_and_one_that_is_killed(tmp_path: Path, journal_mode: str) -> None:
     path = tmp_path / "f.db"
     with closing(sqlite3.connect(path, timeout=MAX_WAIT, isolation_level=None)) as connection:

@@ -17,7 +17,8 @@ from support.waiting import MAX_WAIT, until
 from transactions.databases import INITDB, MISSING, Postgres, connect, dsn, read
 
 
-def test_each_increment_happens_once_while_members_fail(tmp_path):
+@pytest.mark.parametrize("rounds", [1, pytest.param(2, marks=pytest.mark.slow)])
+def test_each_increment_happens_once_while_members_fail(tmp_path, rounds):
     with group_in(tmp_path, forked=True, wal_segment_bytes=64 << 10) as group:
 
         def progress():
@@ -25,7 +26,7 @@ def test_each_increment_happens_once_while_members_fail(tmp_path):
             until(lambda: group["a"].call("register", name="count", method="get", arguments=[0]) > wanted, "increments")
 
         counting = [group[name].ask("count") for name in "aabb"]
-        for step in (group["b"].pause, group["b"].resume, group["c"].kill, group["c"].start) * 2:
+        for step in (group["b"].pause, group["b"].resume, group["c"].kill, group["c"].start) * rounds:
             progress()
             step()
         group["a"].call("enough"), group["b"].call("enough")

@@ -105,7 +105,7 @@ def test_a_write_that_was_not_answered_in_time_is_done_once(three, client, monke
 @pytest.mark.parametrize("who", ["home", "leader"])
 def test_an_inline_call_does_not_wait_for_a_stopped_member(three, client, who, monkeypatch):
     monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", 1.5 * MAX_WAIT)
-    leader, member = three.leader(), three.nodes[client.member]
+    leader, member = three.leader(), three.nodes[client.home]
     leader.network.deaf = True
     with ThreadPoolExecutor(1) as pool:
         put = pool.submit(client.config.put, "once", 1, **LONG)
@@ -181,7 +181,7 @@ def test_a_stop_in_the_middle_does_not_deny_the_write(three, client, monkeypatch
 
 def test_the_inline_connection_is_separate_and_closes_with_the_client(three, client):
     client.config.put("k", 1, **LONG)
-    direct = three.nodes[client.member].network._direct
+    direct = three.nodes[client.home].network._direct
     assert len(direct.accepted) == direct.paired_count + 1
     client.stop()
     until(lambda: len(direct.accepted) == direct.paired_count, "it is closed")

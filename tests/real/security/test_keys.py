@@ -137,5 +137,5 @@ def test_a_node_whose_key_is_not_its_own_is_refused(directory: Path) -> None:
     coord.Node("a", bind="tcp://0.0.0.0:7400", peers={"a": "tcp://192.0.2.1:7400"}, keys=keys)
     with pytest.raises(coord.ConfigurationError, match=f"member b {public}"):
         coord.Node("b", keys=keys)
-    with pytest.raises(coord.ConfigurationError, match=r"got str; expected coord\.Keys"):
+    with pytest.raises(coord.ConfigurationError, match=r"must be a coord\.Keys object, got str"):
         coord.Node("a", keys="secret")

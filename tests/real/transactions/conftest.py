@@ -13,6 +13,9 @@ from transactions import databases
 from transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
 from transactions.standby import Standby
 
+#: The drivers as test parameters. By default, psycopg2 and marker mode are each tested, but not their combination.
+POSTGRESQL_CASES = ["psycopg", "psycopg2", "psycopg-marker", pytest.param("psycopg2-marker", marks=pytest.mark.slow)]
+
 
 @pytest.fixture(scope="session")
 def postgres_template():
@@ -70,7 +73,7 @@ class Database(ExitStack):
             return databases.read(connection, key)
 
 
-@pytest.fixture(params=databases.DRIVERS)
+@pytest.fixture(params=[*POSTGRESQL_CASES, "sqlite"])
 def database(request, tmp_path):
     place = databases.make_sqlite(tmp_path) if request.param == "sqlite" else request.getfixturevalue("postgres").port
     with Database(request.param, place) as found:

@@ -15,14 +15,15 @@ from coord.testing import check_participant
 from coord.transactions.participants.adapt import adapt
 from coord.transactions.participants.postgresql_prepare import Prepared
 from coord.transactions.participants.sqlite import SQLite
-from transactions.databases import DRIVERS, Postgres, connect, dsn, make_sqlite, read, run, write
+from transactions.conftest import POSTGRESQL_CASES
+from transactions.databases import Postgres, connect, dsn, make_sqlite, read, run, write
 
 
 def on(*drivers):
     return pytest.mark.parametrize("database", drivers, indirect=True)
 
 
-on_postgres = on(*(driver for driver in DRIVERS if driver != "sqlite"))
+on_postgres = on(*POSTGRESQL_CASES)
 SQLITE_MODES = [{}, {"isolation_level": None}, {"isolation_level": "EXCLUSIVE"}]
 SQLITE_MODES += [{"autocommit": True}, {"autocommit": False}] * (sys.version_info >= (3, 12))
 

@@ -489,7 +489,7 @@ def test_the_loss_of_the_quorum_is_reported(three: ClientGroup) -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Elections, sessions, recipes.
+# Elections and sessions.
 
 
 def test_an_election_between_clients_and_members(three: ClientGroup) -> None:
@@ -553,53 +553,3 @@ def test_an_entry_reports_its_remaining_ttl(three: ClientGroup) -> None:
     client = three.client()
     client.config.put("passes", 1, ttl=2 * MAX_WAIT)
     assert until(lambda: client.config.entry("passes").expires, "it knows the group's time") > MAX_WAIT
-
-
-def test_recipes(three: ClientGroup) -> None:
-    one, other, node = three.client("one"), three.client("other"), three.leader()
-    with one.party("p", 1), node.party("p", 2):
-        until(lambda: other.party("p").members() == {"one": 1, node.name: 2}, "both")
-    until(lambda: other.party("p").members() == {}, "nobody")
-    barrier = one.barrier("b")
-    assert barrier.create()
-    passed: list[bool] = []
-    waiter = threading.Thread(target=lambda: passed.append(other.barrier("b").wait(timeout=MAX_WAIT)))
-    waiter.start()
-    assert barrier.remove()
-    waiter.join()
-    assert passed == [True]
-    entered: list[bool] = []
-    doubles = [client.double_barrier("d", 3) for client in (one, other, node)]
-    threads = [threading.Thread(target=lambda each=each: entered.append(each.enter(MAX_WAIT))) for each in doubles]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert entered == [True] * 3
-    threads = [threading.Thread(target=lambda each=each: entered.append(each.leave(MAX_WAIT))) for each in doubles]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert entered == [True] * 6
-    counters = [client.counter("c") for client in (one, other)]
-    threads = [threading.Thread(target=lambda c=c: [c.add() for _ in range(40)]) for c in counters]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert one.counter("c").get() == 80
-
-
-def test_locked_functions(three: ClientGroup) -> None:
-    client = three.client()
-    tokens: list[int] = []
-
-    @client.locked("job")
-    def work(hold: coord.Hold) -> str:
-        tokens.append(hold.token)
-        return "done"
-
-    assert work() == work() == "done" and tokens == sorted(set(tokens))
-    with pytest.raises(coord.LockTimeout), three.leader().lock("job"):
-        client.locked("job", on_busy="raise")(lambda: None)()

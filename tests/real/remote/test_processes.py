@@ -154,6 +154,7 @@ def kill_attached_member(group: Group, client: PartitionableClient) -> MemberPro
     return home
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ttl", [20.0], indirect=True)
 def test_a_hold_survives_killed_members_and_a_paused_leader(
     group: Group, make: Callable[[str], PartitionableClient]

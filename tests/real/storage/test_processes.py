@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import os
-import subprocess
+import signal
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-import coord
 from coord.errors import IdentityError
 from coord.storage.files import OsFiles
 from storage.builders import appended, batch, open_data, open_storage, put
-from support.checkout import search_path
-
-ROOT = Path(coord.__file__).parent.parent
+from support.fork_server import ForkedProcess
 
 #: Newer Pythons warn of a fork with threads about, which other tests may have left; the children here only use files.
 MAY_FORK = pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
@@ -56,15 +55,19 @@ while True:
 """
 
 
-def start(program: str, *args: str) -> subprocess.Popen[str]:
-    environment = {**os.environ, "PYTHONPATH": search_path(ROOT)}
-    return subprocess.Popen(
-        [sys.executable, "-c", program, *args],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-        env=environment,
-    )
+@contextmanager
+def start(program: str, *args: str) -> Iterator[ForkedProcess]:
+    process = ForkedProcess("-c", program, *args, stderr=sys.stderr, text=True)
+    with process.stdin, process.stdout:
+        try:
+            yield process
+        finally:
+            kill(process)
+
+
+def kill(process: ForkedProcess) -> None:
+    process.send_signal(signal.SIGKILL)
+    process.wait()
 
 
 def test_pitfall_49_a_second_process_is_refused_and_told_who_has_it(tmp_path: Path) -> None:
@@ -73,8 +76,6 @@ def test_pitfall_49_a_second_process_is_refused_and_told_who_has_it(tmp_path: Pa
         assert holder.stdout.readline() == "held\n"
         with pytest.raises(IdentityError, match=f"in use by another process \\(pid {holder.pid}\\)"):
             open_data(OsFiles(), f"{tmp_path}/m")
-        holder.kill()
-        holder.wait(20)
     # The lock died with its process.
     open_data(OsFiles(), f"{tmp_path}/m").close()
 
@@ -87,7 +88,7 @@ def test_kill_9_in_the_middle_of_writing_loses_nothing_acknowledged(fsync: str, 
             assert writer.stdout is not None
             for _ in range(5 + 30 * attempt):
                 line = writer.stdout.readline()
-            writer.kill()
+            kill(writer)
             rest = writer.stdout.read().splitlines()
         told = [whole for whole in [line.strip(), *rest] if len(whole.split()) == 2][-2:]
         acknowledged, term = map(int, told[0].split())

@@ -6,8 +6,6 @@ import errno
 import fcntl
 import os
 import socket
-import subprocess
-import sys
 import threading
 import time
 from pathlib import Path
@@ -19,6 +17,7 @@ from coord.errors import ConfigurationError
 from coord.system import logs
 from coord.transports import link, poller
 from coord.transports.zeromq import ZeroMQTransport
+from support.fork_server import run_forked
 from support.transport_harness import Member, OtherProcess, TransportHarness, poll_for, until
 from support.waiting import MAX_WAIT
 
@@ -282,9 +281,8 @@ def test_an_unclosed_transport_does_not_hang_the_process(ending: str) -> None:
         "    transport.receive(10)\n"
         f"{ending}\n"
     )
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
-    run = subprocess.run([sys.executable, "-c", script], timeout=MAX_WAIT, env=environment, check=False)
-    assert run.returncode == 0
+    run = run_forked("-c", script)
+    assert run.returncode == 0, run.stderr
 
 
 def test_a_child_that_abandons_disturbs_nobody(tmp_path: Path) -> None:

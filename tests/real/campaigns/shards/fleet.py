@@ -64,7 +64,7 @@ class ShardedFleet(LoopbackFleet):
 
     def command(self, name: str) -> list[str]:
         if self.server(name).startswith("gunicorn"):
-            return [sys.executable, "-m", "gunicorn", "--config=python:sharded.gunicorn_config"]
+            return [sys.executable, "-m", "gunicorn", "--config=python:campaigns.shards.gunicorn_config"]
         return [sys.executable, "-c", _MASTER]
 
     # -- Actions

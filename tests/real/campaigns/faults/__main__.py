@@ -33,7 +33,7 @@ def attempt(one: Scenario, directory: Path) -> tuple[bool, list[str]]:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python tests faults", description=__doc__)
     parser.add_argument("words", nargs="*", help="only faults with all of these in their names")
-    parser.add_argument("--quick", action="store_true", help="only those that run every time")
+    parser.add_argument("--quick", action="store_true", help="only the series of faults")
     parser.add_argument("--keep", action="store_true", help="keep the files of those that went well too")
     options = parser.parse_args()
     chosen = [one for one in scenarios(options.quick) if all(word in one.name for word in options.words)]

@@ -37,7 +37,7 @@ class Scenario:
     options: dict[str, Any] = field(default_factory=dict)
     #: Changes to what clients do.
     clients: dict[str, Any] = field(default_factory=dict)
-    #: Among those that run every time.
+    #: Whether `--quick` and pytest include it.
     quick: bool = False
 
 
@@ -97,7 +97,7 @@ def scenario(
 
 
 def scenarios(quick: bool = False) -> list[Scenario]:
-    """All, or only those that run every time."""
+    """Return all scenarios, or only the quick ones."""
     # They register themselves.
     from campaigns.faults import disk_faults, identity_faults, network_faults, process_faults, series
 

@@ -16,9 +16,15 @@ from campaigns.faults.harness import QUICK, Harness
 from campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios
 
 ALL = os.environ.get("COORD_FAULTS") == "all"
+#: Kills, disk errors and power cuts run by default. The `deployed` campaign covers partitions and pauses.
+DEFAULT = "series: processes and disks"
+SCENARIOS = [
+    pytest.param(one, id=one.name, marks=() if ALL or one.name == DEFAULT else pytest.mark.slow)
+    for one in scenarios(quick=not ALL)
+]
 
 
-@pytest.mark.parametrize("one", scenarios(quick=not ALL), ids=lambda one: one.name)
+@pytest.mark.parametrize("one", SCENARIOS)
 def test_fault(one: Scenario, tmp_path: Path) -> None:
     if not network_for(one.network):
         pytest.skip("network namespaces are not permitted here")
@@ -27,8 +33,8 @@ def test_fault(one: Scenario, tmp_path: Path) -> None:
 
 
 def test_stale_linearizable_reads_are_detected(tmp_path: Path) -> None:
-    """Members that answer linearizable reads from their own copies: so the judge and the clients do bite."""
-    with Harness(tmp_path, network_for("cut"), **QUICK) as harness:
+    """The mutant answers linearizable reads from its own replica. Both checkers must catch it."""
+    with Harness(tmp_path, "proxies", **QUICK) as harness:
         for member in harness.members.values():
             member.settings.update(lies=True)
         harness.begin(*harness.names)
@@ -39,7 +45,7 @@ def test_stale_linearizable_reads_are_detected(tmp_path: Path) -> None:
             harness.progress(harness.others(leader))
         harness.progress(harness.names)
         recorded, everything = harness.finish()
-    # What it does not lie about is as it should be.
+    # The other checks still pass.
     assert checker.check_end(recorded, everything)
     assert checker.check_local_reads(recorded, checker.build_log(recorded))
     with pytest.raises(AssertionError, match=r"after .* was acknowledged"):

@@ -12,11 +12,11 @@ import pytest
 from campaigns.hostile.attacks import ATTACKS
 from campaigns.hostile.campaign import GROWTH_MAX, AttackedGroup
 
-#: For which the attacks go on at most, until each has been refused.
+#: The maximum duration. The attacks stop as soon as each has been rejected.
 SECONDS = 180.0
-#: Only an attack may depose a leader here, and no busy machine.
+#: A busy machine must not cause a leader change.
 LONG_TIMEOUTS = {"election_timeout": (3.0, 5.0), "session_ttl": 20.0}
-#: By who knows no key, and by who has one; what each must have been counted as.
+#: The attacks without and with a valid key, and the reason under which each must be counted.
 UNKNOWN_PEERS = {
     "connection flood": "T handshake",
     "slow handshake": "T handshake",
@@ -43,7 +43,9 @@ def test_every_attack_has_an_expected_rejection_reason() -> None:
     assert {**UNKNOWN_PEERS, **CLIENTS}.keys() == ATTACKS.keys()
 
 
-@pytest.mark.parametrize("attacks", [UNKNOWN_PEERS, CLIENTS], ids=["strangers", "clients"])
+@pytest.mark.parametrize(
+    "attacks", [UNKNOWN_PEERS, pytest.param(CLIENTS, marks=pytest.mark.slow)], ids=["unknown peers", "clients"]
+)
 def test_a_group_under_attack(attacked_group: AttackedGroup, attacks: dict[str, str]) -> None:
     leader = attacked_group.leader()
     outcome = attacked_group.attacked(attacks, SECONDS, 0.0, attacks.values())

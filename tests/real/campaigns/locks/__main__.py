@@ -42,7 +42,7 @@ def attempt(campaign: Campaign) -> Row | None:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python tests locks", description=__doc__)
     parser.add_argument("words", nargs="*", help="only what has all of these in its name")
-    parser.add_argument("--quick", action="store_true", help="only what runs every time")
+    parser.add_argument("--quick", action="store_true", help="only the short campaign, and short measurements")
     options = parser.parse_args()
     chosen = [one for one in campaigns(not options.quick) if all(word in one.name for word in options.words)]
     rows = [attempt(campaign) for campaign in chosen]

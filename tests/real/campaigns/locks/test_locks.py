@@ -37,7 +37,7 @@ def test_campaign(campaign: Campaign, tmp_path: Path) -> None:
 
 
 def test_a_stale_write_to_an_unguarded_file_is_detected(tmp_path: Path) -> None:
-    """A holder is stopped, and writes when it goes on: so the fault is one, and the judge does bite."""
+    """A paused holder writes after it resumes. Without a guard, the checker must report its stale token."""
     with pytest.raises(AssertionError, match=r"write \d+ has token \d+ after \d+"):
         run(UNGUARDED, tmp_path)
 

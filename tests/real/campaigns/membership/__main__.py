@@ -42,7 +42,7 @@ def attempt(name: str, do: Callable[[Path], Any]) -> Any:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python tests membership", description=__doc__)
     parser.add_argument("words", nargs="*", help="only what has all of these in its name")
-    parser.add_argument("--quick", action="store_true", help="only what runs every time")
+    parser.add_argument("--quick", action="store_true", help="only the short campaigns")
     parser.add_argument("--times", type=int, default=1, help="how often each")
     options = parser.parse_args()
     words, quick = options.words, options.quick

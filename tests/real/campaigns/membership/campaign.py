@@ -33,7 +33,7 @@ class Campaign:
     members: str = "abc"
     options: dict[str, Any] = field(default_factory=lambda: OPTIONS)
     clients: int = CLIENTS
-    #: Among those that run every time.
+    #: Whether `--quick` and pytest include it.
     quick: bool = False
 
 

@@ -12,10 +12,14 @@ import coord
 from campaigns.scale.measurements import ALL, LOAD_TIMEOUT, SMALL, Measurement, Running, addresses_of, options_of
 from campaigns.scale.seed import Past, filled
 
+SLOW = {"catching up", "restarting"}
 
-@pytest.mark.parametrize("one", ALL, ids=lambda one: one.name)
+
+@pytest.mark.parametrize(
+    "one", [pytest.param(one, id=one.name, marks=pytest.mark.slow if one.name in SLOW else ()) for one in ALL]
+)
 def test_measurement(one: Measurement, tmp_path: Path) -> None:
-    """What it asserts is inside: equal states, equal bytes, a snapshot taken, one installed."""
+    """Each measurement has its own assertions: equal states and bytes, and a snapshot taken or installed."""
     lines = one.measure(tmp_path, SMALL)
     assert lines
     assert all(what and result for what, result in lines), f"a line without a result: {lines}"
@@ -38,6 +42,7 @@ def until_it_pulls(directory: Path, beyond: int) -> int:
     raise AssertionError(f"no pull is under way: {parts(directory)}")
 
 
+@pytest.mark.slow
 def test_a_snapshot_transfer_resumes_after_the_receiver_is_killed(tmp_path: Path) -> None:
     keys = 3000
     options = options_of(SMALL, snapshot_chunk_bytes=8192, snapshot_bytes_per_second=100_000)

@@ -37,6 +37,7 @@ def test_only_the_necessary_items_move_between_forked_workers(directory: Path) -
         fleet.finish()
 
 
+@pytest.mark.slow
 def test_no_overlap_after_a_pause_or_in_a_roll_out_that_changes_count(directory: Path) -> None:
     """The scenarios share a group, because a new elastic group waits at least 10 s before its first lock."""
     arguments = {"servers": ["fork-preload"], "options": {**FAST, "session_ttl": 3.0}, "lock_delay": 0}

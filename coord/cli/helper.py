@@ -25,6 +25,8 @@ _COUNTERS_1 = frozenset(
     lock_wait lock_hold locks_lost hook_errors figures round_trips""".split()  # noqa: SIM905
 )
 _COUNTERS_2 = _COUNTERS_1 | {"jobs", "transactions", "registers"}
+#: The fields of `Counters` that those workers know by another name.
+_FIELDS = {"turns": "iterations", "figures": "metric_values"}
 
 
 def main(known: frozenset[str] = _COUNTERS_2) -> int:
@@ -32,7 +34,7 @@ def main(known: frozenset[str] = _COUNTERS_2) -> int:
 
     def report_known(reader: MemberReader) -> tuple[dict[str, Any], dict[str, Any]]:
         counters = reader.current_counters()
-        return asdict(reader.status()), {name: _encoded(getattr(counters, name)) for name in known}
+        return asdict(reader.status()), {name: _encoded(getattr(counters, _FIELDS.get(name, name))) for name in known}
 
     # Redirect stdout to stderr, so that printed output cannot corrupt the message stream.
     sender = WorkerSender(os.dup(1))

@@ -44,6 +44,7 @@ def test_the_helper_serves_an_old_worker(arguments: list[str], knows_jobs: bool)
         kind, status, counters = next(messages)
         assert (kind, set(status), set(status["members"][0])) == ("reported", set(STATUS.split()), set(MEMBER.split()))
         assert counters["entries_applied"] > 0 and ("jobs" in counters) == knows_jobs
+        assert counters["turns"] > 0 and "figures" in counters
 
         helper.stdin.write(msgpack.packb(("stop", 5.0)))
         assert helper.wait(60.0) == 0

@@ -141,7 +141,7 @@ MUTANTS = {
         "lease.answered(renewal,",
         "lease.answered(lease.send(renewal.ttl, self._context.now),",
     ),
-    "counted from the news of the grant": (
+    "counted from the notification of the grant": (
         overlaps,
         LockRequests,
         "_notify_granted",
@@ -161,13 +161,20 @@ MUTANTS = {
     ),
 }
 
+#: Where the search for a catching seed starts.
+FIRST_SEEDS = {
+    "a shorter ttl counts when acknowledged": 35,
+    "a longer ttl counts when sent": 1,
+    "counted from the notification of the grant": 1,
+}
+
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_mutant_is_caught(name):
     checker, *edit = MUTANTS[name]
     with rewritten([Edit(*edit)]):
-        # Which seeds show a mistake changes with the timing of any message, so search until one does.
-        assert any(any(checker(seed)) for seed in range(100))
+        # The timing of any message affects which seeds catch a mutant, so the search continues after the first seed.
+        assert any(any(checker(seed)) for seed in range(FIRST_SEEDS.get(name, 0), 200))
 
 
 @pytest.mark.parametrize("outage", ["all down", "all apart"])

@@ -122,6 +122,7 @@ def test_the_newest_log_wins_even_on_a_learner_and_the_others_rejoin():
     assert [pod for pod in sim.running() if not pod.rejoining] == [newest]
 
 
+@pytest.mark.slow
 def test_a_second_loss_is_recovered_too():
     sim = serving()
     for count in (1, 2):
@@ -350,7 +351,8 @@ def test_a_damaged_promise_keeps_the_member_from_starting():
     assert "may have promised to leave its group" in str(sim.start(survivor.name))
 
 
-@pytest.mark.parametrize("seed", [2, *slow(4)])
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [2, 4])
 def test_faults_during_a_recovery_leave_one_group(seed):
     rng = random.Random(seed)
     sim = serving(rng.randint(5, 8), seed=seed, voters=rng.choice([3, 5]))

@@ -6,7 +6,7 @@ import pytest
 
 from elastic.mutants import MUTANTS, first_catch
 from elastic.scenarios import SCENARIOS, Run
-from support.slow import seed_parameters
+from support.slow import seed_parameters, slow
 
 #: Where the search for a catching seed starts. `python tests elastic --mutants` prints these seeds.
 FIRST_SEEDS = {
@@ -23,7 +23,7 @@ FIRST_SEEDS = {
 
 
 @pytest.mark.parametrize("seed", seed_parameters(1, 2))
-@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.parametrize("name", [*(name for name in SCENARIOS if name != "chaos"), *slow("chaos")])
 def test_scenario(name, seed):
     assert SCENARIOS[name](Run(seed))
 

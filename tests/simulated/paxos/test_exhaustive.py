@@ -85,7 +85,12 @@ def quorum_form(crash=lambda site: site, ballots=BALLOTS, phase=rules.ASKED):
     )
 
 
-def test_no_order_mixes_outcomes():
+def test_no_order_with_one_recovery_mixes_outcomes():
+    assert quorum_form(ballots=BALLOTS[:2])[1] is None
+
+
+@pytest.mark.slow
+def test_no_order_with_two_recoveries_mixes_outcomes():
     assert quorum_form() == (252_313, None)
 
 

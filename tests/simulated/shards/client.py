@@ -1,6 +1,6 @@
 """A real `coord.Client` in a simulated process. Its threads are greenlets, so its blocking code runs in virtual time.
 
-Unlike `actors.Scheduler`, this polls a thread's condition only after its own process has run. It scales to 1,024 threads.
+Unlike `actors.Scheduler`, this polls a thread's condition only after its process has run. It scales to 1,024 threads.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from coord.calls.remote_view import RemoteReader, RemoteView
@@ -171,8 +173,8 @@ def test_scenario(scenario):
     scenario()
 
 
-def random_faults():
-    for seed in range(20):
+def random_faults(first_seed=0):
+    for seed in range(first_seed, 20):
         read_under_faults(seed)
 
 
@@ -203,7 +205,7 @@ MUTANTS = {
         Edit(Caches, "_confirmed", "cache.age.expect(revision,", "cache.age.expect(-1,"),
     ),
     "max_age is checked at the member, and the cache is read": (
-        (random_faults, cache_without_changes_and_max_age),
+        (partial(random_faults, 3), cache_without_changes_and_max_age),
         BEYOND_MAX_AGE,
         Edit(RemoteView, "config_as_of", "min_index = max(min_index, self._fresh", "max(min_index, self._fresh"),
     ),

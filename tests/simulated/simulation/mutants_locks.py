@@ -225,7 +225,7 @@ TOKENS = [
     mutant(
         "a token is the index of the request",
         "etcd and Hazelcast",
-        (LockTable, "grant", "(self.epoch << EPOCH_SHIFT) + index", "(self.epoch << EPOCH_SHIFT) + waiter.waiter"),
+        (LockTable, "grant", "(self.epoch << EPOCH_SHIFT) + index", "(self.epoch << EPOCH_SHIFT) + waiter.requested"),
         profile=contended_locks,
     ),
     mutant(

@@ -100,6 +100,7 @@ def test_a_release_with_another_interface_is_refused():
         store_class("3.1.0")
 
 
+@pytest.mark.slow
 def test_a_link_lets_a_patroni_outside_the_venv_find_coord(tmp_path):
     site = Path(patroni.__file__).parents[1]
     shutil.copytree(site / "patroni", tmp_path / "patroni", ignore=shutil.ignore_patterns("coord.*"))

@@ -135,6 +135,7 @@ def test_no_call_of_a_leader_waits_until_its_key_has_expired(one):
 
 
 def test_without_a_majority_nothing_is_read_or_renewed(group):
+    group.settings["mode"] = "thread"
     a, b, c = group.bootstrap()
     a.take_leader()
     cluster = a.get_cluster()

@@ -67,7 +67,7 @@ def test_systemd_accepts_the_unit(directory: Path) -> None:
     assert [line for line in done.stderr.splitlines() if "orders.service" in line] == []
 
 
-def test_three_pods(machines: Machines) -> None:
+def test_the_manifests_are_consistent() -> None:
     pod = PODS["spec"]["template"]["spec"]
     (container,) = pod["containers"]
     name, variables = PODS["metadata"]["name"], {each["name"]: each for each in container["env"]}
@@ -78,6 +78,10 @@ def test_three_pods(machines: Machines) -> None:
     labels = PODS["spec"]["template"]["metadata"]["labels"]
     assert labels == SERVICE["spec"]["selector"] == BUDGET["spec"]["selector"]["matchLabels"]
 
+
+@pytest.mark.slow
+def test_three_pods(machines: Machines) -> None:
+    name, (container,) = PODS["metadata"]["name"], PODS["spec"]["template"]["spec"]["containers"]
     # There is no name server for pods here.
     found = f"{name}-{{0..2}}=tcp://127.0.0.{{1..3}}:7400"
 

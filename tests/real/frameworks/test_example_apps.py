@@ -68,7 +68,8 @@ def test_fastapi_under_uvicorn(fastapi_app):
         check_each_due_time_runs_once(server)
 
 
-@pytest.mark.parametrize("flags", [pytest.param([], marks=pytest.mark.slow), ["--preload"]], ids=["default", "preload"])
+@pytest.mark.slow
+@pytest.mark.parametrize("flags", [[], ["--preload"]], ids=["default", "preload"])
 def test_django_under_gunicorn(django_app, flags):
     run("manage.py", "migrate", directory=django_app)
     assert not (django_app / "data").exists()
@@ -80,6 +81,7 @@ def test_django_under_gunicorn(django_app, flags):
         check_each_due_time_runs_once(server)
 
 
+@pytest.mark.slow
 def test_the_tests_of_the_fastapi_example(fastapi_app):
     printed = run("-m", "pytest", "-p", "no:cacheprovider", directory=fastapi_app, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
     assert "2 passed" in printed

@@ -22,7 +22,10 @@ def set_flag_once_joined(server: Server) -> list[str]:
         return list(here.party("workers"))
 
 
-@pytest.mark.parametrize(("module", "kind"), [("flags", "sync"), ("flags", "gevent"), ("flags_patched", "gevent")])
+@pytest.mark.parametrize(
+    ("module", "kind"),
+    [("flags", "sync"), pytest.param("flags", "gevent", marks=pytest.mark.slow), ("flags_patched", "gevent")],
+)
 def test_gunicorn(directory: Path, module: str, kind: str) -> None:
     if not all(map(find_spec, ("gunicorn", "gevent"))):
         pytest.skip("gunicorn or gevent is not installed")

@@ -44,10 +44,10 @@ def test_without_a_watchdog_only_changes_are_sent(tmp_path: Path, monkeypatch: p
         with coord.Node("a", registry=None) as node:
             systemd.notify(node)
             assert receive(listener) == ["READY=1", "STATUS=a: leads its group"]
-            turns = node._caller.running_loop().engine.counters
-            before = turns.turns
-            while turns.turns < before + 10:
-                node.config["k"] = turns.turns
+            counters = node._caller.running_loop().engine.counters
+            before = counters.iterations
+            while counters.iterations < before + 10:
+                node.config["k"] = counters.iterations
             listener.setblocking(False)
             with pytest.raises(BlockingIOError):
                 listener.recv(1)

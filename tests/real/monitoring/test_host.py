@@ -41,6 +41,7 @@ def test_the_port_and_every_registry_show_all_workers():
         assert all(page.keys() == pages[0].keys() and page.nodes == {"a"} for page in pages)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(find_spec("uvicorn") is None, reason="uvicorn is not installed")
 def test_every_uvicorn_worker_serves_the_metrics_of_all():
     command = ("uvicorn", "monitoring.asgi:application", "--uds", "{socket}", "--workers", "4")

@@ -19,7 +19,7 @@ from schedules.outage import LONG_PERIOD, key_after_outage
 from support.ports import free_addresses, free_port
 from support.waiting import until
 
-pytestmark = pytest.mark.skipif(PROGRAM is None, reason="needs Debian's package prometheus")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(PROGRAM is None, reason="needs Debian's package prometheus")]
 
 JOB = 'reports/"Zürich" 夜'
 ELECTION = 'scheduler/"Zürich" 夜'
@@ -169,7 +169,6 @@ def test_faults_in_workers_fire_their_alerts_and_no_others(deployment, tmp_path)
     assert not any(worker.call("runs") for worker in deployment.workers if worker.alive)
 
 
-@pytest.mark.slow
 def test_schedules_that_hang_or_whose_workers_have_all_stopped_fire_only_their_alerts(deployment):
     prometheus, member = deployment.prometheus, deployment.members[0]
 

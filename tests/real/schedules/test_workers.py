@@ -20,10 +20,10 @@ KILLS = {
     ("kind", "machines"),
     [
         pytest.param("processes", [2, 1, 1], marks=pytest.mark.slow),
-        ("uvicorn", [4]),
+        pytest.param("uvicorn", [4], marks=pytest.mark.slow),
         pytest.param("gunicorn", [2], marks=pytest.mark.slow),
         ("gunicorn-preload", [2, 2, 2]),
-        ("etcd", [3]),
+        pytest.param("etcd", [3], marks=pytest.mark.slow),
     ],
     ids=lambda value: value if isinstance(value, str) else f"{sum(value)}-workers",
 )
@@ -43,7 +43,7 @@ def test_workers_share_the_runs_without_duplicates_or_overlaps(kind, machines):
         assert "Traceback" not in log
 
 
-@pytest.mark.parametrize("where", KILLS)
+@pytest.mark.parametrize("where", ["same-machine", pytest.param("other-machine", marks=pytest.mark.slow)])
 def test_another_worker_completes_a_killed_run(where):
     machines, options = KILLS[where]
     with Fleet("processes", machines, options=options, overdue=True) as fleet:

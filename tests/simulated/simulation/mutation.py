@@ -59,7 +59,9 @@ class Mutant:
     def _build(self, seed: int, chaos_seconds: float) -> GroupSimulation:
         knobs = self.knobs_of(seed)
         knobs.chaos = min(knobs.chaos, chaos_seconds)
-        return GroupSimulation(seed, knobs)
+        sim = GroupSimulation(seed, knobs)
+        sim.step_events_max = 30_000  # ends a mutant's busy loop sooner
+        return sim
 
     def knobs_of(self, seed: int) -> Knobs:
         knobs = draw(seed)

@@ -50,8 +50,6 @@ _STEP_DOWN_TIMEOUTS = 1.5
 _LOOK_EVERY = 0.1
 #: A simulation that is busier than this never ends.
 _EVENTS_MAX = 300_000
-#: More events than this within one `_LOOK_EVERY` indicate a busy loop.
-_STEP_EVENTS_MAX = 30_000
 
 
 #: A kind of fault, and which of its kind.
@@ -142,6 +140,8 @@ class GroupSimulation(Simulation):
             trace=trace,
         )
         self.calm = False
+        #: More events than this within one `_LOOK_EVERY` count as a busy loop.
+        self.step_events_max = _EVENTS_MAX
         #: The latest place of each member name.
         self.current_places = {name: name for name in self.names}
         #: See `refused`.
@@ -251,7 +251,7 @@ class GroupSimulation(Simulation):
         return (ttl + knobs.lock_delay + 1.0) / min(knobs.rates) if knobs.lock_clients else 0.0
 
     def _advance(self, until: float) -> None:
-        if not self.timeline.run(until, min(_EVENTS_MAX, self.timeline.count + _STEP_EVENTS_MAX)):
+        if not self.timeline.run(until, min(_EVENTS_MAX, self.timeline.count + self.step_events_max)):
             raise Stuck(
                 f"{self.timeline.count} events by {self.timeline.now:.4f}: they never end{self._describe_all()}"
             )

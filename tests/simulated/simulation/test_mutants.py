@@ -1,8 +1,8 @@
 """The simulation catches every mutant.
 
-Each mutant runs with the seed that last caught it, and the same simulation must pass without the mutant. If that seed
-no longer catches the mutant, the test searches from seed 1, which takes longer. ``python tests mutants --record``
-records the new seed.
+Each mutant runs with the seed that last caught it. A slow test checks that the same simulation passes without the
+mutant. If that seed no longer catches the mutant, the test searches from seed 1, which takes longer.
+``python tests mutants --record`` records the new seed.
 """
 
 from __future__ import annotations
@@ -53,6 +53,7 @@ _SIMULATIONS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", _SIMULATIONS)
 def test_the_simulation_passes_without_the_mutant(name: str) -> None:
     mutant, catch = _SIMULATIONS[name]

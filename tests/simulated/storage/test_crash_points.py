@@ -23,7 +23,9 @@ from storage.mutants import MUTANTS, Mutant, applied
 ALL = os.environ.get("COORD_CRASH_POINTS") == "all"
 #: The seed and segment size of the workload that catches every mutant.
 MUTANT_WORKLOAD = (7, 1000)
-WORKLOADS = [MUTANT_WORKLOAD, (2, 2000), *([(1, 600), (3, 450), (4, 1200)] if ALL else [])]
+WORKLOADS = [MUTANT_WORKLOAD, (2, 2000), (1, 600), (3, 450), (4, 1200)]
+if not ALL:
+    WORKLOADS = [MUTANT_WORKLOAD, pytest.param(2, 2000, marks=pytest.mark.slow)]
 USUAL_STEPS = 30
 STEPS = 300 if ALL else USUAL_STEPS
 #: Each workload is split into this many tests, so that none reaches the hang timeout.

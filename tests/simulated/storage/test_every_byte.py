@@ -22,9 +22,13 @@ ALL = os.environ.get("COORD_CRASH_POINTS") == "all"
 
 
 def directories(*snapshots: int) -> pytest.MarkDecorator:
-    """With so many snapshots each, marked as on disk and not."""
+    """Parametrize over directories with these numbers of snapshots, with and without a final durability mark."""
     cases = [
-        pytest.param((clean, count), id=f"{'marked' if clean else 'unmarked'}, {count} snapshots")
+        pytest.param(
+            (clean, count),
+            id=f"{'marked' if clean else 'unmarked'}, {count} snapshots",
+            marks=() if ALL or count == snapshots[-1] else pytest.mark.slow,
+        )
         for clean in (True, False)
         for count in snapshots
     ]

@@ -40,7 +40,7 @@ def main(folder: str) -> None:
     }
     try:
         with member("a", folder) as node:
-            node.config["greeting"] = "hello"
+            node.config.put("greeting", "hello", timeout=60)  # waits until another member has started
             leader = node.cluster.leader()
             assert leader is not None
             print(f"{leader} leads; a wrote through it, at revision {node.config.revision}")
@@ -56,7 +56,7 @@ def main(folder: str) -> None:
                 print(f"  {row.name} at {row.address.rpartition('/')[2]}")
     finally:
         for process in others.values():
-            process.communicate(timeout=10)
+            process.communicate(timeout=60)
 
 
 if __name__ == "__main__":

@@ -52,6 +52,7 @@ def test_a_complete_run_without_a_terminal(workdir: Path) -> None:
     assert list(workdir.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_keep_runs_on_a_terminal_until_ctrl_c(workdir: Path, terminal: StartTerminal) -> None:
     """In `--keep`, to the end of the story and into the time after it, then Ctrl-C from the keyboard."""
     program = (sys.executable, "-c", SHORT_PAUSES)

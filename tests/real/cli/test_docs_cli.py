@@ -6,8 +6,9 @@ import json
 import os
 import re
 import shlex
-import subprocess
+import signal
 import sys
+import tempfile
 from functools import partial
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from cli.harness import StartNode, environment, in_parallel, parsed, run
 from coord.cli.commands import build_parser
 from coord.cli.completion import places
 from coord.node import Node
+from support.fork_server import ForkedProcess
 from support.pages import blocks
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
@@ -68,21 +70,23 @@ def page(workdir: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch) 
 
 
 def printed(command: str) -> str:
-    """What somebody sees who types it."""
+    """Run a documented command, and return its stdout and stderr."""
     _, *arguments = shlex.split(command)
     if "--" not in arguments:
         done = run(*arguments)
         return done.stdout + done.stderr
-    # What it runs prints by itself.
-    return subprocess.run(
-        ["sh", "-c", command],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        env=environment(),
-        timeout=MAX_WAIT,
-        check=False,
-    ).stdout
+    # The program that the command runs writes to the same file descriptors, so this needs a subprocess.
+    with open(os.devnull) as nothing, tempfile.TemporaryFile("a+") as file:
+        streams = {"stdin": nothing, "stdout": file, "stderr": file}
+        process = ForkedProcess(
+            "-m", "coord.cli", *arguments, env=environment(), preload="coord.cli.commands", **streams
+        )
+        try:
+            process.wait(MAX_WAIT)
+        finally:
+            process.send_signal(signal.SIGKILL)
+        file.seek(0)
+        return file.read()
 
 
 def test_every_example_prints_the_documented_output(page: str) -> None:

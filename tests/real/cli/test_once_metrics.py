@@ -27,7 +27,7 @@ def check_counts(registry: CollectorRegistry) -> None:
     assert value("coord_job_duration_seconds_sum") >= 0.1
 
 
-@pytest.mark.parametrize("start", [coord.Node, coord.open])
+@pytest.mark.parametrize("start", [pytest.param(coord.Node, marks=pytest.mark.slow), coord.open])
 def test_runs_count_in_the_metrics_of_a_running_application(workdir: Path, start) -> None:
     registry = CollectorRegistry()
     with start("a", data_dir=workdir, registry=registry):

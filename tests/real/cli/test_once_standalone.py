@@ -86,7 +86,7 @@ def test_a_stopped_member_of_a_larger_group_is_refused(workdir: Path) -> None:
     assert "is not running. Its group has the members a, b" in error
 
 
-@pytest.mark.parametrize("order", [("first", "second"), ("second", "first")])
+@pytest.mark.parametrize("order", [("first", "second"), pytest.param(("second", "first"), marks=pytest.mark.slow)])
 def test_overlapping_jobs_end_in_any_order(directory: Path, start_job, order: tuple[str, str]) -> None:
     jobs = {name: start_job(name) for name in ("first", "second")}
     for name in order:

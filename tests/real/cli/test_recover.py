@@ -457,6 +457,7 @@ def contents(directory: str) -> list[tuple[str, int]]:
 DOCUMENT = read("recovery")
 
 
+@pytest.mark.slow
 def test_the_commands_of_the_documentation_run_in_its_order(workdir: Path, start_node: StartNode) -> None:
     save, compare, recover, grow, restore = blocks(DOCUMENT, "sh")
     addresses = {name: f"tcp://127.0.0.1:{free_port()}" for name in NAMES}

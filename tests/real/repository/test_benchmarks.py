@@ -64,6 +64,7 @@ def test_a_quick_run_of_coord_alone(tmp_path: Path) -> None:
     assert left_behind(tmp_path) == []
 
 
+@pytest.mark.slow
 def test_the_deployed_setup_is_compared_with_etcd_on_a_slow_network(tmp_path: Path) -> None:
     results = tmp_path / "results.json"
     names = ["slow-paced-put", "slow-lock", "slow-hand-off"]
@@ -84,6 +85,7 @@ def test_the_deployed_setup_is_compared_with_etcd_on_a_slow_network(tmp_path: Pa
     assert left_behind(tmp_path) == []
 
 
+@pytest.mark.slow
 def test_the_script_is_timed(tmp_path: Path) -> None:
     run = start(tmp_path, "--workloads", "3x3-script", "--seconds", "0.01")
     output, progress = run.communicate(timeout=2 * LONG_WAIT)
@@ -93,7 +95,9 @@ def test_the_script_is_timed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=["interrupted", "killed"])
-@pytest.mark.parametrize("measuring", [False, True], ids=["while-it-starts", "while-it-measures"])
+@pytest.mark.parametrize(
+    "measuring", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["while-it-starts", "while-it-measures"]
+)
 def test_child_processes_end_with_the_benchmark(tmp_path: Path, number: signal.Signals, measuring: bool) -> None:
     run = start(tmp_path, "--workloads", "put-1", "--seconds", "1", "--rounds", "1000")
     assert run.stderr is not None
@@ -138,6 +142,7 @@ def test_every_write_is_on_the_disks_of_a_majority_before_it_is_answered() -> No
     assert sum(int(found[1]) for found in counts if found) == 30
 
 
+@pytest.mark.slow
 def test_the_metrics_benchmark() -> None:
     run = subprocess.run(
         [sys.executable, "-m", "benchmarks.watched", "--rounds", "1", "--seconds", "0.5", "--rates", "20"],
@@ -153,6 +158,7 @@ def test_the_metrics_benchmark() -> None:
 
 
 @pytest.mark.skipif(not (ROOT / ".git").exists(), reason="needs a git checkout")
+@pytest.mark.slow
 def test_overhead_compares_this_checkout_with_a_revision() -> None:
     brief = ["--pairs", "2", "--seconds", "0.02", "--names", "100", "--workers", "2", "--idle", "0.1"]
     run = subprocess.run(
@@ -170,6 +176,7 @@ def test_overhead_compares_this_checkout_with_a_revision() -> None:
 
 
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
+@pytest.mark.slow
 def test_etcd_scale_counts_requests_and_serves_every_waiter() -> None:
     brief = ["--parts", "many", "queue", "--processes", "2", "--many", "4", "--seconds", "0.1", "--session-ttl", "120"]
     run = subprocess.run(

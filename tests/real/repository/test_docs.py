@@ -228,6 +228,7 @@ def test_the_module_of_a_server_that_forks(workdir: Path, examples: list[str]) -
     assert not [name for name in os.listdir(workdir / "data") if "attach" in name]
 
 
+@pytest.mark.slow
 def test_a_job_is_done_once_by_many_schedulers(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("apscheduler")
     code = examples[2].replace("%Y-%m-%d", "%H:%M:%S").replace("minutes=1", "seconds=0.2")
@@ -250,6 +251,7 @@ def test_a_job_is_done_once_by_many_schedulers(workdir: Path, examples: list[str
     assert len(set(lines)) == len(lines), lines
 
 
+@pytest.mark.slow
 def test_a_job_runs_in_one_of_many_schedulers(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("apscheduler")
     code = examples[3].replace('"cleaned"', f'f"{OWN}"').replace("seconds=0.2", "seconds=0.1")
@@ -312,6 +314,7 @@ def test_unavailable_becomes_http_503(workdir: Path, examples: list[str]) -> Non
     assert run("main.py", directory=workdir) == "200 {'flags/beta': True}\n503 5\n"
 
 
+@pytest.mark.slow
 def test_the_fixture_for_many_processes(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("xdist")
     assert len(examples) == 6

@@ -13,7 +13,7 @@ from support.fork_server import run_forked
 from support.pages import without_load_warnings
 
 EXAMPLES = ROOT / "examples"
-#: What each must have come to say, in this order.
+#: Text that each example must print, in this order.
 EXPECTED = {
     "test_with_coord": ["4 passed"],
     "config_map": ["db/url is postgres://10.0.0.5/orders", "'max': 10}", "jobs/done is 3", "refused:", "new-checkout"],
@@ -90,13 +90,17 @@ EXPECTED = {
         "the leader: scheduled",
     ],
 }
+#: These start several interpreters, or import a large framework.
+SLOW = {"party", "shards", "test_with_coord", "transaction_django", "transaction_sqlalchemy"}
 
 
 def test_every_example_is_tested() -> None:
     assert {path.stem for path in EXAMPLES.glob("*.py")} == EXPECTED.keys()
 
 
-@pytest.mark.parametrize("name", EXPECTED)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.slow if name in SLOW else ()) for name in EXPECTED]
+)
 def test_an_example(name: str, tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(Path(coord.__file__).parent.parent), "PYTHONWARNINGS": "error"}
     done = run_forked(EXAMPLES / f"{name}.py", env=environment, cwd=tmp_path)

@@ -152,7 +152,16 @@ def test_a_fork_waits_until_the_etcd_backend_is_loaded() -> None:
     assert run(FORK) == "0\n"
 
 
+ANNOTATIONS = """
+import coord, os, typing
+for function, name in ((coord.connect, "keys"), (coord.Client.status, "return"), (coord.Coordinator.lock, "return")):
+    if not os.fork():  # so that one evaluation cannot load anything for the next
+        print(typing.get_type_hints(function)[name], flush=True)
+        os._exit(0)
+    os.wait()
+"""
+
+
 def test_annotations_can_be_evaluated_before_anything_was_made() -> None:
-    for function, name in (("connect", "keys"), ("Client.status", "return"), ("Coordinator.lock", "return")):
-        said = run(f"import coord, typing; print(typing.get_type_hints(coord.{function})[{name!r}])")
-        assert "coord." in said and "Error" not in said, said
+    lines = run(ANNOTATIONS).splitlines()
+    assert len(lines) == 3 and all("coord." in line and "Error" not in line for line in lines), lines

@@ -119,6 +119,7 @@ def test_a_rolling_upgrade_under_load(group: Group, next_release: Path) -> None:
         assert [member.call("entry", key=f"new/{name}")[0] for name in "abc"] == ["by a", "by b", "by c"]
 
 
+@pytest.mark.slow
 def test_an_upgrade_can_be_rolled_back_until_the_last_member(group: Group, next_release: Path) -> None:
     history = History()
     with Workload(group, history, 2) as load:
@@ -183,6 +184,7 @@ def test_an_older_release_refuses_to_start_after_the_upgrade(group: Group, next_
     check_states(group.settled())
 
 
+@pytest.mark.slow
 def test_an_older_member_with_a_stale_log_is_rejected_by_its_peers(
     group: Group, next_release: Path, tmp_path: Path
 ) -> None:

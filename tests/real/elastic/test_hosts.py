@@ -156,7 +156,7 @@ def test_a_spare_works_as_a_client_and_joins_when_there_is_room(hosts: Hosts) ->
     assert hold.held()
 
 
-@pytest.mark.parametrize("mode", ["thread", "process"])
+@pytest.mark.parametrize("mode", ["thread", pytest.param("process", marks=pytest.mark.slow)])
 @pytest.mark.usefixtures("no_linger")
 def test_a_removed_member_joins_again_and_its_workers_keep_their_locks(hosts: Hosts, mode: str) -> None:
     a = hosts.with_locks()

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import msgpack
 import pytest
 
 from support.checkout import ROOT, search_path
@@ -37,7 +38,8 @@ def _expose_paths() -> str:
     """Return shell commands that make Python and the checkout reachable for other users, in this mount namespace only.
     Each private parent directory is covered by a public one that contains only the needed entry."""
     needed: dict[Path, set[str]] = {}
-    for path in {Path(sys.prefix), Path(sys.base_prefix), Path(os.path.realpath(sys.executable)), ROOT}:
+    libraries = Path(msgpack.__file__).parents[1]  # may be outside the virtual environment
+    for path in {Path(sys.prefix), Path(sys.base_prefix), Path(os.path.realpath(sys.executable)), libraries, ROOT}:
         for parent in reversed(path.parents):
             if not parent.stat().st_mode & 0o001:
                 needed.setdefault(parent, set()).add(path.relative_to(parent).parts[0])

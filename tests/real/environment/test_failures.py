@@ -12,19 +12,22 @@ from support.fork_server import run_forked
 from support.waiting import LONG_WAIT
 
 HERE = Path(__file__).parent
-#: Every Nth call site fails. The selection shifts as the code changes.
-STEP = 1 if os.environ.get("COORD_PLACES") == "all" else 6
+EXHAUSTIVE = os.environ.get("COORD_PLACES") == "all"
 
 
 def output(script: str, *arguments: str) -> str:
-    done = run_forked(HERE / script, *arguments, timeout=2 * LONG_WAIT if STEP > 1 else 3600)
+    done = run_forked(HERE / script, *arguments, timeout=3600 if EXHAUSTIVE else 2 * LONG_WAIT)
     assert done.returncode == 0, f"{done.returncode}: {done.stdout}{done.stderr[-3000:]}"
     return done.stdout
 
 
-@pytest.mark.parametrize("kind", ["node", "open"])
-def test_each_call_fails_once(tmp_path: Path, kind: str) -> None:
-    result = json.loads(output("failures.py", kind, str(tmp_path), str(len(kind) % STEP), str(STEP)))
+@pytest.mark.parametrize(
+    ("kind", "step"), [("open", 24), *(pytest.param(kind, 6, marks=pytest.mark.slow) for kind in ("node", "open"))]
+)
+def test_each_call_fails_once(tmp_path: Path, kind: str, step: int) -> None:
+    """One in `step` call sites fails. The selection shifts as the code changes."""
+    step = 1 if EXHAUSTIVE else step
+    result = json.loads(output("failures.py", kind, str(tmp_path), str(len(kind) % step), str(step)))
     assert result["places"] > 100 and result["wrong"] == []
 
 

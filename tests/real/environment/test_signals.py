@@ -11,30 +11,38 @@ import pytest
 from support.fork_server import run_forked
 from support.waiting import LONG_WAIT
 
-#: The signal is delivered at every Nth line of the call.
-STEP = 1 if os.environ.get("COORD_PLACES") == "all" else 37
+EXHAUSTIVE = os.environ.get("COORD_PLACES") == "all"
+#: The interrupted call, and the call that the signal handler makes.
+PAIRS = [
+    ("put", "put"),
+    ("get", "lock"),
+    ("lock", "lock"),
+    ("lock", "stop"),
+    ("elect", "lock"),
+    ("watch", "put"),
+    ("future", "put"),
+    ("restart", "stop"),
+]
+CASES = [(kind, *pair) for kind in ("node", "open") for pair in PAIRS]
+#: These calls include the start of a member, so they have thousands of lines.
+LONG = [("open", "lock", "stop"), ("node", "restart", "stop")]
 
 
-@pytest.mark.parametrize("kind", ["node", "open"])
 @pytest.mark.parametrize(
-    ("call", "handler"),
+    ("kind", "call", "handler", "step"),
     [
-        ("put", "put"),
-        ("get", "lock"),
-        ("lock", "lock"),
-        ("lock", "stop"),
-        ("elect", "lock"),
-        ("watch", "put"),
-        ("future", "put"),
-        ("restart", "stop"),
+        *((*case, 185 if case in LONG else 37) for case in CASES),
+        *(pytest.param(*case, 37, marks=pytest.mark.slow) for case in LONG),
     ],
 )
-def test_every_call_returns(tmp_path: Path, kind: str, call: str, handler: str) -> None:
+def test_every_call_returns(tmp_path: Path, kind: str, call: str, handler: str, step: int) -> None:
+    """The signal is delivered at one in `step` lines of the call."""
+    step = 1 if EXHAUSTIVE else step
     script = Path(__file__).with_name("signals.py")
     # Each case starts at a different line.
-    begin = 1 + sum(map(ord, kind + call + handler)) % STEP
-    arguments = kind, tmp_path / "d", call, handler, str(begin), str(STEP)
-    done = run_forked(script, *arguments, timeout=2 * LONG_WAIT if STEP > 1 else 3600)
+    begin = 1 + sum(map(ord, kind + call + handler)) % min(step, 37)
+    arguments = kind, tmp_path / "d", call, handler, str(begin), str(step)
+    done = run_forked(script, *arguments, timeout=3600 if EXHAUSTIVE else 2 * LONG_WAIT)
     assert done.returncode == 0, done.stderr[-3000:]
     output = json.loads(done.stdout)
     assert output["lines"] > 50 and output["wrong"] == []

@@ -28,7 +28,7 @@ from properties.test_machine import histories
 from support.checkout import search_path
 from support.waiting import MAX_WAIT
 
-VERSIONS = ("3.10", "3.11", "3.12", "3.13", "3.14")
+VERSIONS = ("3.10", *(pytest.param(version, marks=pytest.mark.slow) for version in ("3.11", "3.12")), "3.13", "3.14")
 SCRIPT = Path(replay.__file__)
 #: What `coord` asks for in setup.cfg.
 OLDEST_MSGPACK = (1, 2, 1)
@@ -101,7 +101,11 @@ def find_python(version: str) -> str | None:
     return None
 
 
-@pytest.fixture(scope="module", params=["0", "4294967295"], ids=lambda seed: f"hash seed {seed}")
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param("0", marks=pytest.mark.slow), "4294967295"],
+    ids=lambda seed: f"hash seed {seed}",
+)
 def other_seed(request: pytest.FixtureRequest) -> Iterator[ReplayProcess]:
     other = ReplayProcess(sys.executable, request.param)
     try:
@@ -152,7 +156,7 @@ def test_pitfall_52_any_history_is_the_same_in_another_python(
     same(account(entries, cut_after), other_python.account(entries, cut_after))
 
 
-@pytest.mark.parametrize("hash_seed", ["0", "1"])
+@pytest.mark.parametrize("hash_seed", [pytest.param("0", marks=pytest.mark.slow), "1"])
 def test_pitfall_52_nothing_depends_on_the_hash_seed(hash_seed: str) -> None:
     script = "from machine.test_reference import digest_of_runs as d; print(d())"
     found = subprocess.run(

@@ -42,7 +42,7 @@ def test_every_command_reaches_the_member(host: ManyProcesses, directory: Path) 
     assert "web" in output("snapshot", "inspect", str(directory / "saved"))
 
 
-@pytest.mark.parametrize("mode", ["thread", "process"])
+@pytest.mark.parametrize("mode", ["thread", pytest.param("process", marks=pytest.mark.slow)])
 def test_commands_reach_the_new_member_after_a_takeover(host: ManyProcesses, mode: str) -> None:
     host.start(3, mode=mode)
     for iteration, number in enumerate((signal.SIGKILL, signal.SIGTERM)):

@@ -15,6 +15,8 @@ from support.checkout import search_path
 
 #: More forks find rarer races.
 ROUNDS = int(os.environ.get("COORD_FORKS", "3"))
+#: The start methods whose children inherit the parent's coordinators.
+FORKING = ("os.fork", "fork")
 
 
 def run(program: str, *arguments: str) -> str:
@@ -30,9 +32,9 @@ def run(program: str, *arguments: str) -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", [way if way in FORKING else pytest.param(way, marks=pytest.mark.slow) for way in WAYS])
 def test_a_child_attaches_or_raises_as_configured(tmp_path: Path, way: str) -> None:
-    forked = way in ("os.fork", "fork")
+    forked = way in FORKING
     # A child that inherits nothing behaves the same in every round.
     rounds = ROUNDS if forked else 1
     reported = json.loads(run("-m opening.forking", str(tmp_path / "d"), way, str(rounds)))

@@ -54,6 +54,7 @@ class Worker:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
+@pytest.mark.slow
 def test_the_documented_procedure_keeps_the_data(directory: Path) -> None:
     (code,), (add,), port = blocks(SECTION), blocks(SECTION, "sh"), free_port()
     run_shell(blocks(PAGE, "sh")[0], directory)

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from prometheus_client import CollectorRegistry
@@ -22,7 +23,7 @@ from coord.runtime.helper import Helper, from_row, to_row
 from coord.runtime.host import HostMember
 from coord.runtime.member_config import MemberConfig
 from coord.security.keys import Keys
-from coord.system import spawn
+from coord.system import gil, spawn
 from coord.system.processes import open_process, this_process
 from opening.conftest import Opener
 from opening.harness import SMALL, ManyProcesses
@@ -91,7 +92,9 @@ def computing() -> Iterator[None]:
     thread = threading.Thread(target=compute)
     thread.start()
     try:
-        yield
+        # On a busy machine, this process may get only a small share of a core.
+        with mock.patch.object(gil, "_SHARE", 0.0):
+            yield
     finally:
         over.set()
         thread.join()
@@ -189,7 +192,7 @@ def test_a_node_in_process_mode(directory: Path) -> None:
         coord.Node("a", mode="process")
 
 
-@pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM])
+@pytest.mark.parametrize("how", [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)])
 def test_the_helper_exits_when_its_worker_is_killed(directory: Path, how: signal.Signals) -> None:
     with ManyProcesses(directory / "host", SMALL, mode="process") as host:
         first, second = host.start(2)

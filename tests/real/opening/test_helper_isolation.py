@@ -153,7 +153,10 @@ def test_under_gevent_the_member_runs_on_greenlets_without_a_helper(directory: P
 
 @pytest.mark.parametrize(
     "change",
-    ["shutil.rmtree(package)", "(package / 'raft' / '__init__.py').write_text('# another release')"],
+    [
+        pytest.param("shutil.rmtree(package)", marks=pytest.mark.slow),
+        "(package / 'raft' / '__init__.py').write_text('# another release')",
+    ],
     ids=["removed", "replaced"],
 )
 def test_a_worker_takes_over_on_a_thread_after_its_release_has_changed(directory: Path, change: str) -> None:

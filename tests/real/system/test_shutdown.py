@@ -5,24 +5,26 @@ from __future__ import annotations
 import signal
 import subprocess
 import threading
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import coord
 from support.fork_server import run_forked
 
-#: One member on a thread and one in a helper process. The raised shutdown timeout allows for a slow machine.
-MODES = ("thread", "process")
+#: The raised shutdown timeout allows for a slow machine.
 BEGIN = """
 import os, signal, sys, threading, time
 import coord, coord.system.shutdown
 coord.system.shutdown._SECONDS = 60.0
 options = coord.Options(wal_segment_bytes=65536, session_ttl=300)
-heres = [coord.open(mode, data_dir=os.path.join(sys.argv[1], mode), mode=mode, options=options) for mode in MODES]
+modes = sys.argv[2:]
+heres = [coord.open(mode, data_dir=os.path.join(sys.argv[1], mode), mode=mode, options=options) for mode in modes]
 holds = [here.lock("l").acquire() for here in heres]
 print(*(here.session.id for here in heres), flush=True)
-""".replace("MODES", str(MODES))
+"""
 #: The last statements of each program, and its exit code.
 ENDINGS = {
     "falls off the end": ("", 0),
@@ -62,8 +64,18 @@ DEATHS = {
 }
 
 
-def end(directory: Path, code: str, status: int) -> subprocess.CompletedProcess[str]:
-    done = run_forked("-c", BEGIN + code, directory)
+def cases(names: Iterable[str], *with_helper: str) -> Iterator[Any]:
+    """Yield each name with the modes of its members. A helper process is costly, so by default only the names in
+    `with_helper` have one."""
+    for name in names:
+        marks = [] if name in with_helper else [pytest.mark.slow]
+        yield pytest.param(name, ("thread", "process"), marks=marks, id=f"{name}, with a helper")
+        if marks:
+            yield pytest.param(name, ("thread",), id=name)
+
+
+def end(directory: Path, modes: Sequence[str], code: str, status: int) -> subprocess.CompletedProcess[str]:
+    done = run_forked("-c", BEGIN + code, directory, *modes)
     assert done.returncode == status, done.stderr
     return done
 
@@ -73,11 +85,13 @@ def open_after(directory: Path, mode: str) -> coord.Client:
     return coord.open(mode, data_dir=directory / mode, options=options, registry=None, timeout=60.0)
 
 
-@pytest.mark.parametrize("ending", ENDINGS)
-def test_sessions_are_closed_at_exit(tmp_path: Path, ending: str) -> None:
-    done = end(tmp_path, *ENDINGS[ending])
+@pytest.mark.parametrize(
+    ("ending", "modes"), list(cases(ENDINGS, "a forked child ends first", "SIGTERM, as asked for"))
+)
+def test_sessions_are_closed_at_exit(tmp_path: Path, ending: str, modes: Sequence[str]) -> None:
+    done = end(tmp_path, modes, *ENDINGS[ending])
     assert ("Traceback" in done.stderr) is (ending == "an exception"), done.stderr
-    for mode, session in zip(MODES, done.stdout.split(), strict=True):
+    for mode, session in zip(modes, done.stdout.split(), strict=True):
         with open_after(tmp_path, mode) as here:
             host = here._backend._host
             assert int(session) not in host.member._caller.loop.engine.machine.sessions, mode
@@ -102,11 +116,11 @@ def test_stop_on_sigterm_requires_the_main_thread(tmp_path: Path) -> None:
     assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
 
 
-@pytest.mark.parametrize("death", DEATHS)
-def test_the_next_process_releases_the_locks_of_a_dead_one(tmp_path: Path, death: str) -> None:
+@pytest.mark.parametrize(("death", "modes"), list(cases(DEATHS, "SIGKILL")))
+def test_the_next_process_releases_the_locks_of_a_dead_one(tmp_path: Path, death: str, modes: Sequence[str]) -> None:
     """The lock is released long before the session would expire."""
-    done = end(tmp_path, *DEATHS[death])
+    done = end(tmp_path, modes, *DEATHS[death])
     assert not done.stderr
-    for mode in MODES:
+    for mode in modes:
         with open_after(tmp_path, mode) as here:
             assert here.lock("l", fenced=True).acquire(timeout=60), mode

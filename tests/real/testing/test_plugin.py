@@ -114,7 +114,11 @@ def test_the_fixtures(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["test_it.py"]
 
 
-@pytest.mark.parametrize("also", [(), PLUGIN, ("-p", "coord")], ids=["by itself", "and by -p", "and by its short name"])
+@pytest.mark.parametrize(
+    "also",
+    [(), PLUGIN, pytest.param(("-p", "coord"), marks=pytest.mark.slow)],
+    ids=["by itself", "and by -p", "and by its short name"],
+)
 def test_the_plugin_loads_where_coord_is_installed(tmp_path: Path, installed: Path, also: tuple[str, ...]) -> None:
     write(tmp_path, ONE_NODE)
     code, text = run(tmp_path, *also, path=(installed,))

@@ -55,10 +55,11 @@ def test_many_concurrent_writes(one) -> None:
     async def main() -> None:
         async with one() as node:
             config = node.config
-            results = await asyncio.gather(*(config.put(f"many/{number}", number) for number in range(2000)))
-            assert len(set(results)) == 2000
+            # The last write waits for all the others, which can take over a minute on etcd on a busy machine.
+            writes = (config.put(f"many/{number}", number, timeout=4 * MAX_WAIT) for number in range(2000))
+            assert len(set(await asyncio.gather(*writes))) == 2000
 
-    run(main())
+    asyncio.run(main())
 
 
 def test_a_client_has_the_same_interface() -> None:

@@ -89,6 +89,7 @@ def printed(command: str) -> str:
         return file.read()
 
 
+@pytest.mark.slow
 def test_every_example_prints_the_documented_output(page: str) -> None:
     for command, _ in examples(page):
         if command in ELSEWHERE:

@@ -186,7 +186,7 @@ def _check_voters(config: MemberConfig, dns: DnsSeeds | None) -> None:
     if config.seeds is None:
         raise ConfigurationError("voters= needs seeds=. Pass seeds='dns+tcp://HOST:PORT', or a list of addresses.")
     if config.data_dir is None:
-        raise ConfigurationError("voters= needs data_dir=. The directory does not have to outlive the machine.")
+        raise ConfigurationError("voters= needs data_dir=. Ephemeral storage is sufficient.")
     if config.leave_on_stop:
         raise ConfigurationError(
             "voters= cannot be combined with leave_on_stop=True. With voters=, a member always leaves the group on a "
@@ -200,7 +200,7 @@ def _check_dns_addresses(config: MemberConfig, dns: DnsSeeds) -> None:
         advertise = parse_peer(config.advertise, "advertise")
         if advertise.port != dns.port or not advertise.fixed:
             raise ConfigurationError(
-                f"advertise={config.advertise!r} can never be listed by {dns}. Pass an IP address with the same port, "
+                f"advertise={config.advertise!r} cannot match a DNS record of {dns}. Pass an IP address with its port, "
                 f"as in 'tcp://10.0.0.1:{dns.port}', or omit advertise."
             )
     if config.bind is not None:

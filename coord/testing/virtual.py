@@ -427,7 +427,7 @@ class VirtualTimeRuntime:
             return True
         if seconds is None:
             raise RuntimeError(
-                f"Waited for {what} without a timeout for {_FOREVER_SECONDS:g} s of virtual time. No other thread can "
+                f"Still waiting for {what} after {_FOREVER_SECONDS:g} s of virtual time. No other thread can "
                 "end this wait. Schedule the action with after(), or pass a timeout."
             )
         return False

@@ -63,8 +63,8 @@ def test_valid_arguments(arguments: dict[str, Any], seeds: Seeds | None) -> None
         ({"bind": "tcp://127.0.0.1:7401"}, "does not use the port"),
         ({"bind": "ipc:///run/coord"}, "does not use the port"),
         ({"bind": "tcp://localhost:7400"}, "lists IP addresses"),
-        ({"advertise": "tcp://pod:7400"}, "can never be listed"),
-        ({"advertise": "tcp://10.0.0.1:7401"}, "can never be listed"),
+        ({"advertise": "tcp://pod:7400"}, "cannot match a DNS record"),
+        ({"advertise": "tcp://10.0.0.1:7401"}, "cannot match a DNS record"),
         ({"seeds": "dns+tcp://orders"}, "is not dns\\+tcp://HOST:PORT"),
     ],
 )

@@ -14,6 +14,7 @@ from elastic.loopback import FAST, LoopbackFleet
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
 
 
+@pytest.mark.slow
 def test_two_survivors_recover_with_their_workers_running() -> None:
     """The wait for the first lock takes up to 70 s, so it is left to the simulation and to the full size."""
     options = {**FAST, "election_timeout": (0.5, 0.8), "disk_stall_timeout": 0.5}  # recovery starts after 16 s

@@ -61,6 +61,7 @@ def _other_python() -> str | None:
     return None
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_trace_in_another_python(tmp_path: Path) -> None:
     python = _other_python()
     if python is None:

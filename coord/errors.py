@@ -260,7 +260,7 @@ class RegisterUnknown(OutcomeUnknown):
 
 
 class HeuristicMixed(CoordError):
-    """Some participants may have a different outcome from the rest of the transaction.
+    """The transaction may be partially committed, because some participants may have reached a different outcome.
 
     This is not repaired automatically. Compare their data with that of the other participants, and correct it.
     """

@@ -183,7 +183,7 @@ class Options:
 
     @property
     def lease(self) -> float:
-        """How many seconds a process may rely on its locks, counted from when it sent its last acknowledged renewal.
+        """How many seconds a process may rely on its locks after sending a renewal that the group acknowledges.
 
         This is `session_ttl` minus the drift of both clocks and a margin of 250 ms. If `session_ttl` is below 10 s, the
         margin is a fortieth of it.
@@ -334,7 +334,7 @@ def check_member(options: Options) -> Options:
 
 
 def for_member(options: Options) -> Options:
-    """Derive the options of a host's shared member from the options of the host's processes."""
+    """Return the options for a host's shared member, given the options of the processes that share it."""
     return replace(options, session_ttl=max(options.session_ttl, _member_ttl(options)))
 
 

@@ -40,18 +40,24 @@ class AsyncLockBlock:
         in_tasks[hold] = (coordinator, hold.name), lambda: running_event_loop() is loop
 
     def end(self, error: BaseException | None) -> bool:
-        """Close the block, which ended with `error`. Return whether the loss of the lock was the error's only cause."""
+        """Close the block. `error` is the exception that it raised, if any.
+
+        Return True if that exception is a cancellation caused only by the loss of the lock.
+        """
         del in_tasks[self.hold]
         return self.interruption.end(error)
 
     def is_left_by(self, caller: FrameType) -> bool:
-        """Return whether `caller`, which awaited `__aexit__`, belongs to the statement that entered the block."""
+        """Return whether an `__aexit__` call comes from the `async with` statement that entered this block.
+
+        `caller` is the frame that awaited `__aexit__`.
+        """
         # If `__aenter__` was called by hand, its caller has returned, and a frame of another task may reuse the id.
         is_possible = self._is_movable or self.interruption.is_current() or self.interruption.loop.is_closed()
         return is_possible and id(_owner(caller)) == self._owner
 
     def encloses_caller(self) -> bool:
-        """Return whether the current code is running inside this block, which then cannot end while the code waits."""
+        """Return whether the current code is running inside this block. If so, waiting for the block would deadlock."""
         if not self._is_suspendable:
             return self.interruption.is_current()
         frame: FrameType | None = sys._getframe()
@@ -78,7 +84,10 @@ def of_lock(caller: Caller, name: str) -> OpenBlocks:
 
 
 def ending(blocks: list[AsyncLockBlock], caller: FrameType) -> AsyncLockBlock | None:
-    """Return the block that ends when the frame `caller` awaits `__aexit__`, or None if the match is ambiguous."""
+    """Return the block that an `__aexit__` call closes, or None if the match is ambiguous.
+
+    `caller` is the frame that awaited `__aexit__`.
+    """
     candidates = [block for block in blocks if block.is_left_by(caller)] or blocks
     if len(candidates) == 1:
         return candidates[0]

@@ -49,7 +49,7 @@ class Bridge:
 
     @property
     def is_deferred(self) -> bool:
-        """Whether the next call may block to start the coordinator, as happens with `lazy=True` or after a fork."""
+        """Whether the next call may block while it starts the coordinator, as with `lazy=True` or after a fork."""
         return self.caller.start_pending or self.caller.pid != os.getpid()
 
     async def running_loop(self) -> Loop:
@@ -201,7 +201,7 @@ def spawn(function: Callable[[], T], execute: Callable[[Callable[[], None]], Non
 
 
 async def wait_for_withdrawal(work: Future[Any]) -> None:
-    """Give a cancelled call a moment to withdraw its attempt, because the task may use the same handle again."""
+    """Wait briefly for a cancelled call to clean up, so that the task can use the same handle again."""
     waiter = TaskWaiter()
     work.add_done_callback(waiter.done)
     await waiter.wait(RESPONSE_SECONDS)

@@ -80,7 +80,10 @@ class Pump:
     """Runs queued calls on the event loop, one at a time. Its task exists only while calls are pending."""
 
     def __init__(self, callbacks: Callbacks, take: Callable[[], Call | None], what: str) -> None:
-        """Create a pump that gets each call from `take`. Once `take` has returned None, call `wake` to resume."""
+        """Create a pump that fetches calls from the `take` function.
+
+        The pump goes idle when that function returns None. Call `wake` to resume it.
+        """
         self._callbacks, self._take, self._what = callbacks, take, what
         self._task: asyncio.Task[None] | None = None
 
@@ -189,7 +192,10 @@ def block_on(
 
 
 def hook_thread() -> Callable[[Callable[[], None]], None] | None:
-    """Inside an async hook, return a function that runs its argument on the thread that waits for the hook."""
+    """Return a function that schedules a callable on the thread that is waiting for the current async hook.
+
+    Return None if the caller is not inside a running async hook.
+    """
     hook = _hook.get()
     return None if hook is None or hook[0].done() else hook[1].put
 

@@ -23,7 +23,7 @@ class ConfigChanges:
         self._changes.delete(key)
 
     def require(self, hold: Hold) -> None:
-        """Require that the lock or leadership `hold` is still held when the transaction commits."""
+        """Make the commit conditional on still holding a lock or leadership, which is passed as `hold`."""
         self._changes.require(hold)
 
     def require_revision(self, key: str, revision: int) -> None:

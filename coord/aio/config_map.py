@@ -1,4 +1,4 @@
-"""The config map for asyncio. Writes do not need a pool thread, and neither do single-key reads on a member."""
+"""The config map for asyncio. Writes do not use the thread pool, and neither do single-key reads on a member."""
 
 from __future__ import annotations
 

@@ -319,7 +319,9 @@ class Coordinator:
         attempts: int | None = None,
         retry: float = 60.0,
     ) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
-        """Decorate a coroutine function to run on a schedule, once across all processes that declare it.
+        """Decorate a coroutine function to run on a schedule.
+
+        Each run happens in only one of the processes that declare the schedule.
 
         Each run is a task on the coordinator's event loop, and is cancelled if the lock is lost. A process starts no
         runs while that loop is not running. `await job(due=...)` runs a due time manually, in the caller's task.

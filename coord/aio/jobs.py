@@ -108,7 +108,7 @@ async def _run(
 
 
 async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Callable[..., Awaitable[Any]]) -> JobRun:
-    """Acquire the job's lock, and await `call(hold=...)` unless the job's records forbid the run."""
+    """Acquire the job's lock and await `call(hold=...)`, unless the job's records show that it must not run now."""
     task = weakref.ref(this_task())
     run.check_not_inside(task, job.timeout)
     lock = Lock(job.caller, run.lock_name)

@@ -42,7 +42,10 @@ class Session(session.Session):
             beat()
 
     def _deferred(self, first_use: Callable[[], object]) -> bool:
-        """If `first_use` would block an event loop to start the coordinator, run it on a thread and return True."""
+        """Run the `first_use` function on a thread if calling it directly could block the event loop.
+
+        That can happen when the coordinator has yet to be started. Return whether the call was handed to a thread.
+        """
         deferred = self._bridge.is_deferred and running_event_loop() is not None
         if deferred:
             self._bridge.submit(first_use)

@@ -1,4 +1,4 @@
-"""The lifecycle that async watches and observations share."""
+"""The code that opens and closes async watches and observations."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ SubscriptionT = TypeVar("SubscriptionT", bound="Subscription")
 
 
 class AsyncFeed(Generic[C]):
-    """Opens and closes a synchronous watch or observation. Opening may block, and `close` may be called before it."""
+    """Opens and closes a synchronous watch or observation.
+
+    Opening may block, and `close` may be called before the source has been opened.
+    """
 
     def __init__(self, bridge: Bridge, open: Callable[[], C], on_close: Callable[[], None] | None = None) -> None:
         self._bridge, self._open, self._on_close = bridge, open, on_close
@@ -36,7 +39,7 @@ class AsyncFeed(Generic[C]):
         self.closed = False
 
     def start(self) -> None:
-        """Open the source for a callback.
+        """Open the underlying watch or observation, for a subscription that has a callback.
 
         On an event loop, the source opens in the background and errors are logged. Otherwise this call blocks and
         raises any error.

@@ -126,7 +126,7 @@ class ThreePhaseTransaction(_OnThread[three_phase.ThreePhaseTransaction]):
         return resource
 
     def call(self, member: str, name: str, argument: Value = None) -> None:
-        """Ask `member` to call the `work` function that it registered for the resource `name`, during the commit."""
+        """Ask a member to run the `work` function that it registered for resource `name`. It runs during the commit."""
         self.sync.call(member, name, argument)
 
     async def commit(self) -> None:
@@ -153,7 +153,7 @@ class Transactions:
         mode: Mode = None,
         work: Callable[[Any, Any], object] | None = None,
     ) -> None:
-        """Register the resource `name`, so that this process can recover any process's unfinished transactions on it.
+        """Register a resource, so that this process can recover transactions that any process left unfinished on it.
 
         connect: called on a thread. It may also be an `async_sessionmaker`, or return an awaitable or an async context
             manager, as `asyncpg.connect` and `pool.acquire` do. Such a connection is opened and used on the

@@ -59,7 +59,10 @@ def of_lock(lock: tuple[object, str]) -> list[LockBlock]:
 
 
 def held_on_this_event_loop(lock: tuple[object, str]) -> list[Any]:
-    """Return the `Hold` of each `async with` block that cannot end while the current code blocks the event loop."""
+    """Return the `Hold` of each `async with` block on this lock that belongs to the caller's event loop.
+
+    These blocks cannot end while the caller is blocking that event loop.
+    """
     return [hold for hold, (held, is_on_its_loop) in in_tasks.copy().items() if held == lock and is_on_its_loop()]
 
 
@@ -69,7 +72,7 @@ def of_handle(handle: object) -> list[LockBlock]:
 
 
 def ending(handle: object, caller: FrameType, acquired: bool) -> LockBlock | None:
-    """Return the block that ends when `caller` calls `handle.__exit__`, or None if there is no unambiguous match.
+    """Return the block that a call to `handle.__exit__` closes, or None if there is no unambiguous match.
 
     acquired: the handle also has a hold from `acquire`, which the call may refer to.
     """

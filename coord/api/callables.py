@@ -85,7 +85,7 @@ class Decorated:
         return check_result(result, f"{self._decorator}(name=...)")
 
     def call(self, arguments: Sequence[Any], keywords: Mapping[str, Any], **values: Any) -> Any:
-        """Call the function with `values` for the injected parameters.
+        """Call the function, and fill in its injected parameters from `values`.
 
         Raises TypeError if it returns an awaitable or a generator.
         """
@@ -115,7 +115,7 @@ class Decorated:
         return wrapper if self._method_type is None else self._method_type(wrapper)
 
     def invoke(self, arguments: Sequence[Any], keywords: Mapping[str, Any], values: Mapping[str, Any]) -> Any:
-        """Like `call`, but return the function's result unchecked."""
+        """Call the function in the same way as `call`, but do not check its result."""
         positional, named = list(arguments), dict(keywords)
         for name, position in self._injected.items():
             if position is not None and position < len(positional):
@@ -126,7 +126,7 @@ class Decorated:
         return self._fn(*positional, **named)
 
     def _is_method(self) -> bool:
-        """Return whether the function is defined in a class body, and takes the instance or class."""
+        """Return whether the function is defined in a class body and has `self` or `cls` as its first parameter."""
         scope = self.label.rpartition(".")[0]
         in_class = bool(scope) and not scope.endswith("<locals>")
         return in_class and next(iter(self._shown.parameters), "") in ("self", "cls")
@@ -151,7 +151,11 @@ class _ClassMethodJob(partial[Any]):
 
 
 class _BoundJob(partial[Any]):
-    """The `__func__` of a bound job. A method forwards unknown attributes, such as `run`, to its `__func__`."""
+    """The `__func__` of a job that is bound as a method.
+
+    Python looks up a bound method's unknown attributes on its `__func__`, so this class provides attributes such as
+    `run`.
+    """
 
     target: Callable[[], object]
 
@@ -218,8 +222,10 @@ def _injection_points(declared: Signature, names: Sequence[str], label: str) -> 
 
 
 def _takes_other_positions(wrapper: Callable[..., Any], declared: Signature) -> bool:
-    """Return whether another decorator's `wrapper` takes a positional argument that the function does not declare. The
-    declared positions then do not apply to a call."""
+    """Return whether another decorator's wrapper has a positional parameter that the wrapped function lacks.
+
+    If so, the parameter positions in the function's signature do not match the arguments of a call.
+    """
     own = _signature(wrapper, follow_wrapped=False).parameters.values()
     kinds = Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD
     return any(one.kind in kinds and one.name not in declared.parameters for one in own)

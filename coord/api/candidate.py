@@ -207,7 +207,10 @@ class Candidate:
         return loop, term
 
     def _wait_for_term_end(self, loop: Loop, term: Term, timeout: float) -> bool:
-        """Block until the term has fully ended. Return False on timeout, or if the term's own work is the caller."""
+        """Block until the term has fully ended. Return False on timeout.
+
+        Return False immediately if called from the leader's own work, which would otherwise wait for itself.
+        """
         if self._is_called_by_work(term):
             return False
         if self.wait_for(loop, lambda: self.term is not term, timeout):
@@ -217,7 +220,7 @@ class Candidate:
         return False
 
     def has_stopped(self, term: Term | None, timeout: float, waited: float = 0.0) -> bool:
-        """Wait until the work has stopped and the lock's release is in flight. Return False on timeout.
+        """Wait until the leader's work has stopped and the lock is being released. Return False on timeout.
 
         waited: the seconds that the caller has already waited for other work, for the log.
         """
@@ -241,12 +244,15 @@ class Candidate:
         loop.post(partial(self._run_locked, self._task_done, term))
 
     def end_term_soon(self, loop: Loop, term: Term) -> None:
-        """Mark the term as stopping immediately, so that `run` does not reuse it before the background loop ends it."""
+        """Mark the term as stopping now, and ask the background loop to end it.
+
+        The mark keeps `Election.run` from reusing the term in the meantime.
+        """
         term.leadership.stopping.set()
         loop.post(partial(self._run_locked, self._end_interrupted_term, term))
 
     def _is_called_by_work(self, term: Term) -> bool:
-        """Return whether the caller would wait for itself if it waited for the work of `term`."""
+        """Return whether waiting for the term's work would deadlock, because that work needs the calling thread."""
         body = term.body
         if body is not None and (body.needs_this_thread() or needs_caller(body.thread.ident)):
             return True
@@ -373,7 +379,7 @@ class Candidate:
         self._advance()
 
     def _abandon(self, term: Term) -> None:
-        """Drop a term that has not started, together with its request."""
+        """Discard a term that has not started, and withdraw its lock request."""
         self._attached_loop.engine.requests.abandon(request_of(term.leadership))
         retire(term.leadership)
         with self.condition:
@@ -565,7 +571,7 @@ class Candidate:
         return True
 
     def _monitor_stop(self, term: Term) -> None:
-        """Check that the leader's work stops in time, now that another candidate may be elected."""
+        """Check that the leader's work stops in time, because another candidate may now be elected."""
         loop = self._attached_loop
         if loop.engine.failure is None:
             loop.later(self._stop_timeout, partial(self._monitor_on_thread, term, 0.0))

@@ -124,7 +124,7 @@ class Cluster:
     # -- leadership
 
     def history(self, timeout: float | None = None) -> list[LeaderChange]:
-        """Return the group's leader changes that this member still has in its log or memory, oldest first.
+        """Return the group's leader changes, oldest first. Only those still in this member's log or memory are listed.
 
         A member returns immediately. A client queries the member that it is attached to.
         """

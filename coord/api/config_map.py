@@ -441,7 +441,7 @@ class ConfigMap(MutableMapping[str, Any]):
         return self.entry(key, timeout=max(_REREAD_SECONDS, deadline - self._caller.running_loop().clock()))
 
     def _acquire_update_lock(self, queue: Lock, deadline: float) -> Hold | None:
-        """Wait for a limited time behind other callers that update the same key.
+        """Acquire the lock that serializes updates of one key. Return None if it is not granted in time.
 
         The queue only reduces retries, and correctness depends on revisions alone. A caller therefore still writes if
         it cannot get the lock, for example because the holder is dead or the queue is full.
@@ -521,7 +521,7 @@ class Transaction:
         self._require(commands.compare_empty(prefix))
 
     def require(self, hold: Hold) -> None:
-        """Require that the lock or leadership `hold` is still held when the transaction commits.
+        """Make the commit conditional on still holding a lock or leadership, which is passed as `hold`.
 
         The group checks this when it applies the changes, so a holder that lost the lock while paused or partitioned
         cannot write. If the hold has ended, this call or the commit raises LockLost or LeadershipLost.

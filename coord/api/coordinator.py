@@ -416,7 +416,7 @@ class Coordinator:
         attempts: int | None = None,
         retry: float = 60.0,
     ) -> Callable[[Callable[..., T]], Job[T]]:
-        """Decorate a function to run on a schedule, once across all processes that declare it.
+        """Decorate a function to run on a schedule. Each run happens in only one of the processes that declare it.
 
         Does not block, and takes effect once the coordinator has started. Each run has its own thread, and works like a
         call of `once` with the due time as its period key. Runs never overlap, only the latest due time runs, and

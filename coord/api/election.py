@@ -493,7 +493,7 @@ class _OnLeaderElection(Election):
 
 
 def is_campaigning(election: Election) -> bool:
-    """Return whether the candidate is campaigning or leading, and has not resigned or been closed since."""
+    """Return whether the candidate has volunteered, and has not resigned or been closed since then."""
     return election._candidate.wanted
 
 

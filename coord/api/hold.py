@@ -139,7 +139,10 @@ class Hold:
         return is_valid and os.getpid() == self._pid
 
     def remaining(self) -> float:
-        """Return how many seconds the lock stays held if the group stops responding, or 0 if the lock is not held."""
+        """Return how many seconds the lock would remain held if the group stopped responding now.
+
+        Returns 0 if the lock is not held.
+        """
         now = self._loop.clock()
         return max(0.0, min(self._lease().remaining(now), self._request.until - now)) if self.held() else 0.0
 
@@ -422,7 +425,7 @@ def requirement(hold: Hold) -> commands.Command:
 
 
 def give_up(hold: Hold) -> None:
-    """Withdraw the request for an unused lock, or release the lock, in the background. Idempotent."""
+    """Withdraw the lock request in the background, or release the lock if it was already granted. Idempotent."""
     hold._mark_ended(GIVEN_UP)
     if hold._request.state != OVER:
         hold._loop.post(partial(hold._loop.engine.requests.abandon, hold._request))

@@ -1,4 +1,4 @@
-"""Deletes old job records that would not expire soon enough. Both the library and `coord once run` use this module.
+"""Deletes old job records when TTL expiry alone is too slow. Both the library and `coord once run` use this module.
 
 A job with short periods adds records faster than they expire. In addition, TTLs are measured in cluster time, which
 barely advances if short-lived processes run the group's only member.
@@ -39,7 +39,7 @@ _has_run: WeakKeyDictionary[Jobs, set[str]] = WeakKeyDictionary()
 
 
 class _JobEntries(NamedTuple):
-    """The keys of one job, except the record of the period that is about to run."""
+    """The config entries of one job, excluding the record of the period that is about to run."""
 
     #: The least recently written first.
     records: list[Entry]

@@ -47,7 +47,7 @@ class KeyHistory:
         self._superseded.pop(hash((name, key)), None)
 
     def reject(self, name: str, key: str) -> bool:
-        """Mark `key` as recurring. Return True if this recurrence has not been reported yet."""
+        """Record that an old period key was reused. Return True if this reuse has not been reported yet."""
         reported = self._superseded.get(hash((name, key)), False)
         _remember(self._superseded, hash((name, key)), True)
         return not reported

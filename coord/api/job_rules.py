@@ -55,7 +55,7 @@ class Period(NamedTuple):
 
     @property
     def ttl(self) -> float:
-        """The TTL of a past period's record. A record outlives its retry delay so that attempts can be counted."""
+        """The TTL of a past period's record. It is at least the retry delay, so that the attempt count is not lost."""
         return max(self.keep, self.retry, _TTL_MIN)
 
 
@@ -196,7 +196,7 @@ def end(period: Period, read: Read, record: dict[str, Any], error: str | None, n
 
 
 def is_period(entry: Entry) -> bool:
-    """Return whether `entry` is known to be the record of a regular period, and not of a key that the caller passed."""
+    """Return whether `entry` is known to record a regular period, as opposed to a run with an explicit key."""
     if not isinstance(entry.value, dict):
         return False
     if "explicit" in entry.value:
@@ -216,7 +216,7 @@ def has_expired(period: Period, entry: Entry, host: str, now: float) -> bool:
 
 
 def _has_lapsed(period: Period, record: dict[str, Any], now: float) -> bool:
-    """Return whether the superseded `record` of a recurring key is older than `keep`.
+    """Return whether a superseded record, whose period key has come up again, is past its retention time (`keep`).
 
     Its TTL stops while no member runs, and if all of the job's keys recur, no run starts that would delete it.
     """
@@ -238,7 +238,10 @@ def _is_in_retry_delay(period: Period, read: Read, record: dict[str, Any], host:
 
 
 def _is_written_on(host: str | None, record: dict[str, Any]) -> bool:
-    """Return whether the times in `record` come from the clock of `host`. Records from older releases always match."""
+    """Return whether the record's timestamps come from the given host's clock.
+
+    Older releases do not store the host, so their records match any host.
+    """
     return host is not None and record.get("host", host) == host
 
 
@@ -251,7 +254,7 @@ def _last_change(record: dict[str, Any]) -> float:
 
 
 def _touched(record: dict[str, Any], now: float) -> dict[str, Any]:
-    """Return a copy of `record` with its `changed` time updated, for when it is superseded or renewed."""
+    """Return a copy of the record with an updated `changed` timestamp. Used when a record is superseded or renewed."""
     return record | {"changed": max(now, _last_change(record))}
 
 
@@ -262,7 +265,10 @@ def _read_record(period: Period, read: Read, *, linearizable: bool) -> tuple[dic
 
 
 def _read_newest(period: Period, read: Read, newest: object) -> _StoredRecord | None:
-    """Return the record of the job's current period, `newest`. Return None if `newest` is `period` or has no record."""
+    """Return the record of the job's current period, whose period key is `newest`.
+
+    Return None if that period has no record, or if it is the same as `period`.
+    """
     if not isinstance(newest, str) or newest == period.key:
         return None
     path = record_path(period.name, newest)
@@ -271,7 +277,10 @@ def _read_newest(period: Period, read: Read, newest: object) -> _StoredRecord | 
 
 
 def _history(before: _StoredRecord) -> dict[str, Any]:
-    """Return the fields that a new run inherits from the previous run `before`, whose record is replaced or expires."""
+    """Return the fields that a new run inherits from the previous run: the last success and the failure count.
+
+    `before` is the previous run's record, which is about to be replaced or to expire.
+    """
     summary = summarize(before.path, before.value)
     if summary is None:
         return {"last_success": None, "failures": 0}
@@ -280,7 +289,10 @@ def _history(before: _StoredRecord) -> dict[str, Any]:
 
 
 def _replace_newest(period: Period, current: _StoredRecord | None, update: Update, now: float) -> None:
-    """Extend `update` so that `period` becomes the job's current period and the previous record, `current`, expires."""
+    """Extend the update so that it makes `period` the job's current period.
+
+    The update also sets a TTL on the record of the outgoing period, which is passed as `current`.
+    """
     update.puts.append(Put(NEWEST + period.name, period.key))
     if current is not None:
         update.revisions[current.path] = current.revision

@@ -107,7 +107,7 @@ class JobInvocation:
         return reason
 
     def grace(self) -> float:
-        """Return how many more seconds to wait after the lock was refused, or 0 if another worker is using the lock.
+        """Return how many seconds to keep waiting for a lock that was just refused, or 0 if another worker is using it.
 
         A new group briefly refuses even free locks.
         """
@@ -146,7 +146,7 @@ class JobInvocation:
             self._jobs.executing.add((self.lock_name, owner))
 
     def move_to(self, thread: int | None) -> None:
-        """Assign the run to `thread`, or pass None so that `stop` no longer waits for the run. Never blocks.
+        """Record which thread is executing the run. Pass None so that `stop` no longer waits for it. Never blocks.
 
         A `stop` call on any other thread waits for the run. A `stop` call on `thread` does not, because it would
         deadlock.

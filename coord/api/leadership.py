@@ -84,7 +84,10 @@ class Leadership(Hold):
         give_up: Callable[[], None],
         **arguments: Any,
     ) -> None:
-        """Create a `Leadership` before its lock is requested. If it is lost, the background loop calls `ended`."""
+        """Create a `Leadership` before its lock is requested.
+
+        The background loop calls the `ended` callback if the leadership is lost.
+        """
         super().__init__(coordinator, loop, notify, **arguments)
         self._election_name = election
         self._on_end = ended

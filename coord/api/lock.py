@@ -295,7 +295,7 @@ class Lock:
         return self._hold if block is None else block.hold
 
     def _settle_unmatched(self, more: int) -> None:
-        """Add `more` to the number of `__exit__` calls that could not be matched to a block.
+        """Update the count of `__exit__` calls that could not be matched to a block. `more` is the increment.
 
         Any open block may still be running, so the locks are released only after all blocks have exited.
         """
@@ -355,7 +355,7 @@ class Lock:
                 raise self._busy(block.hold)
 
     def _check_not_inside(self) -> None:
-        """Raise AlreadyHeld if all permits are taken by blocks that cannot end while the caller waits."""
+        """Raise AlreadyHeld if waiting would deadlock, because `with` blocks that need this thread hold all permits."""
         rivals = [block for block in self._active_blocks() if block.hold and not (self.shared and block.hold.shared)]
         if self.permits > 1:
             # A producer may take permits through separate handles, and pass them to threads that release them.
@@ -367,7 +367,7 @@ class Lock:
             )
 
     def _check_event_loop(self) -> None:
-        """Raise AlreadyHeld if all permits are taken by tasks of the event loop that the caller would block."""
+        """Raise AlreadyHeld if waiting would deadlock, because tasks on this thread's event loop hold all permits."""
         holds = blocks.held_on_this_event_loop((self._caller, self.name))
         if sum(not end_of(hold) and not (self.shared and hold.shared) for hold in holds) >= self.permits:
             raise AlreadyHeld(
@@ -442,7 +442,7 @@ class Acquisition:
 
 
 def _wait_for_lease(loop: Loop, hold: Hold, deadline: float) -> bool:
-    """Block until the lease of a granted lock is either valid again or has ended. Return False on timeout."""
+    """Block until the lease of a granted lock becomes valid again or ends. Return False on timeout."""
     lease = lease_of(hold)
     return loop.when(lambda: bool(lease.ended or lease.is_valid(loop.clock())) or None, deadline) is not None
 
@@ -509,7 +509,7 @@ def timed_out(lock: Lock, function: str = "") -> LockTimeout:
 
 
 def gate_notice(caller: Caller) -> str:
-    """Return the reason why the group is not granting locks yet, or "" if its latest reply gave none. Never blocks."""
+    """Return why the group is not granting locks yet, or "" if its latest reply gave no reason. Never blocks."""
     loop = caller.loop
     return "" if loop is None else loop.engine.requests.gate.text(loop.clock())
 

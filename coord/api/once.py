@@ -154,7 +154,10 @@ def _run(
 def execute(
     job: JobSettings, run: JobInvocation, call: Callable[[Hold], Any], allowed: Callable[[], bool] = lambda: True
 ) -> JobRun:
-    """Take the job's lock, run `call`, and record the run. The run is skipped if `allowed()` is false after locking."""
+    """Take the job's lock, call the job's function, and record the run.
+
+    The run is skipped if `allowed()` returns False once the lock is held.
+    """
     run.check_not_inside(threading.get_ident(), job.timeout)
     lock = Lock(job.caller, run.lock_name)
     hold = lock.acquire(timeout=job.timeout)

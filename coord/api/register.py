@@ -159,7 +159,10 @@ def names(caller: Caller, prefix: str, decisions: bool, timeout: float | None) -
 
 
 class Decisions:
-    """Write-once decisions, each stored in a register that is only set if empty. Decisions without a TTL are cached."""
+    """Implements write-once decisions. Each decision is stored in a register that can be set only while it is empty.
+
+    Decisions without a TTL are cached.
+    """
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller

@@ -97,7 +97,10 @@ class Schedule:
         return due, self.new_run(due, explicit=due != self.timetable.latest(now))
 
     def report_manual_run(self, due: float, report: JobRun) -> JobRun:
-        """Clear the overdue alert after a manual call has completed a run, which the timers may have abandoned."""
+        """Clear the overdue alert after a manual call has completed a run, and return `report`.
+
+        The timers may have given up on that run, in which case they would not clear the alert.
+        """
         if report.outcome in (RAN, DONE):
             try:
                 self.complete(due, ran=False)
@@ -114,7 +117,7 @@ class Schedule:
         self.update_key(lambda stored: rules.completed(self.timetable, stored, due, clock(), ran=ran))
 
     def was_replaced(self, stored: rules.StoredTimetable, due: float, now: float) -> bool:
-        """Return whether the run at `due` was never started because the job had another timetable at that time."""
+        """Return whether the run that was due at `due` was skipped because the job had a different timetable then."""
         config, prefix = ConfigMap(self.caller), self.path.rpartition("/")[0] + "/"
         keys = config.items(prefix, linearizable=True)
         # The prefix also matches the keys of a job such as NAME/part.

@@ -61,7 +61,7 @@ def next_fields(timetable: Timetable, due: float | None) -> StoredTimetable:
 def completed(
     timetable: Timetable, stored: StoredTimetable | None, due: float, now: float, *, ran: bool
 ) -> StoredTimetable | None:
-    """Return the stored timetable as updated after the run at `due`.
+    """Return the new value of the stored timetable after a run has completed. `due` is the run's due time.
 
     `ran` is true if this process's timer performed the run.
     """
@@ -75,7 +75,10 @@ def completed(
 
 
 def is_replaced(stored: StoredTimetable, others: Iterable[StoredTimetable | None], due: float, now: float) -> bool:
-    """Return whether a timetable in `others` replaced `stored` before `due` and is not overdue."""
+    """Return whether the stored timetable was replaced by one of the others before the given due time.
+
+    A replacement counts only if it is not overdue itself.
+    """
     return any(
         other["renewed"] > stored["renewed"] and other["since"] < due and now < (other["next"] or 0)
         for other in filter(None, others)
@@ -106,7 +109,10 @@ class SchedulePlan:
         self._renewed: float | None = None
 
     def is_waiting(self, now: float) -> bool:
-        """Return whether the next check is not due yet. Returns False if the clock was set back past the last check."""
+        """Return whether it is too early for the next check.
+
+        Returns False if the clock was set back to before the last check.
+        """
         return self._now <= now < self.wake_at
 
     def start(self, now: float) -> None:
@@ -149,7 +155,10 @@ class SchedulePlan:
             self.finish()
 
     def pending(self) -> float | None:
-        """Return the due time that this process should run unless another process runs it first, or None."""
+        """Return the due time of the pending run, or None if there is no pending run.
+
+        This process should start that run unless another process starts it first.
+        """
         return None if self._due == self._finished else self._due
 
     def may_start(self, now: float) -> bool:

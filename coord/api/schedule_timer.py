@@ -116,7 +116,10 @@ class Timer:
         self._report_long_runs(now)
 
     def _report_long_runs(self, now: float) -> None:
-        """Log runs that may be hanging, because the overdue alert does not identify the process to restart."""
+        """Log a warning for each run that may be hanging.
+
+        The overdue alert alone does not tell the operator which process to restart.
+        """
         for name, following in self._running.items():
             if now > following + _REPORT_SECONDS and self._is_unreported((name, "long run")):
                 _log.warning(
@@ -218,7 +221,10 @@ class Timer:
                 plan.finish()
 
     def _is_unreported(self, problem: object) -> bool:
-        """Return whether to log `problem` now. Errors that come from stopping the coordinator are expected."""
+        """Return whether to log the problem now. Repeats are rate-limited.
+
+        Nothing is logged while the coordinator is stopping, because errors are expected then.
+        """
         now = self._loop.clock()
         if self._stopping or now < self._reported.get(problem, -math.inf) + _REPORT_SECONDS:
             return False

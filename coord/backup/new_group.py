@@ -71,7 +71,7 @@ def force_new_group(stopped: StoppedDirectory, found: Survey, group_number: int,
 
 
 def next_epoch(epoch: int) -> int:
-    """Return a token epoch that is higher than `epoch` and than the epoch of any group created before this minute.
+    """Return a new token epoch that exceeds both `epoch` and the epoch of any group created before the current minute.
 
     Raises CommandError if the epochs are exhausted, which only a wrong clock can cause.
     """
@@ -112,7 +112,7 @@ def _initial_commands(machine: Machine, term: int, set_epoch: bytes) -> Iterator
 
 
 def describe(cut: StateCapture, term: int, membership: Membership) -> SnapshotMeta:
-    """Return the snapshot metadata for `cut`, which is the initial state of a group with the given membership."""
+    """Return the snapshot metadata for a new group with the given membership. `cut` is the group's initial state."""
     digest, size = sha256(), 0
     for chunk in cut.chunks():
         digest.update(chunk)

@@ -42,7 +42,10 @@ class RestoredGroup:
 
     @property
     def has_unique_ids(self) -> bool:
-        """Whether transaction ids are unique even among groups restored with the same file, peers and attempt."""
+        """Whether transaction ids stay unique even if several groups are restored in the same way.
+
+        That is, with the same backup file, the same peers and the same attempt number.
+        """
         return self._has_id_prefix or len(self.meta.membership.members) == 1
 
     def row(self) -> dict[str, object]:

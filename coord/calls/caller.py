@@ -193,7 +193,10 @@ class Caller:
             self.starter.start_if_waiting()
 
     def keep_running(self) -> None:
-        """Keep the coordinator running even if it is unreferenced, because its session owns state that must persist."""
+        """Keep the coordinator running even if the application drops all references to it.
+
+        Call this when the coordinator's session owns state that must persist.
+        """
         self.when_started(lambda loop: setattr(loop, "keep_alive", self))
 
     def started(self) -> None:
@@ -255,16 +258,18 @@ class Caller:
         return loop.clock() + max(self._seconds(timeout), RESPONSE_SECONDS if loop.engine.is_sole_voter else 0.0)
 
     def require_time(self, timeout: float | None) -> None:
-        """Raise Unavailable if the timeout is 0, because the caller could not wait for the outcome of a request."""
+        """Raise Unavailable if the timeout is 0, which leaves no time to wait for the outcome of a request."""
         if self._seconds(timeout) == 0:
             self.running_loop().check()
             raise self.no_answer(True, 0.0)
 
     def await_session(self, deadline: float) -> None:
-        """Wait for the next attempt to open the session, unless it is already open. Raises QuotaExceeded on rejection.
+        """If the session is not open, wait for the outcome of the next attempt to open it.
 
         A command that is sent before then takes effect if a later attempt succeeds, so it could not be reported as
         refused. Returns immediately if no leader is known, and at `deadline` if there is no outcome.
+
+        Raises QuotaExceeded if the group rejects the session.
         """
         loop = self.running_loop()
         own = loop.engine.own

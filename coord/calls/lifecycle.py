@@ -72,7 +72,10 @@ class Lifecycle:
 
     @contextmanager
     def _startup_lock(self, timeout: float) -> Iterator[float]:
-        """Take the startup lock, so that only this thread can start the coordinator. Yields the timeout's deadline."""
+        """Take the startup lock, so that only this thread can start the coordinator.
+
+        Yields the deadline at which the timeout expires.
+        """
         deadline, lock = clock() + timeout, self._locks.setdefault("start", threading.RLock())
         if not lock.acquire(timeout=min(max(0.0, timeout), threading.TIMEOUT_MAX)):
             raise self._busy("starting", timeout)

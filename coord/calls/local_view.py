@@ -51,7 +51,10 @@ _LARGE_WATCH_KEYS, _PRESENT_TRIES = 2000, 3
 
 
 class _ConfigOnFirstRead:
-    """A placeholder for `LocalView.config` that makes the first read wait for the group. The local copy replaces it."""
+    """A placeholder for `LocalView.config` that makes the first read wait for the group.
+
+    The placeholder is then replaced with the member's local copy of the config map.
+    """
 
     def __get__(self, view: LocalView, kind: type[LocalView]) -> ConfigReader:
         return view._first_copy(view._caller.deadline(view._loop, None))
@@ -116,7 +119,10 @@ class LocalView:
         return self._replica.status.lacks_majority()
 
     def _first_copy(self, deadline: float) -> ConfigReader:
-        """Return the local copy, after waiting for the group if possible. At startup the copy is stale or empty."""
+        """Return the local copy of the config map for the first read.
+
+        The copy is stale or empty at startup, so this method first waits for the group if it can.
+        """
         replica, loop = self._replica, self._loop
         store = replica.machine.store
         self._await_data(deadline)

@@ -418,7 +418,10 @@ class RemoteView:
 
     @property
     def is_rejected(self) -> bool:
-        """Whether every address has failed, and at least one belongs to another group or rejected the CURVE keys."""
+        """Whether connecting has failed at every address, with at least one outright rejection.
+
+        A rejection means that the address belongs to another group, or that CURVE authentication failed.
+        """
         connection = self.remote.connection
         return (
             connection.selector.attached_address is None
@@ -518,7 +521,10 @@ class RemoteReader:
         return [key for key, _ in self._range(prefix, values=False)[1]]
 
     def _record_read(self, found: T, mirror: KeyMirror) -> T:
-        """Return `found`, and record the revision of `mirror` so that later reads from other caches stay monotonic."""
+        """Record the revision of the cache that served a read, and return the read's result (`found`) unchanged.
+
+        This keeps later reads from other caches from returning older data.
+        """
         self._view.caches.saw(mirror.changed_at)
         return found
 

@@ -1,4 +1,4 @@
-"""Runs a command that holds a lock or leadership, and kills it before the lease expires, even if this process dies.
+"""Runs a command under a lock or leadership. It is killed before the lease expires, even if this process dies.
 
 The command runs in its own Unix session and process group. Our signals therefore reach all of its descendants, and
 signals from the terminal reach only this process. Two mechanisms work even after this process dies. A watchdog process

@@ -1,4 +1,4 @@
-"""The DNS check of `coord doctor`. Verifies that DNS lists every running member, and enough addresses to bootstrap."""
+"""The DNS check of `coord doctor`: DNS must list every running member, and have enough addresses to bootstrap."""
 
 from __future__ import annotations
 

@@ -99,7 +99,9 @@ def _gather(hashes: Hashes, reply: Mapping[str, Any]) -> None:
 
 
 def diverged_members(hashes: Hashes, voters: Sequence[str]) -> dict[str, int]:
-    """Return the members that disagree with a majority of `voters`, mapped to the last index at which they disagree.
+    """Return the members whose hash differs from the hash reported by a majority of the voters.
+
+    Each member is mapped to the last index at which its hash differs.
 
     If no hash has a majority at an index, all members that reported a hash there count as diverged.
     """
@@ -115,7 +117,9 @@ def diverged_members(hashes: Hashes, voters: Sequence[str]) -> dict[str, int]:
 
 
 def not_compared(hashes: Hashes, members: Sequence[str]) -> list[str]:
-    """Return the members whose hashes cannot be compared with those of the largest set of comparable members.
+    """Return the members whose hashes could not be compared with the others.
+
+    These are the members outside the largest set of mutually comparable members.
 
     Two members are comparable if both reported a hash at the same index, or if a chain of such pairs links them.
     """

@@ -1,4 +1,4 @@
-"""The helper process entry point for workers that still run an older release after an in-place package upgrade.
+"""The entry point of the helper process, kept for workers that still run an older release after an in-place upgrade.
 
 This module is not a `coord` subcommand.
 Those workers start this module by name, talk to it over stdin and stdout, and have no other way to run the member with

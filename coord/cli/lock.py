@@ -108,7 +108,7 @@ def ls(args: argparse.Namespace) -> int:
 
 
 def _rows(lock: dict[str, Any]) -> list[list[str]]:
-    """Return one row per holder. Only the first row has the columns that describe the lock as a whole."""
+    """Return one table row per holder. Only the first row fills in the columns that describe the lock itself."""
     delayed = f"{lock['delayed_s']:.1f}s" if lock["delayed_s"] else "-"
     rest = [[str(lock["waiting"]), delayed]]
     holders = [

@@ -86,7 +86,7 @@ class _Mover:
         self._source: str = status["cluster_id"]
 
     def move(self) -> str:
-        """Run the move, and return the etcd address that is reported to callers."""
+        """Run the move, and return the etcd address that the closed group reports to its clients."""
         with closing(self._target()) as target:
             if self._seen.stage == OPEN:
                 self._close(target)

@@ -149,7 +149,7 @@ class _JobRecordStore:
         return True
 
     def commit_start(self, period: Period, update: Update, sequencer: str) -> bool:
-        """Commit like `commit`, and also delete the job's old records if the node's release supports that."""
+        """Commit the start of a run, and also delete the job's old records if the node's release supports that."""
         if "job_start" not in self.status.get("operations", ()):
             return self.commit(update, sequencer)
         job = {"name": period.name, "key": period.key, "explicit": period.explicit, "attempts": period.attempts}

@@ -36,7 +36,7 @@ class Parser(argparse.ArgumentParser):
         return args
 
     def _command(self, parsed: list[str], after_separator: list[str], operands: int) -> list[str]:
-        """Return the command to run, which follows `operands` other positional arguments.
+        """Return the command to run. `operands` is the number of positional arguments that precede it.
 
         argparse fills positional arguments from both sides of `--`, so its result could be a different command than
         the user intended.

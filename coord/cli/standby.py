@@ -1,4 +1,6 @@
-"""Lets a command on a single machine run the member while the application is stopped, as a `coord.open` worker would.
+"""Lets a `coord` command run a single-machine group's member while the application is stopped.
+
+The command runs the member in the same way as a `coord.open` worker.
 
 The command does not know the application's arguments, such as `bind`, `keys` and `metrics`. So its member, the standby
 member, listens only in the data directory, keeps the stored limits and protocol version, and stops as soon as a worker
@@ -123,7 +125,10 @@ def _make_member(attach: str, config: MemberConfig) -> _StandbyMember:
 
 
 def _options_with(limits: Limits) -> Options:
-    """Return options with the stored limits. A leader with other limits would replace them in the log."""
+    """Return options that match the group's stored limits.
+
+    If the options differed, this member would overwrite the stored limits on becoming the leader.
+    """
     defaults = Options()
     batch_bytes = max(defaults.max_batch_bytes, limits.transaction_bytes + COMMAND_MARGIN_BYTES)
     return Options(

@@ -201,7 +201,10 @@ def _colour_of(row: Sequence[str]) -> str:
 
 
 def _row(member: dict[str, Any], seen_by: Reply, own: Reply | None) -> list[str]:
-    """Return a member's row, combining the view of `seen_by` with the member's own reply, if there is one."""
+    """Return the table row for one member.
+
+    The row combines the queried node's view (`seen_by`) with the member's own reply, if there is one.
+    """
     name = member["name"]
     leads = seen_by["role"] == "leader"
     role = UNKNOWN

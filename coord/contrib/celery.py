@@ -84,7 +84,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
         return min(seconds, _POLL_SECONDS)
 
     def apply_entry(self, entry: Any, producer: Any = None) -> None:
-        """Record the task as sent in the config map, which only the leader can do, and then send it."""
+        """Record the task as sent in the config map, and then send it. Only the leader can write that record."""
         # Not `_leadership`: beat may have lost and regained it while it connected to the broker, and in the meantime
         # another leader may have sent this task.
         leadership = self._read_under
@@ -168,7 +168,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
 
 
 def _settings_changed(stored: list[Any], current: list[Any]) -> bool:
-    """Return whether the time zone settings have changed. As in Celery, an unset stored value matches anything."""
+    """Return whether the time zone settings have changed. As in Celery, settings stored as None are not compared."""
     return any(old is not None and old != new for old, new in zip(stored, current, strict=False))
 
 

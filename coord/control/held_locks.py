@@ -307,7 +307,7 @@ class _CommandHold:
             self._holds.promised()
 
     def _wait_for_lease_expiry(self) -> None:
-        """Wait until the lease expires. By then, the disconnected command's program must have been killed."""
+        """Wait for the lease of a disconnected command to expire. Its program must have been killed by then."""
         while (left := self.promised - clock()) > 0:
             if self.hold.lost.is_set():
                 return  # the loss may be only local, so keep the lease on record for the member's next process

@@ -152,7 +152,7 @@ class Control:
 
     @property
     def in_use(self) -> bool:
-        """Whether a command is connected or holds a lock, so that stopping the member would interrupt it."""
+        """Whether a command is connected or holds a lock. If so, stopping the member would interrupt that command."""
         return self._server is not None and self._server.in_use
 
     # -- shutdown steps, in order

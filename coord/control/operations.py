@@ -71,7 +71,7 @@ def _status(request: ControlRequest) -> dict[str, Any]:
 
 @_operation("settings", needs_member=True)
 def _settings(request: ControlRequest, timeout: float) -> dict[str, Any]:
-    """Return the node's settings without secrets, its release, and the protocol versions that the members support."""
+    """Return the node's settings (excluding secrets), its release, and the members' supported protocol versions."""
     replica = member_of(request.caller.running_loop())
     membership, options = replica.core.membership, asdict(request.node.options)
     later = {name: options.pop(name) for name in _LATER_OPTIONS}

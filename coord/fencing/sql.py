@@ -40,7 +40,7 @@ def check_table_name(table: str) -> str:
 
 
 class _Statement:
-    """A statement with its parameters written in the driver's style."""
+    """An SQL statement whose placeholders have been converted to the driver's `paramstyle`."""
 
     def __init__(self, template: str, paramstyle: str) -> None:
         self._names: list[str] = []

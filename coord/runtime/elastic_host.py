@@ -51,7 +51,10 @@ class ElasticHost(Host):
         self._presence = presence.Presence(self._path, deadline - clock())
 
     def _forget_group_if_first(self) -> None:
-        """Forget the previous group if all of the host's processes have restarted, so the host can bootstrap again."""
+        """Forget the previous group if no other process on this host is using the data directory.
+
+        This lets the host bootstrap a new group after all of its processes have restarted.
+        """
         files, path = OsFiles(), self._path
         with suppress(OSError):  # the host then keeps waiting for the group, which is safe
             if has_seen_group(files, path) and not is_locked(path) and not presence.is_in_use(path):
@@ -73,7 +76,7 @@ class ElasticHost(Host):
             super().stop(max(0.0, deadline - clock()))
 
     def _await_departure(self, deadline: float, linger_until: float) -> None:
-        """Block until this process runs the member, the member has left, or another process is responsible for it."""
+        """Block until this process runs the member, the member has left the group, or another process takes it over."""
         while clock() < deadline:
             in_use = presence.is_in_use(self._path)
             if self.member is not None:

@@ -1,4 +1,4 @@
-"""Integrates an elastic group's member with its host: declines clients, handles removal, and leaves the group."""
+"""Host-level behaviour of an elastic group's member: declining clients, handling removal, and leaving the group."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def leave_if_unused(loop: Loop, directory: str, timeout: float, end_session: boo
 
 
 def _declined(replica: Replica, hashed_group: int) -> Declined | None:
-    """Return the message that declines a client, or None if this member has the group's data and can serve clients."""
+    """Return a `Declined` message for a client, or None if this member has the group's data and can serve clients."""
     if replica.identity.group_number and not replica.freshness.is_blank:
         return None
     discovery = replica.discovery

@@ -1,4 +1,4 @@
-"""Guards the late import of the etcd backend, which needs the optional urllib3."""
+"""Checks that the etcd backend can be imported. It is loaded lazily, and needs the optional urllib3 package."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _checked = False
 
 @contextmanager
 def loading_etcd() -> Iterator[None]:
-    """Guard an import from `coord.etcd`.
+    """Check that `coord.etcd` can be imported. Put the import inside this context manager.
 
     Raises ConfigurationError if the `etcd` extra is not installed. Raises ImportError if the installed release of coord
     differs from the release that this process imported.

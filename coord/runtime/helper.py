@@ -57,8 +57,10 @@ def receive(read: Callable[[int], bytes]) -> Iterator[Any]:
 
 
 def describe(error: BaseException) -> tuple[Any, ...]:
-    """Encode an exception for the other process. The cause's errno and file name show whether the error is
-    transient."""
+    """Encode an exception so that it can be sent to the other process.
+
+    The errno and file name of its cause are included, because they show whether the error is transient.
+    """
     cause = error.__cause__
     number, name = (cause.errno or 0, cause.filename) if isinstance(cause, OSError) else (0, None)
     return type(error).__name__, str(error), number, os.fsdecode(name) if name else ""

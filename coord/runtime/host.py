@@ -159,7 +159,7 @@ class HostMember(MemberBackend):
         return close
 
     def compare(self, path: str, found: StoredIdentity) -> None:
-        """Raise IdentityError if the identity stored at `path` does not belong to this member, as `start` would."""
+        """Raise IdentityError if the identity stored at `path` is not this member's. `start` does the same check."""
         known = found.fingerprint if self._unresolved is not None else self._fingerprint
         check_identity(path, found, self.group, self.name, known)
 
@@ -264,7 +264,7 @@ class Host:
 
     @property
     def expects_member(self) -> bool:
-        """Whether some process of this host will soon run the member, as far as this process knows."""
+        """Whether this process expects one of the host's processes to start the member soon."""
         return self.problem is None
 
     def begin_stop(self) -> None:
@@ -556,7 +556,7 @@ def _jitter() -> float:
 
 
 def _holder(path: str) -> str:
-    """Return the ID of the process that holds the lock, or that held it last."""
+    """Return the PID of the process that holds or last held the data directory's lock, or "?" if it is unknown."""
     try:
         with open(os.path.join(path, LOCK), "rb") as file:
             return file.read(32).decode("ascii", "replace").strip() or "?"

@@ -378,7 +378,7 @@ class MemberBackend:
         owners.watch(deaths, loop.background, path, session)
 
     def _is_alone(self, directory: DataDirectory | None) -> bool:
-        """Return True if it is certain that nothing still relies on the locks of this member's previous process.
+        """Return True only if it is certain that no work still relies on locks from this member's previous process.
 
         Holding the directory lock proves that the earlier process is dead, if the directory was last used since this
         machine booted. However, a leader's work may continue after its node was stopped, and programs of `coord lock

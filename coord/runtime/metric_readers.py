@@ -97,7 +97,10 @@ class ClientReader(WorkerReader):
         self._executor: Dispatcher | None = None
 
     def load_job_records(self) -> None:
-        """Load the record of each newly defined job in the background, because the job may not run for hours."""
+        """Load the stored record of each newly defined job in the background.
+
+        The metrics cannot wait for the job's next run, which may be hours away.
+        """
         caller = self._caller()
         if caller is None or len(self._loaded) == len(caller.job_names):
             return

@@ -38,7 +38,7 @@ _PUBLISHED = {
 
 
 class _TrustedKey(NamedTuple):
-    """A trusted public key, with the role and the name that the key's owner is allowed to use."""
+    """A trusted public key, along with the role and name that its owner may use."""
 
     role: str
     name: str

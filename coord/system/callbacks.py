@@ -1,4 +1,4 @@
-"""Checks that an application callback finishes its work before it returns.
+"""Rejects callbacks that would return without doing their work, such as coroutine and generator functions.
 
 Calling a coroutine function or a generator function only creates an object, and runs none of its body. `check_sync`
 rejects such a function at registration. A wrapper can hide it, so each result is checked as well.
@@ -17,7 +17,7 @@ _REMEDY = "Pass a regular function that does its work before it returns. For asy
 
 
 def implementation(fn: Callable[..., Any]) -> Callable[..., Any]:
-    """Return the function or class that calling `fn` runs, unwrapping partials and callable objects."""
+    """Unwrap partials and callable objects, and return the function or class that actually runs when `fn` is called."""
     while isinstance(fn, partial):
         fn = fn.func
     return fn if isroutine(fn) or isinstance(fn, type) else type(fn).__call__

@@ -1,4 +1,4 @@
-"""File descriptors that every forked child closes, whenever the fork happens.
+"""File descriptors that are closed automatically in every forked child, regardless of when the fork happens.
 
 A child that kept them would hold its parent's locks and ports after the parent's death, and peers would not see the
 parent's connections end.

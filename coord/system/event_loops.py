@@ -155,7 +155,10 @@ class Interruption:
             task.cancel()
 
     def end(self, error: BaseException | None) -> bool:
-        """Record that the block exited with `error`. Return whether this interruption was the only cause."""
+        """Record that the block has exited. `error` is the exception that it raised, if any.
+
+        Return True if that exception is a cancellation caused only by this interruption.
+        """
         self._over = True
         task = self._task()
         if (anchor := self._anchor()) is not None:

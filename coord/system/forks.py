@@ -99,7 +99,10 @@ def register(obj: ForkAware) -> None:
 
 
 def install_hooks() -> None:
-    """Install the fork hooks that wait for guarded locks. This is deferred so that importing has no side effects."""
+    """Install the fork hooks, which make a fork wait for guarded locks.
+
+    The hooks are installed on first use, so that importing coord has no side effects.
+    """
     global _hooks_installed, _pid
     run_missed_hooks()
     _pid = os.getpid()

@@ -1,4 +1,4 @@
-"""Controls how quickly coord's threads get the GIL from a CPU-bound thread.
+"""Reduces how long coord's threads wait for the GIL while another thread is CPU-bound.
 
 Python lets a CPU-bound thread hold the GIL for 5 ms at a time, and a write has to acquire the GIL up to ten times.
 While a caller is waiting for a request, coord therefore lowers the switch interval to a tenth of that. The default
@@ -35,7 +35,7 @@ _waiters: set[object] = set()
 
 
 def lower_switch_interval(who: object) -> None:
-    """Lower the GIL switch interval while `who` is waiting, unless many others are waiting too. Idempotent."""
+    """Register a waiter, and lower the GIL switch interval unless there are already many waiters. Idempotent."""
     if who not in _waiters:
         _waiters.add(who)
         _update_interval()

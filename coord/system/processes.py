@@ -100,7 +100,7 @@ class ProcessRegistry:
         self._written = 0
 
     def begin(self) -> set[ProcessIdentity]:
-        """Load the records of the member's previous process, and return the processes that were attached to it."""
+        """Load the records left by the member's previous run, and return the client processes listed in them."""
         self._rows = attached(self._path) if self._path is not None else {}
         self._write("w", self._rows)
         return set(self._rows.values())
@@ -183,7 +183,10 @@ class ExitWatcher:
             return False
 
     def watch(self, process: ProcessIdentity) -> None:
-        """Watch a process that a member on this machine has seen alive, and report when it exits. Idempotent."""
+        """Watch a process, and report when it exits. Idempotent.
+
+        A member on this machine must have seen the process alive.
+        """
         if process in self._watched or process.pid == os.getpid() or len(self._watched) >= WATCHED_MAX:
             return
         try:

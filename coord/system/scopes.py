@@ -71,7 +71,7 @@ class Scope:
         return any(self._is_statement(frame) or frame in generators for frame in _stack(sys._getframe()))
 
     def is_current(self) -> bool:
-        """Return whether the running code is inside the block, or is the task that entered it."""
+        """Return whether the current code is running inside the block, or in the task that entered the block."""
         return self.is_on_stack() or (
             self.thread is threading.current_thread()
             and ref(self) in _entered.get()

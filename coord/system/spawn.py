@@ -54,7 +54,7 @@ class SpawnError(Exception):
 
 
 class Noticeable(SpawnError):
-    """A detached process was not started, because the application could have noticed it."""
+    """A detached process was not started, because starting it could have had side effects on the application."""
 
 
 class PythonProcess:
@@ -138,7 +138,10 @@ class PythonProcess:
 
 
 def _interpreter() -> str:
-    """Return the path of a Python interpreter that matches the running one, never the application's own executable."""
+    """Return the path of a Python interpreter that matches the running one.
+
+    The result is never the executable of a program that embeds Python, such as uWSGI.
+    """
     if getattr(sys, "frozen", False):
         raise SpawnError("this is a frozen application, which has no Python interpreter to start")
     # A program that embeds Python, such as uWSGI, reports itself as `sys.executable`.

@@ -77,7 +77,7 @@ _awaited: dict[int, int] = {}
 
 @contextmanager
 def awaited() -> Iterator[None]:
-    """Mark the current thread as one that callers wait for. Such a thread must not block on other threads."""
+    """Mark the current thread as one that other threads wait for. It must not block on them in turn."""
     number = threading.get_ident()
     _awaited[number] = os.getpid()
     try:
@@ -87,7 +87,7 @@ def awaited() -> Iterator[None]:
 
 
 def is_awaited() -> bool:
-    """Return whether the current thread is one that callers wait for."""
+    """Return whether other threads wait for the current thread, as marked by `awaited`."""
     process = _awaited.get(threading.get_ident())
     return process is not None and process == os.getpid()
 
@@ -99,7 +99,10 @@ _task_waits: dict[int, Callable[[], bool]] = {}
 
 @contextmanager
 def waiting_for_task(is_on_its_loop: Callable[[], bool]) -> Iterator[None]:
-    """Mark the current thread as waiting for an asyncio task. It cannot continue while that event loop is blocked."""
+    """Mark the current thread as waiting for an asyncio task.
+
+    The thread cannot continue while that task's event loop is blocked.
+    """
     number = threading.get_ident()
     _task_waits[number] = is_on_its_loop
     try:
@@ -126,7 +129,7 @@ def wait_for(waits: Waitable, predicate: Callable[[], bool], seconds: float | No
 
 
 class Cancelled(BaseException):
-    """Raised by a wait that was cancelled. Blocking calls clean up after it as they do after a KeyboardInterrupt."""
+    """Raised when a wait is cancelled. Blocking calls perform the same cleanup as for a KeyboardInterrupt."""
 
 
 class Cancellation:

@@ -60,7 +60,7 @@ class Barrier:
         return self._config.delete(self._key, timeout=timeout)
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Block until the barrier is removed, and return True. A removal counts even if the barrier is then recreated.
+        """Block until the barrier is removed, and return True, even if the barrier has since been recreated.
 
         Returns True immediately if the barrier does not exist. Returns False after `timeout` seconds if it still exists
         or the group is unreachable. A timeout of -1 waits forever.
@@ -229,7 +229,7 @@ class DoubleBarrier(Reconciler):
         self._wake(loop)
 
     def _renew(self, loop: Loop) -> None:
-        """Renew the TTL of the round's key if this participant is still inside. Runs on the loop's thread."""
+        """Renew the TTL of the round's key if this participant has not left the round. Runs on the loop's thread."""
         self._renewal_due = True
         self._advance(loop)
 
@@ -282,7 +282,10 @@ class DoubleBarrier(Reconciler):
         return commands.transaction, ((self._gate_is(gate),), operations)
 
     def _plan_renewal(self, gate: int, passed: set[tuple[str, int]]) -> Command | None:
-        """Return the command that keeps the round's key from expiring during a long round, if a renewal is due."""
+        """Return a command that renews the round's key, or None if no renewal is due.
+
+        Without renewals, the key would expire during a long round.
+        """
         _schedule_renewal(self._caller, self)
         due, self._renewal_due = self._renewal_due, False
         if not due or not passed:

@@ -183,7 +183,7 @@ class Party:
             )
 
     def leave(self, timeout: float | None = None) -> None:
-        """Leave the party, unless another handle of this coordinator has also joined.
+        """Leave the party. The coordinator stays in the party until all of its handles that joined have left.
 
         Does nothing if this handle has not joined or the coordinator has stopped. Raises OutcomeUnknown on timeout, in
         which case this coordinator leaves as soon as the group is reachable.
@@ -273,7 +273,7 @@ class Party:
         return self._prefix + quote(self._member or self._caller.name, safe="")
 
     def _get_membership(self) -> _PartyMembership:
-        """Return the coordinator's membership under this handle's name, and create it if there is none."""
+        """Return the coordinator's membership for this handle's party and member name, creating it if necessary."""
         key = self._key()
         membership: _PartyMembership = self._caller.memberships.setdefault(key, _PartyMembership(self._caller, key))
         return membership

@@ -263,7 +263,7 @@ def missing_writes(written: dict[str, dict[str, int]], states: dict[str, dict[st
 
 
 def _longest_pause(times: list[float], at: float) -> float:
-    """Return the longest gap between consecutive writes, among the gaps that end after `at`."""
+    """Return the longest gap between consecutive writes, ignoring gaps that had ended by the time given in `at`."""
     return max((later - earlier for earlier, later in pairwise(times) if later > at), default=0.0)
 
 

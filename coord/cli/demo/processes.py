@@ -77,7 +77,7 @@ class DemoProcess:
 
 
 class DemoGroup:
-    """The demo's member processes, and a record of the writes that were acknowledged to their workers."""
+    """Manages the demo's member processes, and tracks which of their writes were acknowledged."""
 
     def __init__(self, directory: str, names: tuple[str, ...]) -> None:
         self._directory = directory

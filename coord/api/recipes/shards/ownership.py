@@ -1,4 +1,4 @@
-"""Ownership of a single item. A worker campaigns for the item's lock while the plan assigns the item to that worker."""
+"""Ownership of a single item. A worker campaigns for an item's lock for as long as the item is assigned to it."""
 
 from __future__ import annotations
 

@@ -182,7 +182,7 @@ class Worker(Reconciler):
         self._advance(self._loop)
 
     def _is_parent(self, has_children: bool) -> bool:
-        """Return whether this process leaves the items to workers that it has forked, as a gunicorn master must."""
+        """Return whether this process should take no items because it has forked workers, like a gunicorn master."""
         if has_children and self._parent_until == -math.inf:
             _log.info("%s is leaving shard set %r to its forked workers.", self._loop.name, self.settings.name)
         if has_children:

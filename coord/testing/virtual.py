@@ -427,8 +427,8 @@ class VirtualTimeRuntime:
             return True
         if seconds is None:
             raise RuntimeError(
-                f"Still waiting for {what} after {_FOREVER_SECONDS:g} s of virtual time. No other thread can "
-                "end this wait. Schedule the action with after(), or pass a timeout."
+                f"A wait for {what} without a timeout has lasted {_FOREVER_SECONDS:g} s of virtual time. No other "
+                "thread can end this wait. Schedule the action with after(), or pass a timeout."
             )
         return False
 

@@ -31,7 +31,7 @@ class Age:
         self.fresh_at = max(self.fresh_at, time)
 
     def expect(self, index: int, time: float, reached: int) -> None:
-        """Record that the copy will be up to date as of `time` once it has applied the log index `index`.
+        """Record a pending confirmation. Once the copy reaches log index `index`, it counts as up to date as of `time`.
 
         `reached` is the log index that the copy has applied so far.
         """

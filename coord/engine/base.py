@@ -60,14 +60,16 @@ class EngineBase(ABC):
         return len(self.numbering)
 
     def enqueue(self, proposals: Sequence[Proposal]) -> None:
-        """Queue the proposals that callers have started, ahead of any later requests from the same callers."""
+        """Queue the proposals that callers have submitted, so that they are sent before those callers' later
+        requests."""
         for proposal in proposals:
             if proposal.session != self.numbering.session:
                 self.numbering.encode_again(proposal)
             self.outbox.add(proposal)
 
     def submit(self, maker: Maker, arguments: tuple[Any, ...], done: Callable[[Any], None]) -> bool:
-        """Queue a command that never expires, on the loop thread. Return False if it cannot be queued now."""
+        """Queue a command that has no deadline. Return False if it cannot be queued now. Call this on the loop
+        thread."""
         if self.failure is not None:
             return False
         proposal = self.numbering.begin(

@@ -35,7 +35,7 @@ class LockLookup(Protocol):
 
 
 class SessionView(Protocol):
-    """The locally known part of the replicated state that concerns this process's session."""
+    """A local view of the replicated state, limited to the parts that this process's session needs."""
 
     @property
     def locks(self) -> LockLookup: ...

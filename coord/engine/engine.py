@@ -56,7 +56,8 @@ class Engine(Context, Protocol):
         ...
 
     def enqueue(self, proposals: Sequence[Proposal]) -> None:
-        """Queue the proposals that callers have started, ahead of any later requests from the same callers."""
+        """Queue the proposals that callers have submitted, so that they are sent before those callers' later
+        requests."""
         ...
 
     def disk_progressed(self) -> bool:

@@ -192,7 +192,9 @@ class LockRequests:
         return sum(request.state == HELD and request.notified for request in list(self._named.values()))
 
     def snapshot(self, now: float) -> tuple[list[tuple[str, float, bool]], list[str]]:
-        """Return the held locks as (name, grant time, whether the lease is valid), and the names of awaited locks.
+        """Return a list of the held locks and a list of the names of the locks that callers are waiting for.
+
+        Each held lock is a tuple of its name, the time when it was granted, and whether its lease is valid.
 
         Any thread may call this method.
         """
@@ -447,7 +449,8 @@ class LockRequests:
             self._context.defer(self._resubmit, request)
 
     def _notify_granted_later(self, request: LockRequest) -> None:
-        """Notify the caller at the end of the loop iteration, when it is known whether the lease is valid."""
+        """Defer the grant notification until the end of this loop iteration. By then, the lease's state is up to
+        date."""
         self._context.defer(self._notify_granted, request)
 
     def _notify_granted(self, request: LockRequest, renewed: bool = False) -> None:

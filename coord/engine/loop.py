@@ -143,7 +143,10 @@ class Loop:
         return time.time()
 
     def waiter(self) -> Waiter:
-        """Create a waiter before sending a request. Raise Unavailable on coord's own threads, which must not block."""
+        """Create the `Waiter` that a caller blocks on. Call this before sending the request.
+
+        Raises Unavailable if called on one of coord's own threads, which must not block.
+        """
         if is_awaited():
             raise Unavailable(
                 f"{self.name!r} was called on a thread of coord itself, for example by a garbage collector finalizer. "
@@ -479,7 +482,8 @@ class Loop:
         self._iterate()
 
     def _iterate(self) -> float | None:
-        """Run one engine iteration. Return the maximum seconds to sleep, or None to continue without polling."""
+        """Run one engine iteration. Return how many seconds the loop may sleep, or None if the next iteration should
+        start immediately, without polling."""
         engine, started = self._engine, clock()
         assert engine is not None
         self.lag = 0.0
@@ -557,7 +561,8 @@ class Loop:
         return min(due, timers[0][0]) if timers else due
 
     def _leave(self) -> Iterator[float]:
-        """End the session and transfer leadership, within the stop timeout. Yield the seconds to sleep."""
+        """End the session and transfer leadership within the stop timeout. This generator yields the number of seconds
+        to sleep between steps."""
         engine = self.engine
         # Process the requests that callers made before the stop first.
         self._iterate()

@@ -1,4 +1,5 @@
-"""Finds the watches or caches whose prefix matches a key, at a cost independent of their total number."""
+"""Finds the watches or caches whose prefix matches a key. The cost of a lookup does not depend on how many are
+registered."""
 
 from __future__ import annotations
 
@@ -47,7 +48,10 @@ class PrefixIndex(Generic[T]):
         return found
 
     def overlaps(self, prefix: str) -> bool:
-        """Return whether a key that starts with `prefix` can match an item. Unlike `matching`, this scans the index."""
+        """Return whether any registered prefix overlaps `prefix`, meaning that one starts with the other.
+
+        Unlike `matching`, this scans the whole index.
+        """
         return bool(self.matching(prefix)) or any(other.startswith(prefix) for other in tuple(self._items))
 
     def is_written_by(self, proposal: Proposal) -> bool:

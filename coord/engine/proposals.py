@@ -83,7 +83,8 @@ class Proposal:
         self.kind, self.entry = kind_of(command), encode_entry(command)
 
     def may_be_sent(self) -> bool:
-        """Claim the proposal for sending, after which it may take effect. Return False if the caller has given up."""
+        """Mark the proposal as sent, which means that it may take effect. Return False instead if the caller has
+        already abandoned it."""
         if self.abandoned:
             return False
         if not self.sent:
@@ -229,7 +230,8 @@ class Numbering:
 
     @property
     def needs_advance(self) -> bool:
-        """Whether the low-water mark can be raised, or callers are waiting to be woken by `advance`."""
+        """Whether `advance` has work to do: either the low-water mark can be raised, or callers are waiting for space
+        in the queue."""
         return self._low_water + 1 in self._ended or bool(self._blocked_callers)
 
     def advance(self) -> None:
@@ -259,7 +261,8 @@ class Numbering:
         return queued
 
     def encode_again(self, proposal: Proposal) -> None:
-        """Re-encode a proposal for the current session, because its original session ended before it was queued."""
+        """Re-encode a proposal for the current session. This is needed if the session changed between creating the
+        proposal and queuing it."""
         proposal.encode(self.session, self._low_water)
 
     def unanswered(self) -> list[Proposal]:
@@ -315,7 +318,8 @@ class Outbox:
         self._waiting.append(proposal)
 
     def encoded_bytes(self) -> int:
-        """Return the total size of the sent or pre-encoded entries that the leader has not accepted yet."""
+        """Return the total size in bytes of the encoded entries that the leader has not accepted yet, whether they are
+        queued or already sent."""
         return sum(len(item) for item in (*self._waiting, *self._sent) if isinstance(item, bytes))
 
     def prune(self) -> None:
@@ -331,7 +335,8 @@ class Outbox:
         self._retry_at = float("inf")
 
     def local(self, propose: Callable[[list[bytes]], int]) -> None:
-        """Propose all queued entries to the local Raft core when this member leads. Rejected entries stay queued."""
+        """Pass all queued entries to the local Raft core. This is used when this member is the leader. If the core
+        rejects the entries, they stay queued."""
         assert not self._sent
         entries = self._take(len(self._waiting))
         if entries and not propose(entries):

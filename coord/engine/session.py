@@ -102,12 +102,13 @@ class OwnSession:
     # -- opening
 
     def wait_until(self, time: float) -> None:
-        """Delay opening a session until `time`, while programs may still rely on the previous session's locks."""
+        """Do not open a session before `time`, because programs may rely on the previous session's locks until then."""
         if time > self._context.now:
             self._not_before = self._retry_open_at = time
 
     def opening(self) -> list[bytes]:
-        """Return the command that opens the session, if it is due. It must be sent before all other commands."""
+        """Return a list with the command that opens the session, or an empty list if no session should be opened now.
+        The command must be sent before all others."""
         if self.is_open or self.leaving or self._context.now < self._not_before:
             return []
         if self._requested_at is None:
@@ -189,7 +190,8 @@ class OwnSession:
 
     @property
     def renewable_at(self) -> float:
-        """The earliest time at which the next renewal may be sent along with a heartbeat, to save a wake-up."""
+        """The earliest time at which the next renewal may be sent. Sending it slightly early, together with a
+        heartbeat, saves a wake-up."""
         early = min(self._options.heartbeat, self._options.keepalive / 4)
         return self._renew_at - early
 
@@ -262,7 +264,8 @@ class OwnSession:
         context.restart_outbox()
 
     def jumped(self) -> None:
-        """Handle a snapshot that skipped log entries, which may have included this process's proposals.
+        """Update the session after a snapshot was installed. The log entries that the snapshot replaced may have
+        included this process's proposals.
 
         If the session is still open, it stores their replies, which were collected before this call. If the session has
         ended, the replies are lost.

@@ -93,7 +93,8 @@ class LeaderInfo(NamedTuple):
 
 
 def leader_info_of(row: LeaderRow | None) -> LeaderInfo | None:
-    """Decode a member's response to a query for an election's leader."""
+    """Convert a member's response to an election query into a `LeaderInfo`. Return None if the election has no
+    leader."""
     if row is None:
         return None
     owner, token, value, since = row
@@ -128,7 +129,8 @@ class GroupView(Protocol):
     def config_as_of(
         self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
     ) -> ConfigReader:
-        """Return a reader with the consistency requested from `ConfigMap.get`. The arguments are already validated."""
+        """Return a reader that provides the consistency level that the caller of `ConfigMap.get` requested. The
+        arguments must already be validated."""
         ...
 
     def is_ready(self) -> bool:
@@ -198,7 +200,8 @@ class GroupView(Protocol):
         ...
 
     def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
-        """Return (transaction, slot, shared) for each grant of lock `name` that an unfinished transaction requires."""
+        """Return the slots of the lock `name` that unfinished transactions have pinned, as (transaction, slot, shared)
+        tuples."""
         ...
 
     def stem(self, session: int, timeout: float) -> tuple[str | None, int]:

@@ -149,7 +149,8 @@ class Watch:
         self.first_revision = revision
 
     def begin_with(self, changes: Iterator[Any]) -> None:
-        """Supply the initial keys as an iterator, for key sets that are too large to add in one call.
+        """Provide the watch's initial events as an iterator. Use this when there are too many existing keys to add in a
+        single call.
 
         Call this before the first `put`. `changes` must be thread-safe.
         """
@@ -157,7 +158,8 @@ class Watch:
         self._wake_readers()
 
     def would_miss(self, before: int) -> bool:
-        """Return whether this watch would miss changes if the state skipped ahead from revision `before`."""
+        """Return whether this watch would miss changes if a snapshot replaced the state, which is currently at revision
+        `before`."""
         return not self._conflate or before + 1 < self.first_revision
 
     def put(self, changes: Iterable[Any], *, bounded: bool = True) -> None:

@@ -105,8 +105,8 @@ def expire_session(session: int, proposer_term: int) -> bytes:
 
 
 def tick() -> bytes:
-    """Expire the keys, held locks and lock-delays whose time is up. Other commands advance the clock but do not expire
-    anything."""
+    """Expire the keys, held locks and lock-delays that have reached their expiry time. Other commands advance the clock
+    but do not expire anything."""
     return pack((TICK,))
 
 
@@ -154,7 +154,7 @@ def set_roster(roster: Roster) -> bytes:
 
 
 def set_id_prefix(prefix: int) -> bytes:
-    """Use `prefix` (1 to 2**64 - 1) instead of the group number at the start of new transaction IDs. Requires protocol
+    """Make new transaction IDs start with `prefix` (1 to 2**64 - 1) instead of the group number. Requires protocol
     version 3."""
     return pack((SET_ID_PREFIX, prefix))
 
@@ -236,7 +236,8 @@ def commit(
     branches: Sequence[str],
     marker: str,
 ) -> bytes:
-    """Apply a `transaction`, and record the decision to commit the prepared `branches` of transaction `id`.
+    """Apply a config transaction (see `transaction`), and record the decision to commit the distributed transaction
+    `id`. `branches` lists its prepared branches.
 
     `marker` names a branch whose database row decides the outcome. If it is set, the keys are only reserved until
     `resolve`.
@@ -274,8 +275,8 @@ def acknowledge(
 
 
 def report_branch(session: int, sequence: int, low_water: int, id: str, branch: str, age: int | None) -> bytes:
-    """Report a prepared `branch` of a transaction that is in doubt or that another group started. Requires protocol
-    version 3.
+    """Report a prepared branch whose transaction is in doubt or was started by another group. Requires protocol version
+    3.
 
     The transaction is listed as unfinished until the branch is acknowledged, unless the group knows the outcome or
     `age` proves an abort. `age` is the time since the prepare. With None, an abort is never presumed.
@@ -334,7 +335,7 @@ def acquire(
     value: bytes = b"",
     ttl: int = 0,
 ) -> bytes:
-    """Request the lock `name`. `sequence` becomes the request's number.
+    """Request the lock `name`. Later commands identify this request by its sequence number, `sequence`.
 
     Up to `permits` requests can hold the lock at a time, and all requests must pass the same number. `shared` requests,
     which require 1 permit, can hold it together. Higher priorities are served first. Without `wait`, the lock is

@@ -51,7 +51,8 @@ def revision_in(packed: bytes) -> int:
 
 
 def differs(packed: bytes, other: bytes | None) -> bool:
-    """Return whether two packed rows differ in a way that watches report. A TTL renewal does not count."""
+    """Return whether the difference between two packed rows would produce a watch event. A TTL renewal alone does not
+    produce one."""
     return packed != other and (other is None or unpack(packed)[:5] != unpack(other)[:5])
 
 
@@ -88,7 +89,8 @@ class Frozen:
     __slots__ = ("_before", "_blocks", "_count", "_rows", "_seen", "revision")
 
     def __init__(self, version: _Version) -> None:
-        """Create the view. Use `ConfigStore.freeze`, which checks that `version` is still current afterwards."""
+        """Create a view of `version`. Call `ConfigStore.freeze` instead of this constructor, because it also checks
+        that the store did not change while the view was being created."""
         self.revision, writes, self._rows, index, self._seen = version
         self._blocks, self._count = index.blocks(), len(self._rows)
         #: The old row of each key that has changed since the view was created, or None if the key did not exist.
@@ -132,8 +134,8 @@ class Frozen:
         return found
 
     def is_of(self, store: ConfigStore) -> bool:
-        """Return whether this is a view of `store` and the store has not been replaced by a snapshot since the view was
-        created."""
+        """Return whether this view was created from `store`. The result is False if a snapshot has replaced the store's
+        contents since then."""
         return self._rows is store._rows
 
     def __iter__(self) -> Iterator[str]:
@@ -171,7 +173,8 @@ def _pack(row: Row | None) -> bytes | None:
 
 
 def _without(writes: Sequence[Write], blocks: Blocks) -> Blocks:
-    """Return the index blocks as they were before `writes`, some of which may already be applied to `blocks`."""
+    """Return the index blocks with the effects of `writes` undone. `blocks` may reflect all, some or none of those
+    writes."""
     index = KeyIndex.of(blocks)
     for key, before, _ in writes:
         there = index.first(key) == key
@@ -443,6 +446,9 @@ class ConfigStore:
         return list(islice(((key, row) for key, row in rows if row is not None), count))
 
     def after(self, key: str, prefix: str, least: int) -> tuple[list[str], int]:
-        """Return a page of keys that start with `prefix` and sort after `key`, and the number of remaining keys. The
-        page has at least `least` keys if that many exist."""
+        """Return the next page of keys with `prefix`, starting after `key`, and the number of keys that follow the
+        page.
+
+        `least` is the minimum page size. Only the last page can be smaller.
+        """
         return self._index.after(key, prefix, least)

@@ -59,14 +59,15 @@ def lock_digest(row: tuple[object, ...]) -> int:
 
 
 def transaction_digest(row: tuple[object, ...]) -> int:
-    """Return the digest of a two-phase commit record, or of the transaction numbers that sessions have closed."""
+    """Return the digest of one row of two-phase commit state, such as a transaction's record."""
     hasher = _TRANSACTION_HASH.copy()
     hasher.update(pack(row))
     return int.from_bytes(hasher.digest(), "little")
 
 
 def state_digest(row: tuple[object, ...]) -> int:
-    """Return the state hash, which is a digest of the tables' sums and of scalar values such as the time."""
+    """Return the state hash. It combines the summed digests of each table with scalar values such as the cluster
+    time."""
     hasher = _STATE_HASH.copy()
     hasher.update(pack(row))
     return int.from_bytes(hasher.digest(), "little")

@@ -1,4 +1,5 @@
-"""Lets watches catch up on missed changes, from a history of recent changes or by comparing a snapshot with the state.
+"""Lets watches catch up on missed changes. The changes come from a history of recent writes, or from comparing a
+snapshot with the current state.
 
 The history is not part of the replicated state. It is not included in snapshots or the state hash, and no reply depends
 on it. A member that installed a snapshot has less history than a member that applied every entry.
@@ -57,8 +58,11 @@ class ChangeHistory:
             self._dropped_bytes += dropped
 
     def turnover(self, revision: int) -> float:
-        """Return a counter that increases by at least 1 between the time a change is added and the time it is evicted.
-        `revision` is the newest revision. Returns 0 if the history is disabled."""
+        """Return a running total of how much has been written to the history, relative to its limits.
+
+        Callers use this to advance watches before their position is evicted: a change stays in the history until this
+        value has grown by at least 1. `revision` is the newest revision. Returns 0 if the history is disabled.
+        """
         if not self._revisions_max or not self._bytes_max:
             return 0.0
         return revision / self._revisions_max + (self._dropped_bytes + self._bytes) / self._bytes_max
@@ -131,8 +135,10 @@ class Difference:
             self._ordered += _pieces(_in_order(buckets.pop(bucket), self._sort_key, bits, yield_gil))
 
     def settle(self, current: ConfigStore) -> None:
-        """Include the changes made to `current` since the comparison started, so that `take` can be called. Call this
-        just before replacing `current`."""
+        """Update the comparison with the changes that were made to `current` while it was running.
+
+        Call this just before replacing `current`, and before calling `take`.
+        """
         before, after = self._before, self._after
         floor = current.revision
         last = max(floor, after.revision)
@@ -153,7 +159,7 @@ class Difference:
         self._changes = self._iter_changes(puts, rest, floor, last)
 
     def take(self, most: int) -> list[KeyChange]:
-        """Return up to `most` further changes. A shorter list means that no more remain."""
+        """Return the next changes, at most `most` of them. If fewer are returned, there are no more changes."""
         return list(islice(self._changes, most))
 
     def _iter_changes(self, puts: Iterator[str], rest: Iterator[str], floor: int, last: int) -> Iterator[KeyChange]:
@@ -227,7 +233,8 @@ class InitialEvents:
 
 
 class _Puts:
-    """An iterator that yields a put event for each (key, packed row) pair, except for rows that `later` has replaced.
+    """An iterator that yields a put event for each (key, packed row) pair. It skips the rows that are superseded by an
+    entry in `later`.
 
     Several threads may consume it, so `pairs` must not run Python code. A thread could be preempted there, and an
     `itertools` iterator loses its remaining items if another thread enters it at that point."""

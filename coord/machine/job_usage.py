@@ -19,8 +19,10 @@ JOB_STEM = "coord/once"
 
 
 class JobUsage:
-    """The number of keys and bytes that jobs use, counted in the same way as for `Limits`. The numbers are negative if
-    the counted writes free up space."""
+    """The number of keys and bytes that jobs use, counted in the same way as for `Limits`.
+
+    An instance can also represent the change in usage caused by a list of writes, so the numbers may be negative.
+    """
 
     __slots__ = ("by_job", "bytes", "keys")
 

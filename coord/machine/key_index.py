@@ -114,8 +114,11 @@ class KeyIndex:
         return list(chain.from_iterable(pieces(self._blocks, prefix)))
 
     def after(self, key: str, prefix: str, least: int) -> tuple[list[str], int]:
-        """Return a page of keys that start with `prefix` and sort after `key`, and the number of remaining keys. If any
-        keys remain, the page has at least `least` keys."""
+        """Return the next page of keys with `prefix`, starting after `key`, and the number of keys that follow the
+        page.
+
+        `least` is the minimum page size. Only the last page can be smaller.
+        """
         found: list[str] = []
         rest = 0
         for piece in pieces(self._blocks, prefix):

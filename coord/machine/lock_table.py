@@ -134,8 +134,10 @@ class LockRecord:
         return (free & -free).bit_length() - 1
 
     def reclaimable_slot(self, owner: str, now: int) -> int:
-        """Return the lowest slot that has no holder and is in a lock-delay because `owner` lost it. Return -1 if there
-        is no such slot."""
+        """Return the lowest slot that `owner` can reclaim, or -1 if there is none.
+
+        A slot can be reclaimed if `owner` lost it, its lock-delay is still running, and it is neither held nor pinned.
+        """
         fitting = (
             slot
             for slot, (not_before, _, lost) in self.delays.items()
@@ -155,8 +157,8 @@ class LockRecord:
 
 
 class TableCopy(NamedTuple):
-    """A copy of a lock table. The holders of each lock and the requests in each queue are in order, but the locks are
-    not."""
+    """A copy of a lock table. Each lock's holders and waiters keep their order, but the locks themselves are not
+    sorted."""
 
     #: (name, permits)
     locks: list[tuple[str, int]]
@@ -310,7 +312,7 @@ class LockTable:
     # -- the apply thread: updates
 
     def make(self, name: str, permits: int) -> LockRecord:
-        """Add a lock. The same log entry must also give the lock a holder or a waiter."""
+        """Create a lock record. The caller must add a holder or a waiter to it while applying the same log entry."""
         lock = self._locks[name] = LockRecord(name, permits)
         return lock
 
@@ -344,8 +346,11 @@ class LockTable:
         return hold
 
     def pump(self, lock: LockRecord, index: int, now: int) -> None:
-        """Grant the lock to as many requests at the head of the queue as possible, and delete the lock if it is unused.
-        Must be called after removing any request or delay."""
+        """Grant the lock to waiting requests in queue order, until the next request cannot be granted. Delete the lock
+        if it is unused.
+
+        This must be called after removing any request or lock-delay.
+        """
         queue = lock.queue
         if queue and self.granting:
             granted = 0

@@ -67,8 +67,8 @@ class CommitHistory:
         return block is not None and bool(int.from_bytes(block.bits, "little") >> bit & 1)
 
     def may_have_forgotten(self, opened: int, number: int, is_live: bool) -> bool:
-        """Return whether this transaction may have committed and then been evicted. The answer does not depend on any
-        clock."""
+        """Return whether this transaction's commit, if there was one, may have been evicted from the history. The
+        answer does not depend on any clock."""
         if is_live:
             return number <= self.live_floors.get(opened, 0)
         if opened in self.ended_floors:
@@ -76,7 +76,8 @@ class CommitHistory:
         return opened <= self.untracked
 
     def covers(self, age: int, now: int) -> bool:
-        """Return whether a branch that was prepared `age` nanoseconds ago is newer than every evicted commit.
+        """Return whether the history reaches back far enough to include the commit of a branch that was prepared `age`
+        nanoseconds ago.
 
         Cluster time stops without a leader, which only makes the window appear shorter. The age comes from a database's
         clock, or from two after a failover, so half of the window is left as a margin.

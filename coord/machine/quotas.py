@@ -136,7 +136,8 @@ def _job_refusal(state: QuotaContext, added: JobUsage) -> Reply | None:
 
 
 def with_ending_key(state: QuotaContext, session: SessionRecord, deletes: list[Write]) -> list[Write]:
-    """Add the deletion of the key that requested the end of `session` to `deletes`, and return the sorted list.
+    """Return `deletes` with one more delete, in sorted order, if a config key was written to request the end of
+    `session`. The extra delete removes that key.
 
     That key is exempt from the limits. If it were kept, it would use up the next space that is freed.
     """
@@ -148,8 +149,10 @@ def with_ending_key(state: QuotaContext, session: SessionRecord, deletes: list[W
 
 
 def _ends_live_session(state: QuotaContext, write: Write) -> bool:
-    """Return whether `write` is a request to end a live session. There is at most one such key per session, and it is
-    small."""
+    """Return whether `write` sets the config key that requests the end of a live session.
+
+    These keys are small, and there is at most one per session.
+    """
     key, _, after = write
     if after is None or len(after[0]) > _ENDING_VALUE_BYTES_MAX:
         return False

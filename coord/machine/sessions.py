@@ -158,8 +158,11 @@ class SessionTable:
         return self._sum
 
     def follow(self, older: SessionTable) -> None:
-        """Take over from the table `older`. Its unreported events are queued first, followed by events for the
-        differences between the tables."""
+        """Prepare this table to replace the table `older`.
+
+        This queues the events that `older` has not reported yet, and then an event for each session that has ended or
+        opened in between.
+        """
         ended = [(id, ENDED) for id in sorted(older.live.keys() - self.live.keys())]
         opened = [(id, OPENED) for id in sorted(self.live.keys() - older.live.keys())]
         self._events = [*older.take_events(), *ended, *opened]

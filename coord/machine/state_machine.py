@@ -129,7 +129,7 @@ class Machine:
         return self._sessions.owners.get(owner, 0)
 
     def session_opened_at(self, index: int) -> SessionRecord | None:
-        """Return the live session that the entry at `index` opened, or None."""
+        """Return the live session that was opened at log index `index`, or None."""
         return self._sessions.by_opened.get(index)
 
     def remembered_reply(self, session: int, sequence: int) -> Reply | None:

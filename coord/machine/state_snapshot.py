@@ -449,7 +449,7 @@ def _find_lock(locks: dict[str, _PartialLock], name: object, previous: str) -> _
 
 
 def _read_request(session: object, request: object, name: str, sessions: dict[int, SessionRecord]) -> SessionRecord:
-    """Register a request with its session, and return the session."""
+    """Validate a lock request from a snapshot, add it to its session's requests, and return the session."""
     _check(_is_number(session, 1, commands.UNSIGNED_MAX) and session in sessions, "lock request session")
     assert isinstance(session, int)
     found = sessions[session]

@@ -86,7 +86,7 @@ def decision_of(state: CommitContext, id: str) -> Decision:
 
 
 def session_ended(state: CommitContext, session: SessionRecord) -> None:
-    """Close the transactions of a session that has ended, so that undecided transactions can no longer commit.
+    """Update the transactions of a session that has ended. Its undecided transactions can no longer commit.
 
     The session's intents are kept, because a database may have committed them.
     """
@@ -193,7 +193,8 @@ def _keep(state: CommitContext, index: int, record: Decision) -> Reply:
 
 
 def _forget(state: CommitContext, ids: Sequence[str]) -> None:
-    """Remove the records in `ids` whose transactions are finished and closed."""
+    """Remove the records of the transactions in `ids` that have finished and that their transaction coordinator is no
+    longer working on."""
     table = state.transactions
     for id in ids:
         if not table.records[id].unfinished and not is_open(state, id):

@@ -60,8 +60,8 @@ class Decision(NamedTuple):
 
 
 def numbers_in(id: str) -> tuple[int, int]:
-    """Parse a validated transaction ID into the log index that opened its session and its number within that
-    session."""
+    """Return the two numbers in a validated transaction ID: the log index at which its session was opened, and the
+    transaction's number within that session."""
     _, opened, number = id.split("-")
     return int(opened), int(number)
 
@@ -153,7 +153,11 @@ class TransactionTable:
         return number <= ceiling and number not in exceptions
 
     def close(self, opened: int, closed_now: Closed) -> None:
-        """Add `closed_now` to the session's set of closed transactions. A late command never reopens a transaction."""
+        """Record that a session has stopped working on the transactions in `closed_now`.
+
+        `opened` is the log index at which the session was opened. The new set is merged with the stored set, so a
+        delayed command never reopens a transaction.
+        """
         (low, open_below), (high, exceptions) = sorted((closed_now, self.closed.get(opened, (0, ()))))
         self.closed[opened] = high, tuple(number for number in exceptions if number > low or number in open_below)
 

@@ -61,7 +61,8 @@ class Applier:
     """Applies committed entries and snapshots, and completes the writes, reads and watches that wait for them."""
 
     def __init__(self, replica: ApplierContext, divergence: DivergenceCheck, answers: Answers) -> None:
-        """Results for callers are appended to `answers`. The replica delivers them at the end of the loop iteration."""
+        """Create the applier. It appends callers' results to `answers`, and the replica delivers them at the end of the
+        loop iteration."""
         self._replica = replica
         self._divergence = divergence
         self._answers = answers
@@ -109,7 +110,8 @@ class Applier:
             self._freshness.recovered_data = True
 
     def _replay(self, batches: Sequence[Batch]) -> int:
-        """Replay the batches that are too old to be kept in the change history, and return how many were replayed.
+        """Apply the oldest batches without recording their changes, which would not fit in the change history anyway.
+        Return the number of batches applied.
 
         This is faster than applying them normally, but is safe only at startup, before there are any observers."""
         end, later = len(batches), 0

@@ -1,6 +1,5 @@
-"""Bootstraps a group from a static list of seeds. Once `expect` seeds without data have been found, those seeds agree
-on
-the initial members.
+"""Bootstraps a group from a static list of seeds. Once enough seeds with no data have been found (the `expect`
+setting), they agree on the initial members.
 
 `coord.member.discovery` queries the seeds and passes their responses to this module. The agreement protocol is in
 `coord.raft.bootstrap`.
@@ -69,7 +68,8 @@ class Bootstrap:
         return self._seeds.expect > 0 and not self.group_exists and not self._replica.identity.group_number
 
     def record_empty(self, listed: str, sender: Identity, address: str) -> None:
-        """Record that the process at the address `listed` has no data, and advertises `address`."""
+        """Record that a seed has no data. `listed` is its address in the seed list, and `address` is the address that
+        it advertises."""
         before = self._empty.get(listed)
         record = before.record if before is not None and before.identity == sender else BootstrapRecord()
         self._empty[listed] = EmptySeed(sender, address, self._replica.now, record)
@@ -92,7 +92,8 @@ class Bootstrap:
         return {address: seed for address, seed in found if seed and is_fresh(self._replica, seed.received_at)}
 
     def unlisted_members(self) -> list[str]:
-        """Return additional addresses to query, because a group may have started at those addresses."""
+        """Return the addresses outside the seed list that should also be queried, because a group may have started
+        there."""
         return []
 
     def why(self) -> str:
@@ -106,7 +107,7 @@ class Bootstrap:
         return f"this member is waiting to join a group{alternative if expect else ''} ({responses})"
 
     def on_record(self, sender: Identity, record: BootstrapRecord) -> None:
-        """Handle the bootstrap record that followed a seed's response."""
+        """Store the bootstrap record that another seed has sent, and run the next step of the bootstrap."""
         self._store_record(sender, record)
         self.advance()
 

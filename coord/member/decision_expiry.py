@@ -79,8 +79,11 @@ class DecisionExpiry:
         self.due = min(self.due, step * _STEP_SECONDS)
 
     def _check(self, key: str) -> bool:
-        """Start the next expiry step for `key`. Return False if the deadline has passed according to the estimated
-        cluster time, but not yet according to the committed cluster time."""
+        """Start the next step in expiring the decision at `key`.
+
+        Returns False if the committed cluster time has not reached the decision's deadline yet, although the estimated
+        cluster time has.
+        """
         member, context = self._member, self._paxos.context
         decision = expiring.decode(self._paxos.acceptor.cell(key)[2])
         if decision is None:

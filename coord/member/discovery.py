@@ -1,4 +1,5 @@
-"""Joins or bootstraps a group. A member without a leader queries its seeds, which are addresses without names.
+"""Joins or bootstraps a group. A member that has no leader queries its seeds, which are the addresses of possible
+members whose names are not known in advance.
 
 If a seed belongs to a group, this member asks that group's leader to add it, and no longer takes part in a bootstrap.
 If enough seeds have no data and this member is one of them, they bootstrap a group. Otherwise the member keeps polling.
@@ -171,7 +172,8 @@ class Discovery:
         return core.leader is None and replica.now > core.leader_contact + replica.options.election_timeout[1]
 
     def _choose_targets(self) -> dict[int, str]:
-        """Return the addresses to probe in this round, keyed by the request number that their responses will echo."""
+        """Return the addresses to probe in this round, keyed by request number. Each response carries the number of its
+        request."""
         return dict(enumerate([*self._seeds.addresses, *self._leaders]))
 
     def _interval(self) -> float:

@@ -48,7 +48,8 @@ class FastPath:
         self._eventful = 0
 
     def start(self, due: float) -> None:
-        """Enable the fast path if the member is in a steady state. `due` is when the next full iteration is due."""
+        """Enable the fast path if the member is in a steady state. `due` is the deadline for the next full loop
+        iteration."""
         replica = self._replica
         core, own, now, heartbeat = replica.core, replica.own, replica.now, replica.options.heartbeat
         has_leader = core.leader is not None and (core.leading is None or core.is_established_leader)

@@ -46,8 +46,8 @@ class Freshness(Age):
 
     @property
     def is_blank(self) -> bool:
-        """Whether the local state started empty and has not caught up with the leader since. If so, any data may be
-        missing. Any thread may read this."""
+        """Whether the local state started empty and has not caught up with the leader yet. In that case, it may be
+        missing any of the group's data. Any thread may read this."""
         return self.fresh_at == -math.inf and not self.recovered_data
 
     # -- on a leader

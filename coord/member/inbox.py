@@ -93,7 +93,8 @@ class Inbox:
         self._known.clear()
 
     def receive(self, frames: Sequence[Arrival]) -> bool:
-        """Handle the frames. Return True if every frame either came from a client or had a cached header."""
+        """Handle the received frames. Return True if they were all routine, meaning that each came from a client or had
+        a header that was already validated and cached."""
         routine = True
         for route, frame in frames:
             reader = self._known.get(header_key(frame))

@@ -56,7 +56,7 @@ class _JobBlock:
         self.summaries = {name: _summary([runs]) for name, runs in self.runs.items()}
 
     def is_current(self, store: ConfigStore, keys: tuple[str, ...]) -> bool:
-        """Return whether the block of `keys` still holds the records that were decoded."""
+        """Return whether the decoded records are still up to date. `keys` is the current block of the key index."""
         if keys is self._keys:
             return store.packed_rows(self._unfinished) == list(self._unfinished.values())
         return keys == self._keys and store.packed_rows(keys) == self._rows
@@ -160,8 +160,11 @@ def _merge(blocks: Collection[_JobBlock]) -> list[JobSummary]:
 
 
 def _summary(parts: list[_JobRuns]) -> JobSummary:
-    """Combine the records of one job into a summary. The last record alone is not enough: it does not cover runs with
-    other explicit period keys, and records written by older releases contain no history."""
+    """Combine the records of one job into a summary.
+
+    The latest record alone is not enough. It omits runs that were given a different period key explicitly, and it
+    contains no history if an older release wrote it.
+    """
     last = max((part.last for part in parts), key=_began)
     last_success = max(part.last_success for part in parts)
     failures = sum(part.failures[bisect_right(part.started, last_success)] for part in parts)

@@ -123,7 +123,8 @@ class Joining:
         return {name: address for name, address in found.items() if address and name != self._replica.identity.name}
 
     def forget_oldest_former(self) -> None:
-        """Stop connecting to the former members that left the group earliest, at the time `former_since`."""
+        """Stop connecting to the former members that were the first to leave the group. `former_since` is the time when
+        they left."""
         core = self._replica.core
         for name in [name for name, since in self._left_at.items() if since == self.former_since]:
             del self._left_at[name]
@@ -169,8 +170,11 @@ class Joining:
             replica.connect()
 
     def step(self, sender: Identity, message: Message) -> None:
-        """Pass the message to the Raft core. If this makes the core accept the sender, connect to the address that the
-        sender reported, instead of the previous member's address in the log."""
+        """Pass the message to the Raft core.
+
+        If the core accepts the sender as a new holder of its member name, connect to the address that the sender
+        reported. The log may still contain the address of the previous member with that name.
+        """
         replica, name = self._replica, sender.name
         before = replica.core.provisional_senders.get(name)
         replica.core.step(replica.now, name, sender.incarnation, message)
@@ -203,8 +207,11 @@ class Joining:
         return waits or self._replica.identity.group_number != 0
 
     def _replace_restarted(self, sender: Identity, message: Introduction) -> None:
-        """Replace a volatile member that has restarted. Its state is known to be lost, so the leader replaces it
-        automatically, as it would after a lost disk. The leader waits while the previous process may still be alive."""
+        """Replace a member that has restarted and has no data directory.
+
+        Such a member is known to have lost its state, as if its disk had failed, so the leader replaces it
+        automatically. The leader first waits until the previous process has stopped responding.
+        """
         replica = self._replica
         core, name = replica.core, sender.name
         timeout = replica.options.election_timeout[0]

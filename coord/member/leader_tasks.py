@@ -51,9 +51,12 @@ class LeaderTasks:
         epoch: int,
         wall_clock: Callable[[], float] | None = None,
     ) -> None:
-        """`confirm` checks that this member is still the leader, using one request per loop iteration. `epoch` becomes
-        the group's epoch if the group has none yet. An elastic group passes `wall_clock`, and derives its epoch from
-        that clock instead when it starts the delay before its first lock grant."""
+        """Create the tasks for the current term.
+
+        `confirm` checks that this member is still the leader, using one request per loop iteration. `epoch` becomes the
+        group's epoch if the group has none yet. An elastic group passes `wall_clock` and derives its epoch from that
+        clock instead. It reads the clock when the delay before its first lock grant starts.
+        """
         self._core = core
         self._machine = machine
         self._confirm = confirm
@@ -101,7 +104,8 @@ class LeaderTasks:
 
     @property
     def _settled(self) -> bool:
-        """Whether `_settle` has already succeeded. In an elastic group, it must run again after a protocol upgrade."""
+        """Whether the limits and the epoch have been checked in this term (see `_settle`). An elastic group must check
+        them again after a protocol upgrade."""
         return self._settled_for == self._machine.protocol if self._wall_clock else self._settled_for > 0
 
     def _settle(self) -> bool:
@@ -182,7 +186,7 @@ class LeaderTasks:
         self.deferred_renewals.append(Confirmation(done))
 
     def with_heartbeat(self) -> None:
-        """Confirm the deferred renewals with the heartbeat that is sent in this loop iteration."""
+        """Confirm leadership for the deferred renewals, using the heartbeat that this loop iteration sends."""
         if self.deferred_renewals:
             waiting, self.deferred_renewals = self.deferred_renewals, []
             self._confirm(waiting)

@@ -24,8 +24,10 @@ _log = Log("coord.wal")
 
 
 def load_log(name: str, start: InitialState, storage: Storage, options: Options) -> InitialState:
-    """Return `start` with all batches in memory. If the committed batches that are still on disk are large enough to
-    trigger a snapshot, a new snapshot replaces them.
+    """Load the log into memory, and return the updated initial state.
+
+    If the committed batches that have not been loaded yet exceed the snapshot threshold, they are replaced with a new
+    snapshot instead.
 
     Raises StorageError if the disk cannot be read, and IdentityError if the log needs a newer release.
     """

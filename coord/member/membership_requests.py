@@ -270,8 +270,11 @@ class MembershipRequests:
             )
 
     def _is_in_log(self, request: MembershipRequest, upto: int) -> bool:
-        """Return whether the log contains the change at or before index `upto`. This is the case if the next membership
-        matches the request, regardless of which member proposed it."""
+        """Return whether the requested change is in the log at or before index `upto`.
+
+        It does not matter which member proposed the change. It only has to follow directly after the membership that
+        the request was based on.
+        """
         history = self._replica.core.history
         for expected, change in request.attempts.items():
             index, before = history.at(expected)

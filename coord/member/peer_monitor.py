@@ -56,8 +56,10 @@ class PeerMonitor:
         self._addresses: Mapping[str, str] = {}
 
     def set_peers(self, addresses: Mapping[str, str]) -> None:
-        """Mark the connections that `Transport.set_peers` closes as down, because the transport does not report
-        them."""
+        """Record the new peer addresses, and mark removed or moved peers as disconnected.
+
+        `Transport.set_peers` closes these connections without reporting an event.
+        """
         self.connected = {peer for peer in self.connected if addresses.get(peer) == self._addresses.get(peer)}
         self._addresses = addresses
 

@@ -97,8 +97,9 @@ class Refusals:
         return (unknown_peer is not None and replica.reply(unknown_peer[1], frame)) or replica.send_frame(name, frame)
 
     def answer(self, unknown_peer: Identity | None) -> None:
-        """Reject an unknown peer that mistakes this member for part of its own group, at most once per heartbeat. Do
-        nothing until this member belongs to a group.
+        """Send a rejection to an unknown peer that mistakes this member for part of its own group.
+
+        Each peer gets at most one rejection per heartbeat. Nothing is sent until this member belongs to a group.
 
         If the peer's name is available here, the response uses the hash of the group name as its fingerprint. A peer
         that is configured for this group name then knows that it only has to be added, or to wait for the leader.

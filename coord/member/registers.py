@@ -136,8 +136,8 @@ class Registers:
                 _log.warning("%s: dropped a frame: %s (logged only once)", self._member.identity.name, error)
 
     def finish(self, paxos: Paxos, due: float) -> float:
-        """Finish the member's loop iteration. Return when the next one is due, given the member's own deadline
-        `due`."""
+        """Do the Paxos work at the end of a loop iteration, and return the deadline for the next iteration. `due` is
+        the deadline of the member's other components."""
         member = self._member
         if member.failure is not None:
             return due

@@ -87,7 +87,8 @@ class RosterChanges:
         return self._member.machine.roster.towards(known, self._voters(leaving) or self._voters(""), rescanned)
 
     def _voters(self, without: str) -> list[MemberId]:
-        """Return the voters except `without`. A placeholder voter keeps its seat until its successor is promoted."""
+        """Return all voters except the member named `without`. A placeholder voter stays in the roster until its
+        successor is promoted."""
         membership = self._member.core.membership
         voters = [(name, record.incarnation) for name, record in membership.members.items() if record.voter]
         voters += [

@@ -78,8 +78,11 @@ class Snapshots:
         background: Background,
         report: Callable[[SnapshotMeta], None],
     ) -> None:
-        """`report` is called with the log index and state hash at each multiple of `snapshot_entries`, even if no
-        snapshot is taken at that index."""
+        """Create the snapshot manager.
+
+        `report` is called with the log index and state hash at each multiple of `snapshot_entries`, even if no snapshot
+        is taken at that index.
+        """
         self._name = name
         self._report = report
         self._every = options.snapshot_entries
@@ -106,7 +109,8 @@ class Snapshots:
         self._discarded: list[Frozen] = []
 
     def attach(self, core: Core) -> None:
-        """Set the Raft core that is notified about snapshots. Any state restored earlier came from the local disk."""
+        """Set the Raft core to notify about snapshots. Before this call, snapshots are restored only from the local
+        disk."""
         self._core = core
 
     def restore(self, meta: SnapshotMeta) -> None:
@@ -150,9 +154,11 @@ class Snapshots:
             self._storage.compact(meta.index)
 
     def changes(self, watches: int, now: float) -> list[KeyChange]:
-        """Return the next changes to deliver to watches, oldest first. `watches` is the number of watches. The changes
-        from an installed snapshot are returned in chunks, followed by any later changes. Call this method again at the
-        time that `due` returns."""
+        """Return the next changes to deliver to watches, oldest first. `watches` is the number of watches.
+
+        The changes from an installed snapshot are returned in chunks, followed by any later changes. Use `due` to find
+        out when to call this method again.
+        """
         fresh = self._machine.take_changes()
         undelivered = self._undelivered
         if not undelivered:
@@ -187,8 +193,8 @@ class Snapshots:
 
     @property
     def next_index(self) -> int:
-        """The log index of the next regular snapshot. A replay need not call `applied` for batches before this
-        index."""
+        """The log index of the next regular snapshot. When replaying the log, the caller can skip `applied` for batches
+        before this index."""
         return (self._last_index // self._every + 1) * self._every
 
     def applied(self, batch: Batch) -> None:
@@ -210,7 +216,7 @@ class Snapshots:
             self._take(core, batch.last, batch.term)
 
     def renew(self) -> None:
-        """Take a snapshot of the current state at any log index, because the latest stored snapshot is unusable."""
+        """Take a snapshot now, outside the regular schedule, because the latest stored snapshot is unusable."""
         core = self._core
         assert core is not None
         term = core.log.term_at(core.applied)

@@ -1,4 +1,4 @@
-"""Detects split brain, where `peers` or `seeds` list members that belong to another group with the same name.
+"""Detects split brain: a second group with the same name is running at addresses listed in `peers` or `seeds`.
 
 An *outsider* is a listed address at which this member's group has no member. That is usually harmless: the list is
 stale, or the member has not joined yet. So outsiders are probed with a `Seek`. A *rival* is an outsider that belongs to
@@ -255,7 +255,8 @@ class SplitBrainDetector:
         )
 
     def _prevailing(self, sender: Identity) -> list[str]:
-        """Return the conflicting members of the sender's group if this member must stop for them, or an empty list."""
+        """Return the names of the conflicting members in the sender's group if the conflict requires this member to
+        stop. Otherwise, return an empty list."""
         replica = self._replica
         since = replica.now - replica.options.election_timeout[1]
         rivals = {

@@ -53,8 +53,11 @@ class TemporaryDemotion:
         return record is not None and record.away and record.incarnation == core.incarnation
 
     def _may_leave(self, membership: Membership) -> bool:
-        """Return whether this member may be demoted. The latest membership is checked too, because it may have an
-        additional voter and may have committed without this member's knowledge."""
+        """Return whether this member may be demoted.
+
+        This checks the latest membership as well as the committed one. The latest may have an additional voter, and may
+        already be committed even though this member has not been notified.
+        """
         core = self._replica.core
         change = MemberChange(DEMOTE, core.name, 0)
         return any(each.outgoing or not objection(each, change) for each in (membership, core.membership))

@@ -137,8 +137,11 @@ class CommitProtocol:
         on_started: Callable[[Any], None],
         on_outcome: Callable[[Any], None],
     ) -> None:
-        """Coordinate a transaction. `work` maps each participant to its work, with this member first. This member
-        prepares and votes after `on_started` is called."""
+        """Start a transaction with this member as the transaction coordinator.
+
+        `work` maps each participant to the work that it must prepare, and lists this member first. This member prepares
+        and votes after `on_started` is called.
+        """
         context = self._context
         record = self._add(
             CommitRecord(id, context.new_id(), tuple(work), deadline=context.now + seconds, on_outcome=on_outcome)

@@ -87,8 +87,8 @@ class Paxos:
     # -- on disk
 
     def start(self, now: float, pieces: Iterable[bytes], written: int) -> None:
-        """Restore the state from a snapshot and the writes up to number `written`, and increment the restart
-        counter."""
+        """Restore the state from a snapshot and the writes that followed it, and increment the restart counter.
+        `written` is the number of the last write."""
         context = self.context
         context.now, context.written = now, written
         for piece in pieces:

@@ -86,7 +86,11 @@ class RegisterState:
     birth: int
 
     def __init__(self, value: bytes, version: int, notes: bytes, floor: int) -> None:
-        """If `notes` is empty, the key is new. Its versions then start above those of any deleted key of that name."""
+        """Load the register's state.
+
+        An empty `notes` argument means that the key is new. Its version numbers then continue from `floor`, so that
+        they are higher than those of any deleted key with the same name.
+        """
         self.birth, done = unpack(notes) if notes else (floor, ())
         self.value, self.version = value, version if notes else floor
         self.done: dict[int, tuple[int, int, tuple[Result, ...]]] = {row[0]: row for row in done}

@@ -108,7 +108,7 @@ class Proposer:
             self._schedule_round(key)
 
     def end(self) -> None:
-        """Complete all calls, because this member is stopping or its roster number has changed."""
+        """Fail all pending calls, because this member is stopping or its number in the roster has changed."""
         for key in self.active.values():
             self._context.answers += [
                 (call.done, (LOST if call.kind >= SET else UNSENT, 0, b"", 0)) for call in key.calls
@@ -317,7 +317,8 @@ class Proposer:
         self._yield_to(key, ZERO if key.phase == FORWARD and message[3] <= key.owner else message[3])
 
     def _yield_to(self, key: _Key, ballot: Ballot) -> None:
-        """Retry by forwarding to the member that owns `ballot`. If that is not possible, start a new round locally."""
+        """Retry the key's calls by forwarding them to the member that owns `ballot`. If that is not possible, start a
+        new round locally."""
         context = self._context
         context.see(parts_of(ballot)[0])
         key.owner, key.owner_until = ballot, context.now + _CONTENDED_SECONDS

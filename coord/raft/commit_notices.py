@@ -16,8 +16,8 @@ class Notices:
     __slots__ = ("_pause", "awaited", "due", "forwarded", "waiting")
 
     def __init__(self, pause: float) -> None:
-        """`pause` is the number of seconds to wait for an append to carry a new commit index before sending the index
-        separately."""
+        """Create the tracker. A new commit index is normally sent with the next append. If there is no append within
+        `pause` seconds, the index is sent separately."""
         self._pause = pause
         #: When to send the current commit index to every follower.
         self.due = float("-inf")

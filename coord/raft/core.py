@@ -210,7 +210,8 @@ class Core(RaftState):
             election.schedule_first_election(self)
 
     def peer_gone(self, now: float, peer: str, peer_status: str = "is gone") -> None:
-        """Record that the process of `peer` has exited or is paused. `peer_status` describes which, for the log.
+        """Record that the process of member `peer` has exited or is paused. `peer_status` describes what happened, and
+        is used in log messages.
 
         If `peer` was the leader, an election can start early. A false alarm is harmless, because the other members deny
         their votes while they are in contact with the leader.

@@ -52,7 +52,7 @@ _LEADER_MESSAGES = (
 
 
 def schedule_first_election(core: RaftState) -> None:
-    """Schedule the first campaign of a new member, leaving the other members a short time to start.
+    """Schedule a new member's first campaign after a short delay, which gives the other members time to start.
 
     This member has never had a leader, so there is probably no leader to wait for. If a leader does exist, a pre-vote
     does not disrupt it.
@@ -124,7 +124,7 @@ def timed_out(core: RaftState) -> None:
 
 
 def campaign(core: RaftState, reason: str, *, transfer: bool) -> None:
-    """Start an election in the next term. If `reason` is empty, the reason for the pre-vote is kept.
+    """Start an election in the next term. If `reason` is empty, reuse the reason that was recorded for the pre-vote.
 
     Vote requests are sent only after this member's own vote and its log are on disk. Otherwise a crash could lose
     entries that a voter relied on when granting its vote.
@@ -212,8 +212,11 @@ def count_vote(core: RaftState, voter: str, granted: bool) -> None:
 
 
 def _result(core: RaftState) -> str:
-    """Return the result of the election. A group's first leader needs `InitialState.expect` pre-votes. Otherwise some
-    members could bootstrap a second group while the others already have one (pitfall 50)."""
+    """Return the result of the election.
+
+    In a group's first election, the candidate needs the number of pre-votes given by `InitialState.expect`. Otherwise
+    some members could bootstrap a second group while the others already have one (pitfall 50).
+    """
     result = joint_result(core.quorums, core.election.granted, core.election.refused)
     if result != WON or core.role != PRE_CANDIDATE or core.log.last_index > 0:
         return result

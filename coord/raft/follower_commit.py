@@ -24,8 +24,8 @@ _SILENT_HEARTBEATS = 3
 
 
 def announce(core: RaftState, leading: LeaderState, before: int) -> None:
-    """Notify the followers that forwarded entries after index `before` that those entries are now on the leader's
-    disk."""
+    """Notify followers that the entries they forwarded are now on the leader's disk. Only entries after log index
+    `before` are considered."""
     persisted = core.log.persisted
     senders = {name: None for index, name in leading.notices.forwarded if before < index <= persisted}
     if not senders or not _is_allowed(core) or not _all_voters_keep_up(core, leading):

@@ -100,8 +100,8 @@ def _transfer_after_pause(core: RaftState, leading: LeaderState, late: float) ->
 
 
 def replicate_all(core: RaftState, leading: LeaderState) -> None:
-    """Send each follower its missing entries. Send a heartbeat if no append carries the latest round or commit
-    index."""
+    """Send each follower the entries that it is missing. Also send a heartbeat if the follower would not otherwise
+    receive the latest heartbeat round or commit index."""
     if leading.reads.gathering:
         leading.reads.assign_round(leading.rounds.begin(core.now), core.commit_bound)
     if core.quorums == ((core.name,),):
@@ -129,8 +129,8 @@ def replicate_all(core: RaftState, leading: LeaderState) -> None:
 
 
 def _may_wait(core: RaftState, leading: LeaderState, name: str, progress: Progress) -> bool:
-    """Return whether the deferred entries for this follower can wait longer, because nothing is due to be sent to it
-    yet."""
+    """Return whether the leader can keep delaying this follower's entries. It can until the delay expires or something
+    else must be sent to the follower."""
     return (
         progress.next <= progress.deferred_to
         and core.now < progress.deferred_until
@@ -391,7 +391,8 @@ def _leading_in(core: RaftState, sender: str, term: int) -> LeaderState | None:
 
 
 def _ends_a_batch(core: RaftState, index: int) -> bool:
-    """Return whether a follower may acknowledge `index`, which must be the end of a batch or already compacted."""
+    """Return whether `index` is valid in a follower's acknowledgement. It must be the last index of a batch, or lie in
+    the compacted part of the log."""
     return index < core.log.base or core.log.ends_batch(index)
 
 

@@ -89,8 +89,11 @@ def repeat(core: RaftState, leading: LeaderState) -> None:
 
 
 def abort(core: RaftState, leading: LeaderState, reason: str) -> None:
-    """Abort the transfer and remain the leader. A new entry invalidates any delayed `TimeoutNow`, and the read lease is
-    suspended until no election started by that message can succeed."""
+    """Abort the transfer and remain the leader.
+
+    If `TimeoutNow` was already sent, it may still arrive. The leader therefore appends an entry that invalidates the
+    message, and suspends its read lease until the message can no longer lead to a successful election.
+    """
     assert leading.transfer_state is not None
     target, notified = leading.transfer_state.target, leading.transfer_state.notified
     leading.transfer_state, leading.transfer_failure = None, reason

@@ -269,9 +269,11 @@ def drop_departed(core: RaftState, leading: LeaderState) -> None:
 
 
 def update_catch_up(core: RaftState, progress: Progress) -> None:
-    """Update whether a follower has caught up. A catch-up round ends when the follower has every entry that existed
-    when the round started. If that took less than an election timeout, the remaining entries will take no longer, so
-    the follower will not delay commits."""
+    """Update whether a follower counts as caught up.
+
+    A catch-up round ends when the follower has every entry that existed when the round started. If the round took no
+    more than an election timeout, the follower is fast enough not to delay commits.
+    """
     if progress.match >= progress.round_target:
         progress.caught_up = (
             progress.state == REPLICATE and core.now - progress.round_started_at <= core.settings.election_timeout[0]

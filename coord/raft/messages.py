@@ -31,8 +31,8 @@ class VoteRequest:
 
 @dataclass(slots=True)
 class VoteResponse:
-    """The response to a `VoteRequest`. `term` is the requested term for a granted pre-vote, and otherwise the voter's
-    own term (pitfall 10)."""
+    """The response to a `VoteRequest`. If it grants a pre-vote, `term` is the term that the candidate requested.
+    Otherwise, `term` is the voter's own term (pitfall 10)."""
 
     term: int
     granted: bool
@@ -313,8 +313,8 @@ class RoleChange:
 
 @dataclass(slots=True)
 class MembershipChange:
-    """Reports that a new membership was appended and has taken effect or, if `committed` is set, that it has been
-    committed."""
+    """Reports a new membership. If `committed` is False, the membership has been appended to the log and has taken
+    effect. If it is True, the membership has been committed."""
 
     membership: Membership
     index: int

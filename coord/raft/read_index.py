@@ -40,7 +40,8 @@ class Rounds:
         return self.newest
 
     def sent_at(self, number: int) -> float | None:
-        """Return when round `number` was sent, or a slightly earlier time. Return None if it was never started."""
+        """Return the send time of the heartbeat round `number`, or None if that round was never started. The result may
+        be slightly too early."""
         position = bisect_right(self._numbers, number)
         return self._times[position - 1] if position and number <= self.newest else None
 
@@ -80,9 +81,12 @@ class PendingReads:
         self._gathering = []
 
     def confirmed(self, round_number: int, commit: int) -> list[tuple[int, list[Reader]]]:
-        """Remove and return the (index, readers) pairs confirmed by a quorum's response to `round_number`. Reads with
-        an index above `commit` stay pending, because another leader could drop those entries and the reader would then
-        wait forever."""
+        """Remove and return the reads that are confirmed now that a quorum has acknowledged `round_number`, as (index,
+        readers) pairs.
+
+        Reads with an index above `commit` stay pending. Another leader could drop those entries, and the reader would
+        then wait forever.
+        """
         taken = []
         while self._confirming and self._confirming[0][0] <= round_number and self._confirming[0][1] <= commit:
             _, index, readers = self._confirming.popleft()

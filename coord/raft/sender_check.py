@@ -60,8 +60,8 @@ def _removed_as(core: RaftState, name: str) -> int:
 
 
 def _is_replaced_follower(core: RaftState, sender: str, message: Message) -> bool:
-    """Return whether this leader has received a response from a replaced member that is still running at its
-    replacement's address.
+    """Return whether `message` is a response to this leader from a member that has been replaced. This happens if the
+    old member is still running at the address of its replacement.
 
     The old member receives the messages for its replacement, and would keep following the leader forever if its
     responses were ignored.
@@ -92,7 +92,8 @@ def _expected(core: RaftState, sender: str, incarnation: int, message: Message) 
 
 
 def is_awaited(core: RaftState, leading: LeaderState, sender: str, incarnation: int, message: Message) -> bool:
-    """Return whether the sender has proved that it is the newly added or replacement member named `sender`.
+    """Return whether the sender has proved that it is the member that was just added or replaced under the name
+    `sender`.
 
     The leader's decision is final once it is in the log. Old data directories may still use the name without knowing
     that they were replaced, so the sender must respond to a message sent since the change and have an empty log.

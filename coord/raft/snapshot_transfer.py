@@ -271,7 +271,8 @@ def _send_empty_chunk(core: RaftState, name: str, index: int, offset: int) -> No
 
 
 def _query_stored_size(core: RaftState, pull: Pull) -> None:
-    """Ask the driver how many bytes of this snapshot it has from an earlier download, by storing an empty chunk."""
+    """Find out how many bytes of this snapshot are already stored from an earlier download. This asks the driver to
+    store an empty chunk, which makes it report the size."""
     pull.storing = True
     core.command(StoreSnapshot(pull.meta, 0, b""))
 

@@ -53,8 +53,11 @@ def reset_timer(core: RaftState) -> None:
 
 
 def may_have_promised(core: RaftState) -> bool:
-    """Return whether this member may have granted a read lease to an earlier leader. Even a sole voter may have,
-    because that leader may not know yet that it was removed (pitfall 33)."""
+    """Return whether this member may have granted a read lease to an earlier leader.
+
+    This is possible even if this member is now the only voter, because the earlier leader may not know yet that it was
+    removed (pitfall 33).
+    """
     return core.settings.lease_reads and core.history.electorate() != {core.name}
 
 
@@ -237,8 +240,8 @@ class RaftState:
         return self.log.persisted if name == self.name else progress.match if progress is not None else 0
 
     def lease_until(self) -> float:
-        """Return the time until which no other leader can be elected, or a past time if there is no lease (pitfalls 32,
-        33)."""
+        """Return when the leader's read lease expires. No other leader can be elected before then. If there is no
+        lease, the result is in the past (pitfalls 32, 33)."""
         leading = self.leading
         if (
             leading is None

@@ -277,7 +277,7 @@ class Observe:
 
 @dataclass(slots=True)
 class WatchAck:
-    """Acknowledges the client's position in a watch, which allows the member to send more.
+    """Acknowledges the watch updates that the client has received, so that the member can send more.
 
     The client sends it for every WatchUpdate or HolderUpdate, even one that it could not accept, and the member
     continues from this position. For an observation, the position is (`HolderUpdate.index`, "", False).

@@ -156,7 +156,7 @@ class RecoveryReport:
 
 @dataclass(slots=True)
 class Leave:
-    """A request from a stopping member of an elastic group to be replaced and removed. Requires protocol version 3."""
+    """Asks an elastic group to replace and remove the sender, which is shutting down. Requires protocol version 3."""
 
     #: Always 0, because the message does not belong to a term.
     term: int

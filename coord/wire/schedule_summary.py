@@ -78,8 +78,8 @@ def summarize_schedules(
 
 
 def _is_first_attempt(job: JobSummary, due: float) -> bool:
-    """Return whether `job` is on its first attempt for the due time `due` or a later due time, with no failures since
-    `due`."""
+    """Return whether `job` is running its first attempt for the run scheduled at `due`. The first attempt of a later
+    run also counts, provided that the job has had no failures since its last success."""
     if job.state != RUNNING or job.tries > 1:
         return False
     key = period_key(due)

@@ -66,8 +66,11 @@ class _DeadMemberState(NamedTuple):
 
 
 class DeadOwners:
-    """Ends the sessions of owners whose processes have died. This member's state may lag, so for `_RETRY_SECONDS` after
-    a death, the close command is retried whenever the state contains a session of that owner."""
+    """Ends the sessions of owners whose processes have died.
+
+    This member's state may lag behind the leader's. It therefore keeps checking for `_RETRY_SECONDS` after a process
+    dies, and proposes closing any session of that owner that it finds.
+    """
 
     def __init__(self, replica: MemberContext, service: ClientService) -> None:
         self._replica, self._service = replica, service
@@ -115,8 +118,7 @@ class DeadOwners:
     # -- clients
 
     def alive(self, client: AttachedClient, message: Alive) -> None:
-        """Start monitoring the process that the client reports, if it runs on this machine. Runs once per
-        connection."""
+        """Start monitoring the client's process, if it runs on this machine. This happens once per connection."""
         process = ProcessIdentity(message.host, message.pid, message.started)
         if self._deaths is not None and client.process is None and self._deaths.is_running(process):
             client.process = process
@@ -232,7 +234,8 @@ class DeadOwners:
                 self._on_member_death(name, member)
 
     def add(self, owner: str, session: int = 0, not_before: float = 0.0) -> None:
-        """End the session of the dead `owner`. Pass `session` if other processes may use the same owner name."""
+        """End the session of `owner`, whose process has died. If other processes may use the same owner name, pass
+        `session` to end only that session."""
         now = self._replica.now
         self._owners.setdefault((owner, session), [now + _RETRY_SECONDS, max(now, not_before)])
         self.housekeep()

@@ -499,8 +499,10 @@ def key_row(key: str, row: Row) -> KeyRow:
 def page(
     replica: MemberContext, prefix: str, after: str, revision: int, *, values: bool
 ) -> tuple[list[KeyRow], int] | None:
-    """Return one page of keys as of `revision`, and the number of keys that remain. The page contains the keys that
-    start with `prefix` and sort after `after`, in order. Return None if `revision` is no longer in the history.
+    """Return the next page of keys with `prefix` as of `revision`, and the number of keys that follow the page.
+
+    The keys are sorted, and the page starts after the key `after`. Returns None if `revision` is no longer in the
+    history.
 
     Later changes are undone using the history, so the member keeps no state between pages.
     """

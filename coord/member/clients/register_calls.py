@@ -39,7 +39,8 @@ def is_allowed(call: RegisterCall) -> bool:
 
 
 def readable_by(version: int, callback: AnswerCallback) -> AnswerCallback:
-    """Wrap the callback `callback` so that it strips the TTL from decisions if the client's `version` predates TTLs."""
+    """Return a version of `callback` that is compatible with the client's protocol version. For clients that do not
+    support decision TTLs, it strips the TTL from the value."""
     if active("decision ttl", version):
         return callback
 

@@ -20,7 +20,8 @@ from coord.wire.version import active
 
 class Renewals:
     def __init__(self, replica: ServiceContext, service: ClientService, age: Callable[[], int]) -> None:
-        """`age` returns the staleness of this member's state in nanoseconds."""
+        """Initialize the renewal queue. `age` is a function that returns the staleness of this member's state in
+        nanoseconds."""
         self._replica, self._service, self._age = replica, service, age
         #: The number of each session's latest renewal that has yet to be forwarded. Nothing is sent before `_due`.
         self.waiting: dict[int, int] = {}

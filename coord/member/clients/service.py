@@ -153,7 +153,7 @@ class Service:
         return True
 
     def catch_up(self) -> None:
-        """Read the frames that were queued by the rate limit and may now be processed."""
+        """Process the frames that the rate limiter has delayed and that are now due."""
         for route, frame in self._rate_limiter.ready(self._replica.now):
             self._read(route, frame)
 
@@ -359,7 +359,7 @@ class Service:
         self._bytes = 0
 
     def _settle(self, client: AttachedClient) -> None:
-        """Remove the client's commands that now have an outcome from its in-flight list."""
+        """Remove completed commands from the client's list of in-flight commands."""
         in_flight = client.in_flight
         for sequence, _ in client.outcomes:
             while in_flight and in_flight[0][0] < sequence:

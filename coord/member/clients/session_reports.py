@@ -37,8 +37,8 @@ class SessionReports:
         self.taken: dict[AttachedClient, Taken] = {}
 
     def defer_taken(self, client: AttachedClient, taken: Taken) -> None:
-        """Delay the acknowledgement `taken` until the client's next reply or the next `housekeep` call. It replaces any
-        pending acknowledgement for the same stream."""
+        """Delay a `Taken` acknowledgement until the next reply to the client or the next `housekeep` call. It replaces
+        any pending acknowledgement for the same stream."""
         pending = self.taken.get(client)
         if pending is None or pending.stream != taken.stream:
             self.flush_taken(client)
@@ -46,7 +46,8 @@ class SessionReports:
         self.taken[client] = taken
 
     def housekeep(self) -> None:
-        """Send the acknowledgements that are still pending, before the clients retry. Called once per heartbeat."""
+        """Send the delayed acknowledgements, so that the clients do not resend their commands. Called once per
+        heartbeat."""
         # After an idle period, this runs in the loop iteration that has just received a command.
         before = self._replica.now - self._replica.options.heartbeat / 2
         for client in [client for client in self.taken if client.taken_at <= before]:

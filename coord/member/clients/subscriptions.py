@@ -354,7 +354,7 @@ class SubscriptionService:
         return fed
 
     def _resume(self, watch: _KeyWatch) -> None:
-        """Advance `scanned` past the published changes that did not match this watch's prefix."""
+        """Move the watch's scan position (`scanned`) past the published changes that did not match its prefix."""
         if watch.is_current:
             watch.is_current = False
             watch.scanned = (max(watch.scanned[0], self._published), "", False)
@@ -383,7 +383,8 @@ class SubscriptionService:
         watch.retry_at = float("inf")
 
     def _rewind(self, watch: _KeyWatch, place: WatchPosition) -> None:
-        """Resend the changes after `place`, but only once if the client reports the same loss repeatedly."""
+        """Rewind the watch to position `place`, so that later changes are sent again. Repeated requests for the same
+        position are ignored for a short time."""
         now = self._replica.now
         if place == watch.seen and now < watch.rewound_at + _RETRY_HEARTBEATS * self._replica.options.heartbeat:
             return

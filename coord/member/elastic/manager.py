@@ -131,8 +131,11 @@ class ElasticManager:
         return is_alone and not self._expects_successor()
 
     def _expects_successor(self) -> bool:
-        """Return whether a new host may still join and take over from this leader, which is the last member and is
-        leaving. If not, the group stops when this member does."""
+        """Return whether a new host may still join and take over from this leader.
+
+        This applies when the last member of a group is leaving. Without a successor, the group stops when this member
+        does.
+        """
         replica, seeds, departures = self._replica, self._seeds, self._departures
         core, listed = replica.core, seeds.addresses
         if departures.own == Leaving.FINAL:

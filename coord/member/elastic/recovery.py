@@ -154,7 +154,8 @@ class Recovery:
     # -- the rules
 
     def _advance(self, scan: SurvivorScan) -> str:
-        """Run the next recovery step that the probe responses allow. Return what the recovery is then waiting for."""
+        """Run the next recovery step, based on the probe responses. Return a description of what the recovery is
+        waiting for."""
         if not self._is_ready():
             return (
                 f"recovery starts after {_LEADERLESS * self._replica.options.election_timeout[1]:g} s without a leader"
@@ -176,7 +177,8 @@ class Recovery:
         return f"{newest.sender.name} has the newest log but has not recovered the group yet"
 
     def _successor(self, others: Sequence[Response], complete: bool) -> Response | None:
-        """Return the response of a member whose group has continued without this member, which must then rejoin."""
+        """Return a probe response which shows that the group has continued without this member, or None. If there is
+        such a response, this member must rejoin the group."""
         own = self._replica.identity
         related = [one for one in others if one.report.state != RecoveryState.UNRELATED]
         serving = [one for one in related if one.report.state == RecoveryState.SERVING]
@@ -198,7 +200,8 @@ class Recovery:
         return "" if state == RecoveryState.READY else f"{who} has not been without a leader for long enough"
 
     def _supported(self, others: Sequence[Response]) -> Response | None:
-        """Return the survivor that this member has promised to follow, or None if it has given up or is gone."""
+        """Return the response of the survivor that this member has promised to follow. Return None if that survivor has
+        abandoned its recovery or is gone."""
         promise = self._promise
         for one in others:
             if one.sender.incarnation == promise.candidate and one.report.serial <= promise.candidate_serial:
@@ -228,7 +231,8 @@ class Recovery:
         return ""
 
     def _has_quorum(self, others: Sequence[Response]) -> bool:
-        """Return whether the survivors that have not committed to a recovery could still elect a leader."""
+        """Return whether the old group could still elect a leader. Survivors that have promised to take part in a
+        recovery are not counted."""
         core = self._replica.core
         free = [one.sender for one in others if not one.report.serial]
         if not self._promise.serial:

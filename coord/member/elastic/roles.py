@@ -104,7 +104,8 @@ def next_step(members: Sequence[MemberAssessment], leader: str, target: int, spa
 
 
 def lacks_voters(members: Sequence[MemberAssessment], target: int) -> bool:
-    """Return whether fewer than `target` voters would remain without those that are stopping or unresponsive."""
+    """Return whether the group has fewer than `target` voters, not counting voters that are stopping or
+    unresponsive."""
     return sum(member.voter and member.stays for member in members) < target
 
 
@@ -133,7 +134,8 @@ def _promote(voters: list[MemberAssessment], learners: list[MemberAssessment], t
 
 
 def _transfer(voters: list[MemberAssessment], leader: str) -> RoleStep | None:
-    """If the leader is stopping, transfer leadership to the newest voter, which a rolling update replaces last."""
+    """If the leader is stopping, return a step that transfers leadership to the newest eligible voter. A rolling update
+    will replace that voter last."""
     if any(voter.name == leader and voter.leaving for voter in voters):
         for voter in voters:
             if voter.is_fit and not voter.declines:

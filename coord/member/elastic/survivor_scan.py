@@ -121,7 +121,8 @@ class SurvivorScan:
         )
 
     def _is_own(self, address: str) -> bool:
-        """Return whether `address` leads to this member, which may advertise another spelling of it."""
+        """Return whether `address` belongs to this member, even if it differs from the address that this member
+        advertises."""
         response = self._responses.get(address)
         responds = response is not None and response.sender.incarnation == self._replica.identity.incarnation
         return responds or address == self._address

@@ -257,7 +257,7 @@ class PerNameTotals:
 
 
 def _has_series(lock: str) -> bool:
-    """Return whether the lock gets its own series. The locks that shards use do not.
+    """Return whether the lock is exported as its own time series. Locks that are used internally by shards are not.
 
     Item locks would crowd out other names, and the planner's election would duplicate the alert for unowned shards.
     """

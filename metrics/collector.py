@@ -82,7 +82,10 @@ class NodeCollector(Collector):
         return is_multiprocess() and any(isinstance(one, MultiProcessCollector) for one in list(collectors))
 
     def _read(self) -> dict[str, dict[Key, float]]:
-        """Return the values grouped by metric family. Each key starts with the group and node instead of the family."""
+        """Read the metric values of all nodes, and return them grouped by metric family.
+
+        Within a family, each value is keyed by its labels, starting with the group and the node.
+        """
         # Two series with the same name and labels would invalidate the whole page, with the application's own metrics.
         # So only the newest node of a name is shown, and a node that cannot be read is counted as an error.
         newest = {(source.group, source.name): source for source in self._sources}

@@ -1,4 +1,5 @@
-"""Defines the metric families (names, types, labels and help text), and samples the families without a `name` label.
+"""Defines the metric families (names, types, labels and help text). Also computes the values of the families that have
+no `name` label.
 
 `coord.metrics.by_name` computes the families that have the label `name`, and those of shards. No other label may have
 unbounded values.

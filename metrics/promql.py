@@ -46,7 +46,8 @@ def quantile(fraction: float, buckets: str, window: str) -> str:
 
 
 def per_job(gauge: str, last_success: str) -> str:
-    """Return the highest value of `gauge` for each job, ignoring nodes that have not seen its latest success."""
+    """Return a query for the highest value of `gauge` per job. Nodes that do not yet know about the job's latest
+    successful run are ignored."""
     up_to_date = f"{last_success} == on (group, name) group_left () max by (group, name) ({last_success})"
     return f"max by (group, name) ({gauge} and {up_to_date})"
 

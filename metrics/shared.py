@@ -86,7 +86,8 @@ class Publisher:
                 self._thread.join(_THREAD_SECONDS)
 
     def current(self, stored: dict[str, Any]) -> dict[str, Any]:
-        """Return this process's metrics for a local scrape, given the content `stored` in its file.
+        """Return this process's metrics for a scrape that it serves itself. `stored` is the content of its metrics
+        file.
 
         The gauges are always current. The counters come from the file, unless the file cannot be written.
         """

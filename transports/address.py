@@ -107,8 +107,10 @@ def is_local(text: str) -> bool:
 
 
 def has_same_port_or_path(dialled: str, bind: str) -> bool:
-    """Return whether `dialled` has the same port or path as `bind`, so that no forwarding is needed. Raise
-    ConfigurationError if either address is malformed."""
+    """Return whether the addresses `dialled` and `bind` have the same port or socket path.
+
+    If they do, no forwarding is needed between them. Raises ConfigurationError if either address is malformed.
+    """
     target, listener = parse_bind(dialled), parse_bind(bind)
     return (target.port, target.path) == (listener.port, listener.path)
 

@@ -72,7 +72,8 @@ class Transport(Protocol):
         ...
 
     def poll(self, timeout: float) -> None:
-        """Sleep for up to `timeout` seconds, until a frame, a peer event or a `wake` arrives. May return early."""
+        """Sleep until a frame or a peer event arrives, `wake` is called, or `timeout` seconds pass. May return
+        early."""
         ...
 
     def receive(self, limit: int) -> list[Arrival]:

@@ -144,7 +144,10 @@ class Authenticator:
         return False
 
     def client_frames(self, arrived: list[Arrival]) -> list[Arrival]:
-        """Return the unauthenticated frames that come from clients. Count all other frames as forged."""
+        """Filter frames that arrived without authentication, and return only those whose sender is a client.
+
+        All other frames are dropped and counted as forged.
+        """
         trusted = [arrival for arrival in arrived if "~" in self._name_of(arrival[1])]
         self._dropped["forged"] += len(arrived) - len(trusted)
         return trusted

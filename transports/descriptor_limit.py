@@ -31,13 +31,19 @@ def _open_one() -> int:
 
 
 def has_spare_descriptors(newest: int, share: float = 0.25) -> bool:
-    """Return whether less than `share` of the file descriptor limit is in use, judging by the `newest` descriptor."""
+    """Return whether the process is using less than the fraction `share` of its file descriptor limit.
+
+    Usage is estimated from `newest`, the number of the most recently opened descriptor.
+    """
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return limit == resource.RLIM_INFINITY or newest < limit * share
 
 
 def descriptors_are_scarce() -> bool:
-    """Return whether few file descriptors are left. The lowest free number shows how many are in use."""
+    """Return whether the process is close to its file descriptor limit.
+
+    Usage is estimated from the lowest unused descriptor number.
+    """
     try:
         lowest = _open_one()
     except OSError as error:

@@ -178,7 +178,10 @@ class Direct:
                 self._paired_routes.add(connection.route)
 
     def accept_worker(self, kind: type[Connection], connected: socket.socket) -> None:
-        """Serve a connection to the `attach` address itself. `kind` is the class that implements its protocol."""
+        """Serve a connection that a worker made to the `attach` address.
+
+        `kind` is the class that implements the connection's protocol.
+        """
         self.free_descriptors(connected.fileno())
         connected.setblocking(False)
         if (connection := self._serve(kind, connected)) is not None:
@@ -300,7 +303,8 @@ def user_of(connected: socket.socket) -> int:
 
 
 def direct_address(endpoint: str) -> str:
-    """Return the address of the direct socket for `endpoint`. Access to it is as restricted as access to the endpoint.
+    """Return the address of the direct socket for `endpoint`. The socket has the same access restrictions as the
+    endpoint.
 
     For a path, this is an adjacent path. Otherwise it is an abstract name, which is scoped to the network namespace
     like a port.

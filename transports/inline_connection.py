@@ -81,7 +81,9 @@ class InlineConnectionPool:
         self._closed = False
 
     def take(self, main_connection: Connection, endpoint: str) -> InlineConnection | None:
-        """Borrow a connection to the process that `main_connection` leads to, at the libzmq `endpoint`.
+        """Borrow a connection for inline calls to the same peer as `main_connection`.
+
+        `endpoint` is the peer's libzmq endpoint.
 
         Return None if no connection is available.
         """

@@ -197,7 +197,11 @@ class Link:
         self._update_due()
 
     def check_readable(self) -> None:
-        """Check for waiting frames. The descriptor does not signal frames that arrived before the socket's last use."""
+        """Check whether frames are waiting on the socket.
+
+        Polling is not enough, because the socket's file descriptor does not signal frames that arrived before the
+        socket was last used.
+        """
         self._read_dealer()
 
     def receive(self, limit: int) -> tuple[list[bytes], int, bool]:

@@ -122,7 +122,7 @@ class MemoryNetwork:
     # Members.
 
     def join(self, now: float, name: str) -> None:
-        """Start the process `name`, and send UP events between it and every process that it can reach."""
+        """Start the process `name`. For each peer that it can reach, both sides receive an UP event."""
         with self.lock:
             assert not self.alive(name), f"{name} is already running"
             self._now = max(self._now, now)
@@ -288,7 +288,10 @@ class MemoryNetwork:
                     self.cut(other, name)
 
     def clog(self, source: str, target: str, until: float) -> None:
-        """Delay all frames from `source` to `target`, including those in flight. They arrive in order at `until`."""
+        """Hold back all frames from `source` to `target`, including those in flight, until the time `until`.
+
+        The frames are then delivered in order.
+        """
         with self.lock:
             self._link(source, target).clogged_until = until
 

@@ -38,8 +38,10 @@ class _CheckConnection:
 
 
 class PauseCheck:
-    """A single check of whether a peer is paused. It calls `report` at most once, and is finished when `due` is
-    infinite."""
+    """A single check of whether a peer is paused.
+
+    It calls the `report` callback at most once. When the check has finished, its `due` attribute is infinity.
+    """
 
     def __init__(
         self,
@@ -51,8 +53,11 @@ class PauseCheck:
         planned: Callable[[], None],
         report: Callable[[str], None],
     ) -> None:
-        """Start the check. `timeout` is the time allowed for a greeting, in seconds, in addition to a round trip.
-        `planned` is called when a poller callback changes `due`."""
+        """Start the check.
+
+        The peer has `timeout` seconds plus one round trip to send its greeting. The `planned` callback is called
+        whenever a poller callback changes the `due` attribute.
+        """
         self._target, self._timeout = target, timeout
         self._poller, self._clock, self._planned, self._report = poller, clock, planned, report
         self._connections: list[_CheckConnection] = []

@@ -58,8 +58,10 @@ class _ConnectAttempt:
 
 
 class Probe(_ConnectAttempt):
-    """Checks whether a process is listening at a target. The probe stays open only if its initial verdict is PENDING.
-    The listener sees a connection that sends nothing."""
+    """Checks whether a process is listening at a target, by connecting to it without sending anything.
+
+    The probe closes its socket immediately unless its initial verdict is PENDING.
+    """
 
     def __init__(self, target: Target) -> None:
         super().__init__(target)

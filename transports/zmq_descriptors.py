@@ -90,7 +90,10 @@ def _recording(descriptors: set[int], kinds: tuple[str, ...]) -> Iterator[None]:
 
 
 def _are_of_libzmq(numbers: list[int], kinds: tuple[str, ...]) -> bool:
-    """Return whether the file descriptors have the expected kinds, and each epoll watches the descriptor before it.
+    """Return whether these file descriptors appear to belong to libzmq.
+
+    They must have the expected kinds, and each epoll descriptor must be watching the descriptor that precedes it in the
+    list.
 
     Comparing numbers is not enough, because another thread may have replaced an event loop at the same moment.
     """

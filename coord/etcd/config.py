@@ -123,7 +123,10 @@ class ConfigWrite:
         return list(guards.values())
 
     def _lease(self, key: str, ephemeral: bool, ttl: int, seen: ReadResults) -> int:
-        """Return the lease for a put. A plain put keeps an ephemeral key attached to its session."""
+        """Return the lease to attach to `key` in a put, or 0 for no lease.
+
+        Overwriting an ephemeral key with a plain put leaves the key attached to its session.
+        """
         session = self._session.id if ephemeral else session_of(_pair(seen.get(key, [])))
         if session and ttl:
             raise Unsupported(

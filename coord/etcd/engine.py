@@ -78,8 +78,11 @@ class _WriteQueue(deque[Proposal]):
 
 
 class EtcdEngine(EngineBase):
-    """Implements `coord.engine.engine.Engine` for etcd. The session is replaced only while the writer thread is idle,
-    which guarantees that no pending command has taken effect."""
+    """Implements `coord.engine.engine.Engine` for etcd.
+
+    The session is replaced only while the writer thread is idle. At that point no pending command has taken effect, so
+    the commands can safely be requeued for the new session.
+    """
 
     #: Every read goes to etcd, and is therefore linearizable.
     reads_until = math.inf
@@ -329,8 +332,11 @@ class EtcdEngine(EngineBase):
     # -- periodic work
 
     def _start_keepalive(self) -> None:
-        """Renew or check the session. This runs even if no renewal is due, because only a request can detect a hung
-        server and move the watches to another server."""
+        """Start a request that renews the session, or that only checks the session if no renewal is due.
+
+        A request is always sent, because that is the only way to detect a hung server and move the watches to another
+        server.
+        """
         number, self._renewal = self._renewal, 0
         if self._request_states or self._writes_on_lease:
             self._renewal_schedule.use(self.now)

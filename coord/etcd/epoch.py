@@ -25,7 +25,7 @@ class Epoch(NamedTuple):
 
 
 def raise_epoch(gateway: Gateway, layout: Layout, at_least: int, deadline: float) -> Epoch:
-    """Ensure that the group's epoch belongs to this cluster and is no lower than `at_least`, and return the epoch.
+    """Return the group's epoch, first increasing it if it is below `at_least` or was written in another etcd cluster.
 
     Idempotent, so it is safe to retry after Unavailable.
     """

@@ -107,8 +107,10 @@ class WatchFeed:
     # -- silent connections
 
     def is_silent(self, since: float) -> bool:
-        """Return whether the connection has been open and silent since the time `since`. Always False unless
-        `skips_compacted` is set."""
+        """Return whether the connection was opened before the time `since` and has received no message from then on.
+
+        Always returns False unless `skips_compacted` is set.
+        """
         return (
             self._skips_compacted and self._stream is not None and max(self._opened_at, self._last_message_at) < since
         )
@@ -119,8 +121,10 @@ class WatchFeed:
         return {**self._span, "keys_only": True, "limit": 1, "min_mod_revision": str(self._revision + 1)}
 
     def reconnect_if_behind(self, answer: Json) -> None:
-        """Reconnect if the response to `missed_changes_query` shows a change. The feed must have received no message
-        since the query was built."""
+        """Reconnect if the response to `missed_changes_query` shows that the feed has missed a change.
+
+        Call this only if the feed has received no message since the query was built.
+        """
         if answer.get("kvs") or int(answer.get("count", 0)) != len(self._known):
             self._reconnect()
 

@@ -218,8 +218,10 @@ class Gateway:
         self._check_open()
 
     def retries(self, action: str, deadline: float = math.inf) -> ConflictRetries:
-        """Return an object that applies backoff and an attempt limit to one retry loop. `action` describes the
-        operation for the error message, which starts with "Could not"."""
+        """Return an object that applies backoff and an attempt limit to one retry loop.
+
+        `action` names the operation in the error message, where it follows the words "Could not".
+        """
         return ConflictRetries(self.sleep, action, deadline)
 
     def close(self) -> None:
@@ -422,8 +424,10 @@ class Gateway:
         connection.close()
 
     def _interrupt(self, connection: HTTPConnection) -> None:
-        """Shut down the socket to wake the thread that is using it, which then closes the connection. This bypasses
-        TLS, because only that thread may touch the TLS state."""
+        """Shut down the connection's socket, so that the thread using it wakes up and closes the connection.
+
+        The shutdown bypasses TLS, because only that thread may touch the TLS state.
+        """
         if (sock := self._open.get(connection) or connection.sock) is not None:
             with suppress(OSError):
                 if isinstance(sock, ssl.SSLSocket):

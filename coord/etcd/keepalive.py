@@ -58,8 +58,11 @@ def send_keepalive(
 
 
 def _extend(session: EtcdSession, deadline: float) -> bool:
-    """Renew the session's lease with one request. Returns False if the lease is gone, or if the server's revision is
-    behind: only a linearizable read can distinguish a lagging server from a restored backup."""
+    """Renew the session's lease with a single request, and return whether that was sufficient.
+
+    Returns False if the lease no longer exists, or if the server reports an older revision than this client has seen.
+    Such a server is either lagging or was restored from a backup, and only a linearizable read can determine which.
+    """
     reached = session.gateway.revision
     answer = session.gateway.call("lease/keepalive", {"ID": str(session.id)}, deadline)
     return int(answer.get("TTL", 0)) > 0 and kv.revision_of(answer) >= reached

@@ -126,7 +126,10 @@ def scan(gateway: Gateway, span: Json, deadline: float) -> tuple[int, list[Pair]
 
 
 def grant(gateway: Gateway, lease: int, seconds: int, deadline: float) -> int:
-    """Create a lease with the random id `lease` unless it exists, and return the id. etcd enforces a minimum TTL."""
+    """Create a lease with the id `lease` if it does not exist yet, and return that id.
+
+    The caller chooses the id at random. etcd enforces a minimum TTL, so the lease may last longer than `seconds`.
+    """
     with suppress(LeaseExists):
         gateway.call("lease/grant", {"ID": str(lease), "TTL": seconds}, deadline)
     return lease

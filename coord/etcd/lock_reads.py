@@ -57,8 +57,10 @@ def read_for(read: Read, prefix: bytes, claim: LockClaim, created: int, extra: S
 
 
 def _includes_all_ahead(rank: str, earlier_cut: str | None, later_cut: str | None) -> bool:
-    """Return whether the samples include every waiter that is ahead of a waiter with `rank`. A waiter without a rank
-    can be anywhere in the queue, and a waiter with the same rank is ahead if it arrived earlier."""
+    """Return whether the keys that were read include every waiter that is ahead of a request with the given `rank`.
+
+    A waiter without a rank can be anywhere in the queue. A waiter with the same rank is ahead if it arrived earlier.
+    """
     return (earlier_cut is None or earlier_cut > rank) and (
         later_cut is None or (later_cut != "" and later_cut >= rank)
     )

@@ -67,7 +67,7 @@ class LockClaim(NamedTuple):
         return self.key(prefix, SHARED if self.shared else EXCLUSIVE)
 
     def token(self, created: int) -> int:
-        """Return the fencing token. `created` is the revision that created the `held_key`."""
+        """Return the fencing token. `created` is the etcd revision at which this claim's `held_key` was created."""
         return self.joined or (self.epoch << EPOCH_SHIFT) + created
 
     def encode(self) -> bytes:
@@ -128,7 +128,7 @@ class LockState:
         return _free_slot(claim, taken)
 
     def reclaimable(self, owner: str) -> list[ClaimKey]:
-        """Return the delay keys of a slot that is blocked only by the lock-delay of `owner`."""
+        """Find a slot that is blocked only by the lock-delay of `owner`, and return its lock-delay keys."""
         others = [*self.holders.values(), *(one for one in self.delays.values() if one.claim.owner != owner)]
         slots = {one.claim.slot for one in self.delays.values()} - {one.claim.slot for one in others}
         return [one for one in self.delays.values() if one.claim.slot == min(slots, default=-1)]
@@ -149,8 +149,10 @@ class LockState:
         return waiters if len(waiters) == enough else [*waiters, *slots.values()]
 
     def watched(self, claim: LockClaim) -> dict[bytes, list[Pair]]:
-        """Return the keys whose change may let the waiter `claim` proceed, grouped by the prefixes to watch. The result
-        is empty if `claim` can take the lock now."""
+        """Return the keys that the waiting request `claim` must watch, because a change to them may unblock it.
+
+        The keys are grouped by the prefix to watch. The result is empty if `claim` can take the lock now.
+        """
         if self.slot_for(claim) >= 0:
             return {}
         own = self.prefix + WAITING + b"%016x-" % claim.session

@@ -154,8 +154,10 @@ class SessionLocks:
         return self._while_held(command, write)
 
     def _delete(self, name: str, request: int) -> Reply:
-        """Delete a request's keys. This is idempotent because they are never recreated, and works even if etcd is
-        full."""
+        """Delete the keys of a lock request.
+
+        This is idempotent, because the keys are never recreated. It works even if etcd's storage is full.
+        """
         session = self._session
         prefix, claim = session.layout.lock(name), LockClaim(session=session.id, request=request)
         deletes = [kv.delete(kv.one(claim.key(prefix, kind))) for kind in (DELAY, WAITING, EXCLUSIVE, SHARED)]
@@ -249,8 +251,11 @@ class SessionLocks:
             retries.failed()
 
     def _lose(self, name: str, claim: LockClaim) -> None:
-        """End a request that lost its lock without releasing it. The lock-delay key moves to a new lease that starts
-        now, because the current lease may be renewed indefinitely."""
+        """Clean up after a request that has lost its lock without releasing it.
+
+        The lock-delay key is attached to a new lease, so that the delay starts now. Its current lease might never
+        expire, because it may be renewed indefinitely.
+        """
         retries = self._session.gateway.retries(f"clean up the lost lock {name!r}")
         while claim.id in (state := self._read(name, TAKEN)).holders or claim.id in state.delays:
             writes = [kv.delete(kv.one(claim.held_key(state.prefix)))]
@@ -267,8 +272,11 @@ class SessionLocks:
         return LockState(prefix, revision, pairs)
 
     def _read_for(self, name: str, claim: LockClaim, created: int) -> LockState:
-        """Read the lock state that `claim` depends on. Include this session's previous waiting request, because
-        `LockState.watched` prefers to watch that request's key."""
+        """Read the part of the lock's state that determines whether `claim` can acquire the lock.
+
+        The result includes this session's previous waiting request, because `LockState.watched` prefers to watch the
+        key of that request.
+        """
         prefix = self._session.layout.lock(name)
         earlier = (
             one.claim.key(prefix, WAITING)

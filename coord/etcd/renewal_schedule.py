@@ -1,4 +1,4 @@
-"""Decides how often a session is renewed, and which renewals are verified. Runs on the loop thread.
+"""Decides how often to renew a session, and which renewals to verify with a follow-up read. Runs on the loop thread.
 
 A session is idle while no hold, waiter or ephemeral key depends on its lease. An idle session is renewed less often,
 and mostly without the read that verifies a renewal (see `coord.etcd.kv.keep_alive`). So before a command makes anything

@@ -55,7 +55,10 @@ class EtcdSession:
         self._delays: dict[int, int] = {}
 
     def open(self) -> None:
-        """Create the session's lease and key. Raises Unavailable while a move into the group is in progress."""
+        """Create the session's lease and key.
+
+        Raises Unavailable while `coord move` is moving the group into this etcd cluster.
+        """
         moving = kv.one(self.layout.moving)
         retries = self.gateway.retries("open a session")
         while not self._version:
@@ -87,7 +90,7 @@ class EtcdSession:
             kv.revoke(self.gateway, lease, NO_DEADLINE)
 
     def delay_lease(self, seconds: int) -> int:
-        """Return a lease that expires `seconds` after the session does."""
+        """Return a lease for lock-delay keys. Its TTL is `seconds` longer than the session's TTL."""
         if seconds not in self._delays:
             ttl = math.ceil(self.options.session_ttl) + seconds
             self._delays[seconds] = kv.grant(self.gateway, new_lease(OTHER), ttl, NO_DEADLINE)
@@ -135,8 +138,10 @@ class EtcdSession:
                 attempt += 1
 
     def _settle(self, mark: bytes) -> int:
-        """Determine the outcome of a write whose response was lost. First advance the session key's version, so that
-        the write has either been applied already or never will be."""
+        """Determine the outcome of a write whose response was lost. Return its revision, or 0 if it was not applied.
+
+        This first increments the version of the session key, which prevents the write from being applied later.
+        """
         span = kv.one(self._key)
         fence = kv.txn([kv.compare(span, "VERSION", self._version)], [kv.put(self._key, self._mark(), self.id)])
         why = "the session has since ended"
@@ -159,7 +164,10 @@ class EtcdSession:
         return found.revision if found.value == mark else 0
 
     def claim(self) -> None:
-        """Mark the current proposal as possibly sent. Raises ProposalAbandoned if its caller has stopped waiting."""
+        """Record that the current proposal is about to be sent, and may therefore take effect.
+
+        Raises ProposalAbandoned if the proposal's caller has stopped waiting.
+        """
         if self.proposal is not None and not self.proposal.may_be_sent():
             raise ProposalAbandoned
 

@@ -108,7 +108,10 @@ class EtcdView:
         return self._loop.clock() - self.engine.leader_confirmed_at
 
     def group_time(self) -> int:
-        """Return the local time in nanoseconds. etcd only reports durations, so any clock works."""
+        """Return the local clock's time in nanoseconds.
+
+        No shared clock is needed, because etcd reports only durations and never timestamps.
+        """
         return int(self._loop.clock() * NANOSECONDS)
 
     def local_member(self) -> None:

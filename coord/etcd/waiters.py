@@ -38,7 +38,8 @@ class _PrefixWatch:
         )
 
     def is_behind(self, request: int) -> bool:
-        """Return whether the watch has started, but has not yet reported a key that the writer thread has read."""
+        """Return whether this watch is lagging: it has started, but the writer thread has read a newer revision of one
+        of the keys that `request` depends on."""
         return any(0 < self.revision < pair.revision for pair in self.expected[request])
 
 
@@ -55,7 +56,10 @@ class Waiters:
         self.due: dict[int, None] = {}
 
     def wait(self, request: int, name: str, watched: Mapping[bytes, Sequence[kv.Pair]]) -> None:
-        """Add `request` to `due` when a key in `watched` changes, or immediately if `watched` is empty."""
+        """Watch the keys in `watched`, and mark `request` as due when one of them changes.
+
+        If `watched` is empty, the request is added to `due` immediately.
+        """
         self.due.pop(request, None)
         self._unwatch(request, self._prefixes.get(request, set()) - watched.keys())
         self._prefixes[request] = set(watched)

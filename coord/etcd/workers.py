@@ -116,8 +116,8 @@ class Workers:
 
 
 class Lane:
-    """A queue that runs one kind of task on the worker threads, in order and at most `width` at a time. Lanes do not
-    wait for each other."""
+    """A queue for one kind of task. It starts the tasks in order on the worker threads, and runs at most `width` of
+    them at a time. A busy lane does not delay other lanes."""
 
     def __init__(self, workers: Workers, width: int = 1) -> None:
         self._workers, self._free = workers, width

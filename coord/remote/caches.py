@@ -113,7 +113,10 @@ class Caches:
         return None
 
     def fresh_at(self) -> float:
-        """Return a time such that every cache includes all writes committed before it."""
+        """Return the time up to which all caches are known to be current.
+
+        Every cache includes all writes that were committed before that time.
+        """
         return min([cache.age.fresh_at for cache in self._caches], default=math.inf)
 
     def saw(self, revision: int) -> None:
@@ -126,7 +129,7 @@ class Caches:
                     self._post(partial(self._catch_up, cache, revision))
 
     def doubt(self) -> None:
-        """Record that a caller has just seen the state at an unknown revision."""
+        """Record that a caller has received a response with an unknown revision, which may be newer than the caches."""
         if not self._has_started:
             return  # a copy that starts later includes the answer
         self._answered_at.raise_to(self._remote.seen.value)

@@ -137,7 +137,8 @@ class MemberConnection:
         self._member_revision = self._pinged_revision = 0
 
     def age(self, now: float) -> float:
-        """Return the maximum staleness, in seconds, of the response to a new query. Any thread may call this method."""
+        """Return an upper bound, in seconds, on how stale the response would be if a query were sent now.
+        Thread-safe."""
         return max(0.0, now - self._fresh_at)
 
     def confirm(self, revision: int, time: float) -> None:
@@ -348,7 +349,7 @@ class MemberConnection:
         self._owner.on_connected()
 
     def learn(self, leader: str, members: list[tuple[str, str, bool]]) -> None:
-        """Record the group's leader and members."""
+        """Record the group's current leader and its list of members."""
         self.leader, self.members = leader, members
         self.selector.learn(members, leader)
         # The members of an elastic group have new addresses after each roll-out.

@@ -185,8 +185,10 @@ class Remote(EngineBase):
         return self._due
 
     def enqueue(self, proposals: Sequence[Proposal]) -> None:
-        """Queue proposals. If a proposal was already sent as an inline call, it can be retried only in the same
-        session."""
+        """Add proposals to the send queue.
+
+        A proposal that was already sent as an inline call is retried only if the session has not changed since.
+        """
         for proposal in proposals:
             if proposal.sent and (self.own.leaving or proposal.session != self.numbering.session):
                 self.own.lose(proposal)
@@ -194,7 +196,11 @@ class Remote(EngineBase):
                 super().enqueue((proposal,))
 
     def take_back(self, proposal: Proposal) -> bool:
-        """Claim a write that was sent as an inline call. Return whether the calling thread must complete it."""
+        """Take responsibility for completing a write that was sent as an inline call.
+
+        Returns True if the calling thread must now complete the write, and False if another thread has already taken
+        it.
+        """
         return self.inline_writes.pop(proposal, None) is not None
 
     def restart_outbox(self) -> None:
@@ -218,7 +224,7 @@ class Remote(EngineBase):
         return self.connection.address is not None
 
     def may_decide(self) -> bool:
-        """Return whether an answer can be expected soon."""
+        """Return whether the group can be expected to answer a request soon."""
         selector = self.connection.selector
         return self.failure is None and (selector.attached_address is not None or not selector.round_failed)
 

@@ -59,7 +59,7 @@ def _is_watched(call: Proposal | Query, watched: PrefixIndex[int]) -> bool:
 
 
 def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:
-    """Return the frame to send for `call`. From this point, a write may take effect."""
+    """Return the frame to send for `call`. If `call` is a write, it counts as possibly applied from now on."""
     if isinstance(call, Query):
         call.number = next(remote.queries.numbers)
         request = call.message(now)

@@ -166,7 +166,8 @@ class MemberSelector:
         return address in self._listed and self.attached_address is None and self.round_failed
 
     def why_not_ready(self) -> str:
-        """Return a reason why this process is not ready despite being attached to a member, or "" if there is none."""
+        """Return the reason why this process is not ready even though it is attached to a member, or "" if it is
+        ready."""
         return ""
 
     def _wait(self, now: float) -> None:

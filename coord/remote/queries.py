@@ -1,4 +1,4 @@
-"""Tracks a client's queries until the attached member, or a later member, answers them.
+"""Tracks a client's queries until they are answered, even if the client switches to another member in the meantime.
 
 Most queries are read-only, so they can be retried on any member. Queries that change the membership or the leader are
 sent at most once, and the caller learns whether the query was sent. All code in this module runs on the loop thread.

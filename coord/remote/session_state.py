@@ -26,7 +26,10 @@ class Holding(NamedTuple):
 
 
 class ClientLocks:
-    """This client's held and awaited locks, a subset of `coord.machine.lock_table.LockTable`."""
+    """The locks that this client holds or is waiting for.
+
+    Implements part of the interface of `coord.machine.lock_table.LockTable`.
+    """
 
     def __init__(self) -> None:
         self._session = 0
@@ -39,7 +42,10 @@ class ClientLocks:
         return self._held.get(request) if session == self._session else None
 
     def waiting(self, session: int, request: int) -> bool | None:
-        """Return True if the request is waiting. Otherwise, return None, as the lock table does."""
+        """Return True if the request is waiting for its lock, and None otherwise.
+
+        It returns None instead of False to match `LockTable`.
+        """
         return True if session == self._session and request in self._waiting else None
 
     def is_known(self, request: int) -> bool:
@@ -51,7 +57,10 @@ class ClientLocks:
         self._held, self._waiting, self._gone = {}, set(), set()
 
     def become(self, rows: Sequence[LockRow], open_sequences: Iterable[int]) -> None:
-        """Replace all held and awaited locks with `rows`. `open_sequences` lists the commands with no reply yet."""
+        """Replace the record of which locks this client holds or is waiting for with the contents of `rows`.
+
+        `open_sequences` contains the sequence numbers of the commands that have no reply yet.
+        """
         self._held = {row[0]: Holding(row[2], row[3], row[4]) for row in rows if row[1] == HELD}
         self._waiting = {row[0] for row in rows if row[1] != HELD}
         self._gone.intersection_update(open_sequences)
@@ -82,7 +91,10 @@ class ClientLocks:
 
 
 class SessionState:
-    """The client's session. `opened_at` is the log index that opened it, or 0 if it is not known to be open."""
+    """The state of the client's session.
+
+    `opened_at` is the log index at which the session was opened, or 0 if the session is not known to be open.
+    """
 
     def __init__(self) -> None:
         self.locks = ClientLocks()

@@ -55,14 +55,14 @@ class Sink(Protocol):
         ...
 
     def changed(self, changes: list[KeyChange], revision: int | None) -> None:
-        """Receive the next batch of changes, which is complete up to `revision`.
+        """Receive the next batch of changes. After this batch, all changes up to `revision` have been delivered.
 
         `revision` is None if the batch ends partway through a revision.
         """
         ...
 
     def jumped(self, changes: list[KeyChange], revision: int) -> bool:
-        """Receive the net difference up to `revision`, without the intermediate changes.
+        """Receive only the net changes up to `revision`. Intermediate changes have been skipped.
 
         Return False to end the subscription if the sink needs every change.
         """
@@ -270,7 +270,8 @@ class KeyMirror:
         return self.copy if self.applied_revision >= 0 else None
 
     def _commit(self, applied_revision: int) -> None:
-        """Apply the pending changes of complete revisions to the copy, atomically for all readers."""
+        """Apply the pending changes to the local copy in one atomic step, so that readers never see a partial
+        revision."""
         pending, self._pending = self._pending, {}
         if pending or self.applied_revision < 0:
             self.changed_at = applied_revision

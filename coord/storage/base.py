@@ -73,14 +73,18 @@ class Storage(Protocol):
         ...
 
     def on_progress(self, callback: Callable[[], None]) -> None:
-        """Register a callback for when `durable` or `failure` may have changed outside a call to `sync`.
+        """Register a callback that runs whenever the values of `durable` or `failure` may have changed in the
+        background, that is, outside a call to `sync`.
 
         The callback may run on any thread.
         """
         ...
 
     def compact(self, index: int) -> None:
-        """Allow batches that end at or below `index` to be dropped, because a durable snapshot covers them."""
+        """Allow the storage to delete the log up to `index`, because a durable snapshot now covers that part.
+
+        Only batches that end at or below `index` may be deleted.
+        """
         ...
 
     def snapshot_writer(self, index: int, term: int) -> SnapshotSink:
@@ -111,7 +115,10 @@ class Storage(Protocol):
         ...
 
     def write_acceptor(self, number: int, data: bytes) -> None:
-        """Queue a write for the Paxos acceptor. After `recover`, write numbers continue from `acceptor_durable`."""
+        """Queue a write for the Paxos acceptor.
+
+        After `recover` has been called, the numbering of these writes continues from the value of `acceptor_durable`.
+        """
         ...
 
     @property

@@ -163,8 +163,11 @@ class DiskStorage:
     def _check_against_snapshot(
         self, reading: LogReading, snapshot: SnapshotMeta | None
     ) -> tuple[tuple[int, int] | None, str]:
-        """Check the log against the snapshot. Return the position at which to restart the log (None unless the snapshot
-        replaces it), and a description of any damage."""
+        """Check that the log is consistent with the snapshot, and return a pair of (restart position, damage).
+
+        If the snapshot supersedes the log, the log must be restarted at the returned position. Otherwise the position
+        is None. The second item describes any damage, and is "" if there is none.
+        """
         if reading.damage:
             return None, reading.damage
         index, term = (0, 0) if snapshot is None else (snapshot.index, snapshot.term)
@@ -237,7 +240,10 @@ class DiskStorage:
             self._writing.release()
 
     def _should_write_inline(self) -> bool:
-        """Return whether the caller of `sync` should write inline. Always False while the sync thread has work."""
+        """Return whether `sync` should write on the calling thread instead of on the sync thread.
+
+        Always returns False while the sync thread has work.
+        """
         if self._thread is None:
             return True
         if self._submitted != self._done or self._backlog or self.fsync != "auto":

@@ -57,7 +57,7 @@ class Files(Protocol):
         ...
 
     def lost(self, handle: int, path: str) -> bool:
-        """Return True if `path` is known to no longer refer to the file that is open as `handle`. Never raises."""
+        """Return True if it is certain that `path` no longer refers to the open file `handle`. Never raises."""
         ...
 
     def create(self, path: str, size: int) -> int:
@@ -254,7 +254,9 @@ def _write_all(descriptor: int, offset: int, buffers: Sequence[bytes | memoryvie
 
 
 def _padding(descriptor: int, start: int, end: int) -> bytes:
-    """Return the zero padding for an append from `start` to `end`. An append that enters a new chunk fills that chunk.
+    """Return the zeros to write after data that is appended from offset `start` to `end`.
+
+    If the data reaches into a new chunk, the rest of that chunk is padded with zeros.
 
     The first write to each preallocated block changes the file's extents, so its sync must also commit the file
     system's journal. With the padding that happens once per chunk. The file's content and size stay the same.
@@ -265,8 +267,11 @@ def _padding(descriptor: int, start: int, end: int) -> bytes:
 
 
 def _writes_through(descriptor: int, offset: int, data: bytes) -> bool:
-    """Write with RWF_DSYNC, which acts like fdatasync for these bytes only. Return False if the system or file system
-    does not support the flag, or after a short write."""
+    """Write `data` durably with the RWF_DSYNC flag, which acts like an fdatasync of only these bytes.
+
+    Returns False if the operating system or file system does not support the flag, or if only part of the data was
+    written.
+    """
     if not _DSYNC:
         return False
     try:

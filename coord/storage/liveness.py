@@ -96,7 +96,7 @@ def exists(directory: str, name: str) -> bool:
 
 
 def versions_below(directory: str, limit: int) -> set[int]:
-    """Return the maximum protocol versions of the running workers, omitting versions at or above `limit`.
+    """Return the highest protocol version that each running worker supports. Only versions below `limit` are included.
 
     Raises OSError if the directory cannot be read.
     """

@@ -245,7 +245,9 @@ class StoppedDirectory:
         _copy(self._directory.files, self.path, path)
 
     def replace_data(self, meta: SnapshotMeta, content: Iterable[bytes]) -> None:
-        """Replace all of the member's data with a snapshot that has a later log index and its own membership.
+        """Replace all of the member's data with a snapshot, which also determines the new membership.
+
+        The snapshot's index must be higher than the index of the last log entry.
 
         This is the only method that modifies the directory. Raises StorageError if the disk fails, in which case the
         directory has either its old state or the new state.

@@ -252,7 +252,7 @@ _ZEROS = bytes(32 << 10)
 
 
 def end_of_content(data: bytes, start: int) -> int:
-    """Return an offset, no lower than `start`, after which `data` contains only zeros.
+    """Return an offset after which `data` contains only zeros. The offset is at least `start`.
 
     Most of a log file is preallocated space, which this function skips much faster than `rstrip` would.
     """

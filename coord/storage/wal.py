@@ -138,7 +138,8 @@ class WriteAheadLog:
     # -- Starting -----------------------------------------------------------------------------------------------------
 
     def start(self, reading: LogReading, position: tuple[int, int] | None) -> None:
-        """Open the log described by `reading` for appending. The log must be intact.
+        """Open the log so that records can be appended. `reading` is the result of reading the log, which must be
+        intact.
 
         If `position` is given, the existing entries are discarded and the log restarts after that position.
 
@@ -254,7 +255,10 @@ class WriteAheadLog:
 
     @property
     def unmarked(self) -> bool:
-        """Whether a durability mark should be written: the last records have none, and the segment has space left."""
+        """Whether a durability mark should be written now.
+
+        This is the case if no mark covers the latest durable records yet, and the segment has room for a mark.
+        """
         return self._recorded_durable < self._durable and self._offset + RECORD_HEADER_BYTES <= self._segments[-1].size
 
     def compact(self, index: int, *, waiting: bool) -> None:

@@ -1,5 +1,7 @@
-"""The entry point through which pytest finds the plugin. It names the plugin's own module, so that pytest loads the
-plugin only once, even when `-p coord.testing.plugin` is given as well.
+"""The entry point through which pytest finds the plugin.
+
+It only refers pytest to the module `coord.testing.plugin`. The plugin is therefore loaded only once, even if `-p
+coord.testing.plugin` is also given.
 """
 
 pytest_plugins = ("coord.testing.plugin",)

@@ -152,8 +152,10 @@ class SimDisk(MemoryDisk):
         return not any(is_segment_name(name) for name in names)
 
     def settle(self, seq: int) -> None:
-        """Update `view` with the writes up to `seq`, which the storage has reported as durable. Do nothing unless the
-        log is actually synced."""
+        """Apply the writes up to `seq` to `self.view`, because the storage has reported them as durable.
+
+        Does nothing if the log has not actually been synced.
+        """
         if self.log_is_synced():
             while self.pending_writes and self.pending_writes[0].seq <= seq:
                 self.view.apply(self.pending_writes.pop(0))
@@ -170,7 +172,7 @@ class SimDisk(MemoryDisk):
         self._failures.clear()
 
     def lose(self, rng: random.Random, *, power: bool) -> SimDisk:
-        """Return the disk as the next process finds it after a crash, or after a power failure if `power` is set."""
+        """Simulate a process crash, or a power failure if `power` is set, and return the resulting disk."""
         if not power:
             self.restart()
             return self
@@ -201,7 +203,8 @@ class SimDisk(MemoryDisk):
         return f"{name} at {offset}"
 
     def compare(self, recovered: Recovered) -> str:
-        """Check that recovery found all durable writes, followed only by a prefix of the writes that were in flight.
+        """Check that the recovered state contains all durable writes. It may also contain writes that were in flight,
+        but only in their original order and without gaps.
 
         On success, make the recovered state the new `view` and return "". Otherwise describe the mismatch.
         """
@@ -238,8 +241,11 @@ def _same(found: DurableState, expected: DurableState, snapshot: SnapshotMeta | 
 
 
 class SimStorage(DiskStorage):
-    """The real storage without its sync thread. It calls `request_sync` when writes are pending, and the simulation
-    then calls `work`. With `inline`, writes complete immediately, and `work` is needed only after the disk was full."""
+    """The real disk storage, with the simulation taking the place of its sync thread.
+
+    The storage calls `request_sync` when writes are pending, and the simulation then calls `work`. If `inline` is set,
+    writes complete immediately, so `work` only has to retry writes that failed because the disk was full.
+    """
 
     def __init__(
         self,

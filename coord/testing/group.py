@@ -57,7 +57,7 @@ class GroupRuntime(Protocol):
         ...
 
     def partition(self, sides: Sequence[Collection[str]]) -> None:
-        """Cut the links between these sides, and restore all other links."""
+        """Cut all network links between members on different sides, and restore all other links."""
         ...
 
     def heal(self) -> None: ...
@@ -442,8 +442,10 @@ class Group:
         ]
 
     def _find_leader(self) -> bool:
-        """Return whether there is a leader that can reach a majority, and that every reachable member follows. Store
-        the leader's name as a side effect."""
+        """Return whether the group has a leader that can reach a majority and is followed by every member it can reach.
+
+        As a side effect, this stores the leader's name.
+        """
         awake = self._unpaused()
         leading = [name for name in awake if self._core(name).is_established_leader]
         if not leading:

@@ -43,7 +43,7 @@ UNSAID = _Unsaid()
 
 @dataclass(slots=True, frozen=True)
 class Found:
-    """The state of a key as an operation observed it. A number is 0 if the response did not include it."""
+    """The state of a key, as observed by one operation. Numeric fields that the response did not include are 0."""
 
     value: Any
     revision: int = 0
@@ -203,7 +203,10 @@ class History:
     # -- recording
 
     def name_for(self, client: str, *, process: str = "") -> str:
-        """Return the name that `client` must use for its next operation. It changes after each unknown outcome."""
+        """Return the name that `client` must use for its next operation.
+
+        The client gets a new name whenever one of its operations, other than a read, ends with an unknown outcome.
+        """
         with self._lock:
             generation = self._generations.get(client, 0)
             while True:

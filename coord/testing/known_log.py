@@ -149,7 +149,8 @@ class KnownLog:
         return not self.is_complete and any(not self.place_of(operation) for operation in puts)
 
     def revision_of(self, key: str, value: Hashable) -> int:
-        """Return the revision at which `key` was set to `value` if that happened exactly once, or else 0."""
+        """Return the revision at which `key` was set to `value`. Return 0 unless it was set to that value exactly
+        once."""
         if self._values is None:
             self._values = defaultdict(list)
             for name, states in self._states.items():
@@ -279,8 +280,10 @@ class KnownLog:
         return self._by_value.get((key, value), [])
 
     def _place_required(self) -> None:
-        """Infer the revisions of writes from successful conditions. Each such condition proves that its key was written
-        at the required revision."""
+        """Infer unknown revisions of writes from the conditions of later writes that succeeded.
+
+        If a successful write required a key to be at some revision, then that key was written at that revision.
+        """
         for operation in list(self._authors.values()):
             for key, required in operation.requires.items():
                 if not required or required in self._authors or (key, required) in self._reported:

@@ -120,8 +120,11 @@ def check(
 def _check_parts(
     parts: dict[tuple[str, ...], list[Operation]], model: Callable[[Sequence[str]], Model], steps_max: int
 ) -> Judgement:
-    """Check each part separately. Return the first violation if there is any, then the first undecided result, and
-    otherwise the combined result."""
+    """Check each part of the history separately, and return one overall result.
+
+    This is the first violation if there is one. Failing that, it is the first undecided result, or else a success that
+    covers all parts.
+    """
     whole, undecided = Judgement(), None
     for names, operations in sorted(parts.items()):
         judgement = check(operations, model(names), partition=names, steps_max=steps_max)
@@ -135,7 +138,7 @@ def _check_parts(
 
 
 def _components(operations: list[Operation]) -> dict[tuple[str, ...], list[Operation]]:
-    """Group the operations by the sets of keys that transactions tie together."""
+    """Split the operations into independent groups by key. Keys that appear in the same transaction share a group."""
     parent: dict[str, str] = {}
 
     def root(key: str) -> str:
@@ -188,8 +191,11 @@ def _is_unknown_write(operation: Operation) -> bool:
 
 
 def _items(operations: list[Operation]) -> list[_Item]:
-    """Return the operations to search, omitting those with no effect and no result. A write with an unknown outcome
-    must precede the first read of its value, and is omitted if no operation could have observed it."""
+    """Return the operations that the search must put in order, omitting those with no effect and no result.
+
+    A write with an unknown outcome must precede the first read of its value. Such a write is omitted if no operation
+    could have observed it.
+    """
     wanted = [op for op in operations if op.outcome != FAILED and op.kind != LOOK]
     wanted = [op for op in wanted if op.outcome != UNKNOWN or op.kind not in (GET, HOLDER)]
     seen = _ObservedValues(wanted)
@@ -253,7 +259,10 @@ class _ObservedValues:
                 self._puts_observable.add(key)
 
     def first_seen(self, operation: Operation) -> float:
-        """Return the earliest return time of a read of a value that only `operation` wrote, or FOREVER."""
+        """Return the earliest time at which a read returned a value written by `operation`, or FOREVER if no read did.
+
+        Values that another operation also wrote are ignored.
+        """
         names = [(key, identity(value)) for key, value in operation.puts.items()]
         seen = min((self._found.get(name, FOREVER) for name in names if self._writers[name] == 1), default=FOREVER)
         return seen if seen >= operation.invoked else FOREVER
@@ -371,8 +380,10 @@ class _Search:
     def _try_open(
         self, at: int, state: Any, taken: int, first: int, seen: set[tuple[int, Any]]
     ) -> tuple[int, Any, int] | None:
-        """Find the first operation that never returned, was invoked before the event at position `at`, and changes the
-        state."""
+        """Find the next operation to try among those that never returned.
+
+        The operation must have been invoked before the event at position `at`, and must change the state.
+        """
         for position in range(first, len(self._open)):
             place, number = self._open[position]
             if place > at:

@@ -332,7 +332,9 @@ class MemoryDisk:
         yield self._survivor([change for change in pending if not isinstance(change, NameChange)])
 
     def crash_subsets(self, *, whole_up_to: int = 10, torn_step: int = _TORN_STEP) -> Iterator[MemoryDisk]:
-        """Yield as many possible post-crash states as can be enumerated. Some states are yielded more than once.
+        """Yield disks in the different states that a crash could leave behind.
+
+        The enumeration is as complete as is practical, and may yield the same state more than once.
 
         With at most `whole_up_to` unsynced changes, yields every subset. With more, yields each prefix, each single
         change, and each subset that omits one or two changes. Then tears each write, once with only the earlier changes
@@ -434,7 +436,10 @@ class MemoryDisk:
         self._pending.append(change)
 
     def _survivor(self, kept: Sequence[_Kept]) -> MemoryDisk:
-        """Return a new disk with this disk's durable contents plus the `kept` changes, all of them durable."""
+        """Return a new disk that contains this disk's durable contents and the changes in `kept`.
+
+        Everything on the new disk is durable.
+        """
         names = {directory: dict(entries) for directory, entries in self._durable_names.items()}
         for change in kept:
             if isinstance(change, NameChange):

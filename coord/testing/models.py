@@ -178,8 +178,9 @@ def _value_found(operation: Operation) -> Hashable:
 
 
 class LockModel:
-    """Models one exclusive lock. Tokens strictly increase, a `try_acquire` fails only if the lock is held, and only the
-    holder can release it. A process's hold may expire at any time after its `EXPIRE` operation starts.
+    """Models one exclusive lock. Tokens strictly increase, `try_acquire` fails only if the lock is held, and only the
+    holder can release the lock. Once a process's `EXPIRE` operation has started, that process may lose the lock at any
+    time.
 
     The state is (lowest possible next token, current token, holding process). The current token is -1 while the lock is
     free, and 0 if no response contained it. The order in which waiters get the lock is not checked.

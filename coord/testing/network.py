@@ -69,8 +69,11 @@ class Network:
         self._resets: Counter[Link] = Counter()
 
     def send(self, source: str, target: str, frame: bytes) -> None:
-        """Send a frame. Every call consumes the same amount of randomness, so the faults of one frame do not affect
-        later frames."""
+        """Send a frame, subject to the simulated faults.
+
+        Every call draws the same number of random values, so a fault in one frame does not change which faults later
+        frames get.
+        """
         link = (source, target)
         conditions, timeline = self.conditions, self._timeline
         rng = self._rngs.get(link)

@@ -252,8 +252,11 @@ class _ParticipantChecker:
         return dies or lost
 
     def pause(self, group: Group) -> None:
-        """Advance time by twice the grace period, or less if recovery is blocked by the paused transaction's row. Each
-        further round would only wait for the resource's lock timeout again, in real time."""
+        """Simulate a paused transaction by advancing virtual time by twice the grace period.
+
+        Stops early if recovery is blocked by the row that the paused transaction has written. Further recovery rounds
+        would only waste real time waiting for the resource's lock timeout.
+        """
         self.recovery_steps.clear()
         for _ in range(_PAUSE_STEPS):
             group.run(2 * _GRACE / _PAUSE_STEPS)

@@ -109,7 +109,8 @@ class Disk:
 
 
 class GroupTransport(MemoryTransport):
-    """A transport that can pause the member's thread, by blocking the call that the thread makes in every iteration."""
+    """A transport that can pause the member's thread. It does so by blocking in a method that the thread calls in every
+    loop iteration."""
 
     def __init__(self, network: MemoryNetwork, name: str, on_iteration: Callable[[], None]) -> None:
         super().__init__(network, name, clock)

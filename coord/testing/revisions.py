@@ -71,8 +71,11 @@ def check_revisions(
 
 
 def _place_found(log: KnownLog, operation: Operation, found: Found, floor: int) -> tuple[int, int]:
-    """Return the log position at which `found` was written, and the revision of the first later change that the
-    operation missed. The second value is 0 if no change was missed."""
+    """Locate a read in the log, given the key state `found` that it returned. Return a pair of revisions.
+
+    The first is the revision at which that state was written. The second is the revision of the key's next change if
+    the read should have observed that change, and 0 otherwise.
+    """
     revision = found.revision or log.revision_of(operation.key, identity(found.value))
     if not revision:
         return 0, 0
@@ -81,8 +84,11 @@ def _place_found(log: KnownLog, operation: Operation, found: Found, floor: int) 
 
 
 def _place_absent(log: KnownLog, operation: Operation, floor: int) -> tuple[int, int]:
-    """Locate a read that found its key absent. Return the log position of the state that it observed, searching from
-    `floor`, and the revision of a change that it missed (0 if it missed no change)."""
+    """Locate a read in the log, given that it reported its key as missing. Return a pair of revisions.
+
+    The first is the revision of the state that the read observed, searching from `floor`. The second is the revision of
+    a change that the read should have observed, or 0 if there is no such change.
+    """
     key = operation.key
     least = max(floor, operation.at)
     last = log.last_change(key, least)
@@ -106,8 +112,11 @@ def _place(log: KnownLog, operation: Operation, floor: int) -> tuple[int, int]:
 
 
 class _Floor:
-    """Tracks the highest position of all operations that returned before a given time, and the operation at that
-    position (`witness`). Query it in time order."""
+    """Tracks the minimum log position that an operation must observe, given the time at which it starts.
+
+    This is the highest position among the operations that returned before that time, and `witness` is the operation
+    that has this position. The times passed to `advance` must not decrease.
+    """
 
     __slots__ = ("_places", "_position", "_returned", "place", "witness")
 
@@ -131,7 +140,10 @@ class _Floor:
         return self.place
 
     def record(self, operation: Operation, place: int) -> None:
-        """Record that every operation that starts after `operation` returns must observe at least position `place`."""
+        """Record the log position `place` of `operation`.
+
+        Once the operation has returned, any new operation must observe at least this position.
+        """
         self._places[operation] = place
 
 

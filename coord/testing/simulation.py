@@ -50,8 +50,10 @@ class Simulation:
         watcher: Watcher | None = None,
         trace: Callable[[str], None] | None = None,
     ) -> None:
-        """Create the simulation. `notice` is the probability that a member immediately detects a connected peer's
-        death."""
+        """Create the simulation.
+
+        When a process dies, each connected member detects this immediately with the probability given by `notice`.
+        """
         self.seed = seed
         #: The names of all places.
         self.names = tuple(names)
@@ -117,8 +119,11 @@ class Simulation:
         return 1_800_000_000 + self.timeline.now
 
     def time_of(self, name: str, local: float) -> float:
-        """Convert the time `local` on the clock of `name` to simulation time. The result is slightly late, because a
-        time that was rounded down would wake the process repeatedly before its deadline."""
+        """Convert `local`, a time on the clock of the machine `name`, to simulation time.
+
+        A microsecond is added to the result. Otherwise, a rounding error could wake the process repeatedly just before
+        its deadline.
+        """
         clock = self.clocks[name]
         return (local - clock.offset) / clock.rate + 1e-6
 
@@ -236,8 +241,10 @@ class Simulation:
             self.schedule_iteration(process, self.timeline.now)
 
     def _probe_result(self, process: SimProcess, place: str) -> str:
-        """Return the result of a probe from `process` to `place`, or "" if the peer accepts or refuses the
-        connection."""
+        """Return the result of a liveness probe that `process` sends to the simulated machine `place`.
+
+        The result is "" if the peer is neither unreachable nor paused, whether it accepts or refuses the connection.
+        """
         if not self.network.is_connected(process.name, place):
             return UNREACHABLE
         other = self.live_process(place)

@@ -146,13 +146,13 @@ def _check_gaps(watched: Watched, log: _ChangeLog, report: Report, began_at: int
 
 
 def _start_upper_bound(step: _LoggedChange, initial: bool) -> float:
-    """Return an exclusive upper bound for the start revision of a watch that reported this change."""
+    """Given that a watch reported this change, return an exclusive upper bound on the revision at which it started."""
     # A watch first reports the existing keys as puts, so it may have started after this change.
     return step.replaced_at if initial and not step.change.deleted else step.change.revision
 
 
 def _start_lower_bound(step: _LoggedChange, watched: Watched, initial: bool, until: int | None) -> float:
-    """Return a lower bound for the start revision of a watch that did not report this change."""
+    """Given that a watch did not report this change, return a lower bound on the revision at which it started."""
     change, replaced_at = step.change, step.replaced_at
     in_time = until is None or change.revision > until or replaced_at <= until
     if watched.conflate and replaced_at != _NO_END and in_time:

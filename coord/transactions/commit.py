@@ -123,8 +123,11 @@ class Commit:
             self._caller.view.saw(self.revision)
 
     def _propose(self, records: TransactionRecords, compares: Sequence[Command], operations: Sequence[Command]) -> str:
-        """Propose the commit decision to the group, or the intent to commit if a database decides the outcome. Return
-        the resulting transaction state."""
+        """Propose the commit to the group, and return the resulting state of the transaction.
+
+        If a database's local commit decides the outcome, the proposal is only an intent to commit. Otherwise it is the
+        commit decision itself.
+        """
         prepared = [branch.key for branch in self.of(RECOVERABLE)]
         arguments = compares, operations, self.id, prepared, self._intent
         try:
@@ -205,15 +208,22 @@ class Commit:
         return done
 
     def _record_mixed(self, mixed: HeuristicMixed) -> None:
-        """Merge `mixed` into the error to raise, so that it names all participants that may be inconsistent."""
+        """Save the error `mixed` so that it can be raised later.
+
+        It is merged with any earlier HeuristicMixed error, so that the result names all participants that may be
+        inconsistent.
+        """
         if self._mixed is not None:
             names = dict.fromkeys((*self._mixed.participants, *mixed.participants))
             mixed = HeuristicMixed(self.id, tuple(names), mixed.why)
         self._mixed = mixed
 
     def _resolve_blocking_intent(self, marker: Branch) -> None:
-        """Resolve the unfinished transaction that blocked this commit, if its recovery is overdue. Otherwise, blocked
-        transactions could starve recovery by taking SQLite's write lock one after another."""
+        """Resolve the unfinished transaction that blocked this commit, if its recovery is overdue.
+
+        Leaving this to the periodic recovery is not enough: blocked transactions could starve it by taking SQLite's
+        write lock one after another.
+        """
         with suppress(CoordError):
             records = TransactionRecords(self._caller, _CLEAR_SECONDS)
             status = records.status(self._blocking_intent)

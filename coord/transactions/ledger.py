@@ -76,7 +76,7 @@ class TransactionLedger:
     def close(
         self, id: str, finished: Sequence[str] = (), *, known: bool = True, outcome: str = "", immediately: bool = False
     ) -> None:
-        """Close a transaction whose record this process no longer needs.
+        """Record that this process has finished with a transaction and no longer needs the group's record of it.
 
         `finished` lists its committed branches, `known` is whether the group may know of it, and `outcome` is the label
         for the metrics.

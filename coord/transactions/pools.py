@@ -1,4 +1,7 @@
-"""Finds the pool that a connection was taken from. Closing such a connection would cost the pool a slot permanently."""
+"""Finds the pool that a connection was taken from, so that the connection can be returned instead of closed.
+
+Closing a pooled connection would permanently use up one of the pool's slots.
+"""
 
 from __future__ import annotations
 

@@ -142,7 +142,8 @@ class RecoveryRunner:
         loop: Loop,
         recover_3pc: Callable[[Branch, list[str]], list[str]] | None,
     ) -> None:
-        """Create the resolver. On a member, `recover_3pc` is `ThreePhaseParticipant.recover`."""
+        """Start the recovery rounds. `recover_3pc` is the method `ThreePhaseParticipant.recover` if this process is a
+        member."""
         self._recover_3pc = recover_3pc
         self._caller, self._resource, self._loop = caller, resource, loop
         self._grace = caller.options.transaction_grace

@@ -45,8 +45,8 @@ class Transactions:
         mode: Mode = None,
         work: Callable[[Any, Any], object] | None = None,
     ) -> None:
-        """Register the resource `name`, so that this process recovers the transactions that any process leaves
-        unfinished there.
+        """Register the resource `name` for recovery. This process then recovers unfinished transactions on that
+        resource, no matter which process started them.
 
         Starts one thread, which stops with the coordinator. Does not block, and may be called before the coordinator
         starts. A second call replaces `connect`.
@@ -217,8 +217,10 @@ def _repair(
 
 
 def _witness(records: TransactionRecords, status: TransactionStatus, outcome: str | None) -> str:
-    """Return the branch to pass as the witness to `commands.resolve` when an operator decides the outcome, or "" if
-    there is no such branch."""
+    """Return the `witness` argument for `commands.resolve` when an operator decides a transaction's outcome.
+
+    The witness is one of the transaction's branches, or "" if there is no suitable branch.
+    """
     if not status.pending:
         return status.marker
     # Recovery presumes no abort for another group's id, so the record must stay until the branches are rolled back.

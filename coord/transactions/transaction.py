@@ -130,7 +130,10 @@ class DistributedTransaction(Transaction):
         return self._pid not in (0, os.getpid())
 
     def _check_process(self) -> None:
-        """Raise if called in a forked child. The coordinator cannot check this, because it may serve the child too."""
+        """Raise ForkedError if this transaction was inherited through a fork.
+
+        The coordinator cannot make this check, because the coordinator itself may still be usable in the child.
+        """
         if self._is_inherited:
             raise ForkedError(
                 "Cannot use this transaction in a forked child. The transaction and its connections belong to process "
@@ -155,8 +158,10 @@ class DistributedTransaction(Transaction):
             _log.error("%s", mixed)  # an interrupt must propagate unchanged
 
     def _roll_back_after(self, error: BaseException | None) -> None:
-        """Roll back while `error` is the exception being handled, even on the thread of `coord.aio`. The SQLite
-        participant needs the error to recognize a rollback by SQLite itself."""
+        """Roll back with `error` set as the current exception, even if this runs on a helper thread of `coord.aio`.
+
+        The SQLite participant inspects the current exception to detect that SQLite has already rolled back on its own.
+        """
         if error is None or error is sys.exc_info()[1]:
             self.rollback()
             return
@@ -181,6 +186,6 @@ def may_have_committed(tx: DistributedTransaction) -> bool:
 
 
 def refusal_of(tx: DistributedTransaction) -> CoordError | None:
-    """Return the error that rejected a transaction without participants, if a retry may succeed. Otherwise return
-    None."""
+    """Return the error with which `tx` was rejected, if `tx` has no participants and a retry may succeed. Otherwise,
+    return None."""
     return tx._map_refusal

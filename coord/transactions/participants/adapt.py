@@ -100,7 +100,10 @@ def _find(resource: Any, mode: Mode, wait: Await | None) -> Any:
 
 
 def _for_connection(connection: Any, resource: object, mode: Mode, wait: Await | None = None) -> Participant:
-    """Return the participant for a driver's connection, which is either `resource` itself or is owned by `resource`."""
+    """Return the participant for a database driver's `connection`.
+
+    `resource` is the object that the application passed: either the connection itself or the object that owns it.
+    """
     if is_instance(connection, "sqlite3.Connection"):
         return _require_guarantee(SQLite(connection), mode, resource)
     if is_instance(connection, *_PSYCOPG):

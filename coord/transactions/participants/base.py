@@ -30,8 +30,11 @@ class Participant(Protocol):
 
     @property
     def guarantee(self) -> str:
-        """One of "recoverable" (a prepared branch survives any crash), "markable" (see `MarkableParticipant`), or "best
-        effort" (it commits after the decision, and a failed commit is not retried)."""
+        """The guarantee that this participant provides: "recoverable", "markable" or "best effort".
+
+        With "recoverable", a prepared branch survives any crash. For "markable", see `MarkableParticipant`. With "best
+        effort", the participant commits after the decision, and a failed commit is not retried.
+        """
         ...
 
     def identity(self) -> str:
@@ -55,8 +58,12 @@ class Participant(Protocol):
         ...
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
-        """Commit this connection's transaction, prepared or not. Raise TransactionAborted only if it definitely did not
-        commit. With `xid`, commit that prepared transaction from any connection, or do nothing if it does not exist."""
+        """Commit this connection's transaction, whether or not it has been prepared.
+
+        Raise TransactionAborted only if the transaction definitely did not commit. If `xid` is given, commit the
+        prepared transaction with that ID instead, even if another connection prepared it. Do nothing if it does not
+        exist.
+        """
         ...
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
@@ -73,7 +80,11 @@ class Participant(Protocol):
 
 
 class MarkableParticipant(Participant, Protocol):
-    """A resource that cannot prepare. A row in its decision table, written once, decides the whole transaction."""
+    """A participant whose resource does not support prepared transactions.
+
+    Instead, the outcome of the whole transaction is decided by a row in the resource's decision table. That row is
+    written only once.
+    """
 
     def mark(self, id: str) -> None:
         """Insert a "commit" row for `id` within the open transaction. Raise an exception if `id` already has a row."""

@@ -146,7 +146,7 @@ class AtomicBlock:
 
 
 class TestBlock(AtomicBlock):
-    """Replaces `DjangoConnection` in tests whose data does not outlive the test, so that nothing needs recovery.
+    """Replaces `DjangoConnection` in tests that discard their data at the end, and therefore need no recovery.
 
     It reports the guarantee of the real participant, so a test accepts the same combinations of resources.
     """
@@ -188,8 +188,11 @@ class TestBlock(AtomicBlock):
 
 
 class DjangoConnection(Wrapper):
-    """The participant for a Django connection. The underlying driver's participant ends the transaction, so `atomic()`
-    has nothing left to commit."""
+    """The participant for a Django connection.
+
+    It wraps the participant for the underlying driver's connection. That inner participant ends the transaction, so
+    `atomic()` has nothing left to commit.
+    """
 
     def __init__(self, connection: Any, adapt: Adapt) -> None:
         self._connection, self._driver, self._adapt = connection, connection.connection, adapt

@@ -48,8 +48,8 @@ class PostgresDriver(ABC):
 
     @property
     def obstacle(self) -> str:
-        """The reason why statements cannot currently be run and confirmed, followed by the remedy. Empty if there is no
-        problem."""
+        """A message that explains why the connection cannot currently run statements and confirm their results, and how
+        to fix that. Empty if there is no problem."""
         return ""
 
     @abstractmethod
@@ -79,8 +79,11 @@ class PostgresDriver(ABC):
 
     @abstractmethod
     def cancelled_waits(self) -> AbstractContextManager[list[str]]:
-        """Return a context manager that collects the server's warnings about cancelled waits for a synchronous standby.
-        The list is complete once the context has exited."""
+        """Return a context manager that yields a list of server warnings. The server sends such a warning when it was
+        waiting for a synchronous standby and the wait was cancelled.
+
+        The list is complete once the context has exited.
+        """
 
 
 def literal(text: str) -> str:

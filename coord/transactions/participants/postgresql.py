@@ -145,7 +145,10 @@ class PostgresTransaction(ABC):
 
     @contextmanager
     def _replicated(self) -> Iterator[None]:
-        """Raise if the wait for a synchronous standby is cancelled, which the server reports as a success."""
+        """Raise ConnectionError if, during the `with` block, the server's wait for a synchronous standby is cancelled.
+
+        The server itself reports success in that case, although a failover may lose the write.
+        """
         with self._driver.cancelled_waits() as cancelled:
             yield
         if cancelled:
@@ -185,9 +188,12 @@ def gid_of(xid: Xid) -> str:
 
 
 def fail_if(checks: Mapping[str, str]) -> str:
-    """Return an expression that fails with the message of the first condition that holds.
+    """Return an SQL expression that raises an error if any condition in `checks` is true.
 
-    It casts the message to a number. RAISE would need PL/pgSQL, which is slower and loads settings into the session.
+    `checks` maps error messages to conditions. The error contains the message of the first true condition.
+
+    The expression fails by casting the message to a number. RAISE would need PL/pgSQL, which is slower and loads
+    settings into the session.
     """
     cases = " ".join(f"WHEN {condition} THEN {literal(message)}" for message, condition in checks.items())
     return f"CAST(CASE {cases} END AS int)"

@@ -145,8 +145,11 @@ class Marked(PostgresTransaction, DecisionTable):
         return True
 
     def _expect(self, place: str) -> None:
-        """Make later transactions verify the server process and the table's OID. They cannot verify the identity row,
-        because `mark` must not read the table."""
+        """Set the condition with which later transactions check that they still reach the same database.
+
+        The condition compares the server process and the table's OID. It cannot use the identity row, because `mark`
+        must not read the table.
+        """
         oid = f"to_regclass({literal(self._table)})::oid"
         self._wrong_database = f"{_SERVER_PROCESS} || '.' || {oid} IS DISTINCT FROM {literal(place)}"
 

@@ -141,7 +141,8 @@ class SQLAlchemySession(Wrapper):
 
     @property
     def _is_durable(self) -> bool:
-        """Whether the branch is prepared in the database. The group may have decided to commit it."""
+        """Whether the branch is prepared in the database, in which case the group may already have decided to commit
+        it."""
         return self._prepared and self._inner.guarantee == RECOVERABLE
 
     def _check(self, session: Any) -> None:

@@ -105,12 +105,12 @@ MUTANTS = [
         _CRASH,
     ),
     Mutant(
-        "terms and votes are told before they are durable",
+        "terms and votes are sent before they are durable",
         ((Core, "send", "if self.in_doubt():", "if False:"),),
         _CRASH,
     ),
     Mutant(
-        "what is to wait for the disk is told at once",
+        "messages that must wait for the disk are sent immediately",
         ((Core, "send_when_durable", "self.writes.deferred_sends.append(", "self._out.append("),),
         _CRASH,
     ),
@@ -128,7 +128,7 @@ MUTANTS = [
         ),
     ),
     Mutant(
-        "the leader counts what its own disk has not kept",
+        "the leader counts its own unsynced entries",
         ((Core, "match", "return self.log.persisted if", "return self.log.last_index if"),),
         _SLOW,
         Scope(
@@ -241,7 +241,7 @@ MUTANTS = [
         replace(_READS, opening=(*_READS.opening, "b stands", "b > a", "a > b")),
     ),
     Mutant(
-        "reads ride on a round already sent",
+        "reads use a round that was already sent",
         (
             (
                 leader,

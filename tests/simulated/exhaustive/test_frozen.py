@@ -52,6 +52,8 @@ SCOPES = [
     Scope(terms=4, entries=4, crashes=9, rounds=4, reads=3, pre_votes=INSTANT, disk_answers=INSTANT),
     replace(FORWARDED_SLOWLY, terms=2, entries=5, crashes=9, rounds=4, reads=3),
 ]
+#: The seeds of the default run. Together, their walks cover every role and input.
+WALK_SEEDS = (0, 5)
 SentMessage = tuple[str, str, FrozenMessage]
 
 
@@ -84,7 +86,7 @@ def walk(scope: Scope, seed: int, steps: int = 250) -> Iterator[tuple[Process, L
         yield process, local, given, iteration
 
 
-@pytest.mark.parametrize("seed", slow_after(2, range(8)))
+@pytest.mark.parametrize("seed", slow_after(len(WALK_SEEDS), [*WALK_SEEDS, 1, 2, 3, 4, 6, 7]))
 @pytest.mark.parametrize("scope", SCOPES, ids=Scope.describe)
 def test_a_thawed_member_behaves_like_the_live_one(scope: Scope, seed: int) -> None:
     """The living core has never been copied; the other is built from nothing but the tuple."""
@@ -108,10 +110,10 @@ def test_renaming_members_does_not_change_their_behaviour(scope: Scope) -> None:
 
 
 def test_the_walks_cover_every_role_and_input() -> None:
-    """Otherwise the tests above would prove little. These are the seeds that they use by default."""
+    """Otherwise the tests above would prove little."""
     met: set[str] = set()
     for scope in SCOPES:
-        for seed in range(2):
+        for seed in WALK_SEEDS:
             for _, local, given, iteration in walk(scope, seed):
                 met.add(f"as {local.core.role}: {given[0]}")
                 met |= {type_of[0].__name__ for _, type_of in iteration.sends}

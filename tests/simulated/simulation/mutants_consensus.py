@@ -44,7 +44,7 @@ _ONE_VOTE = 'assert self.vote in ("", name), f"second vote in term {self.term}: 
 
 TERMS_AND_VOTES = [
     mutant(
-        "terms and votes are told before they are durable",
+        "terms and votes are sent before they are durable",
         "pitfall 2, PySyncObj #84",
         (Core, "send", "if self.in_doubt():", "if False:"),
     ),
@@ -54,7 +54,7 @@ TERMS_AND_VOTES = [
         (Core, "become_follower", "self.change_role(", 'self.vote = ""; self.change_role('),
     ),
     mutant(
-        "a leader leads on after a restart",
+        "a leader stays the leader after a restart",
         "pitfall 6, openraft enable_leader_restore",
         (
             Core,
@@ -72,7 +72,7 @@ TERMS_AND_VOTES = [
         (Core, "schedule_first_election", "if self.term == 0", "if self.leading is None and self.term == 0"),
     ),
     mutant(
-        "nobody asks before standing",
+        "there is no pre-vote",
         "pitfall 7, dissertation 9.6",
         (
             election,
@@ -88,7 +88,7 @@ TERMS_AND_VOTES = [
         profile=leases,
     ),
     mutant(
-        "a leader without a quorum goes on",
+        "a leader without a quorum does not step down",
         "pitfall 8, etcd at Cloudflare in 2020",
         (leader, "tick_leader", "if core.now - core.quorum_contact() >", "if 0 >"),
         profile=cut_off_leaders,
@@ -173,13 +173,13 @@ TERMS_AND_VOTES = [
         scenario=a_damaged_member_promises_nothing,
     ),
     mutant(
-        "elections are hurried for ever",
+        "fast election retries never end",
         "found here",
         (election, "_retry_soon", "core.election.fast_rounds -= 1", "pass"),
         profile=slow_rounds,
     ),
     mutant(
-        "without a leader a member looks for one without pause",
+        "a member without a leader busy-loops",
         "found here",
         (
             Replica,
@@ -190,7 +190,7 @@ TERMS_AND_VOTES = [
         scenario=rests_without_a_leader,
     ),
     mutant(
-        "a leader whose disk hangs leads on",
+        "a leader whose disk hangs does not step down",
         "pitfall 45, hashicorp/raft #503",
         (Core, "disk_stalled", "return bool(in_flight)", "return False"),
         scenario=a_leader_whose_disk_hangs,
@@ -257,18 +257,18 @@ THE_LOG = [
         (leader, "on_heartbeat_response", "progress.paused = False", "pass"),
     ),
     mutant(
-        "a lost acknowledgement is never asked for again",
+        "a lost acknowledgement is never requested again",
         "pitfall 20, hashicorp/raft #612",
         (leader, "on_heartbeat_response", "_request_missing_ack(core, leading, sender, progress, message)", "pass"),
         profile=narrow_windows,
     ),
     mutant(
-        "what is sent next may lie below what is acknowledged",
+        "the next index may fall below the match index",
         "etcd/raft #149",
         (Progress, "acked", "self.next = self.match + 1", "pass"),
     ),
     mutant(
-        "the leader counts what its own disk has not kept",
+        "the leader counts its own unsynced entries",
         "pitfall 36, etcd #14370",
         (Core, "match", "return self.log.persisted if", "return self.log.last_index if"),
     ),
@@ -302,7 +302,7 @@ THE_LOG = [
         (follower, "follow_commit", "if index > core.commit:", "if index:"),
     ),
     mutant(
-        "what stands before an append is not compared",
+        "the previous entry of an append is not checked",
         "Raft 5.3",
         (follower, "on_append", "if core.log.term_at(previous) != term:", "if core.log.term_at(previous) is None:"),
         (follower, "_fits", "return batch.first > core.verified", "return True"),
@@ -329,7 +329,7 @@ THE_LOG = [
         scenario=a_sync_overtaken_by_a_truncation,
     ),
     mutant(
-        "what came and went within a turn is taken back from the disk",
+        "unwritten entries are truncated on disk",
         "found here",
         (Core, "truncate_from", "if index < first_unwritten:", "if True:"),
         scenario=come_and_gone,
@@ -391,24 +391,24 @@ READS_AND_LEASES = [
         (leader, "add_read", "parked=not core.is_established_leader", "parked=False"),
     ),
     mutant(
-        "reads asked for before the first commit of the term wait for ever",
+        "reads before the first commit of the term wait forever",
         "pitfall 30",
         (PendingReads, "unpark", "self._gathering += self._parked", "pass"),
     ),
     mutant(
-        "reads ride on a round already sent",
+        "reads use a round that was already sent",
         "pitfall 31, etcd #20418",
         (leader, "replicate_all", "leading.rounds.begin(core.now)", "leading.rounds.newest"),
         profile=stale_leaders,
     ),
     mutant(
-        "a follower numbers its reads anew with each process",
+        "a follower reuses read numbers after a restart",
         "pitfall 31",
         (Core, "__init__", "ForwardedReads(rng.getrandbits(62))", "ForwardedReads(0)"),
         profile=restarts,
     ),
     mutant(
-        "a lost question for a read is not asked again",
+        "a lost read request is not retried",
         "pitfall 54, etcd #8975",
         (ForwardedReads, "next_request", "elif not self._requested or now < self.requested_at + retry_after:", "else:"),
         (ForwardedReads, "retry_at", "if self._requested else", "if False else"),
@@ -427,13 +427,13 @@ READS_AND_LEASES = [
         profile=stale_leaders,
     ),
     mutant(
-        "the lease goes on while handing over",
+        "the lease stays valid during a transfer",
         "pitfall 32, etcd #12704",
         (Core, "lease_until", " or leading.transfer_state is not None", ""),
         profile=leases,
     ),
     mutant(
-        "the lease comes back at once after a failed handing over",
+        "the lease resumes immediately after a failed transfer",
         "pitfall 32, TiKV #1595",
         (
             Core,
@@ -444,7 +444,7 @@ READS_AND_LEASES = [
         scenario=late_word_to_take_over,
     ),
     mutant(
-        "a late word to take over is obeyed",
+        "a late TimeoutNow is obeyed",
         "pitfall 32, raft-rs #234",
         (election, "on_timeout_now", "if core.log.last_index != message.last_index:", "if False:"),
         scenario=late_word_when_the_lease_is_back,
@@ -462,7 +462,7 @@ READS_AND_LEASES = [
         profile=leases,
     ),
     mutant(
-        "a handing over is never given up",
+        "a transfer is never aborted",
         "pitfall 35, hashicorp/raft #581",
         (leadership_transfer, "tick", "core.now >= leading.transfer_state.deadline", "False"),
         (Core, "deadline", "if leading.transfer_state is not None:", "if False:"),

@@ -64,7 +64,7 @@ LEASES = [
         scenario=an_uncommitted_end_is_committed_by_the_next_leader,
     ),
     mutant(
-        "a session is renewed while its end is on its way",
+        "a session is renewed while its expiry is in flight",
         "etcd PR 20616",
         (LeaderTasks, "_renewed", " or session in self._expiring", ""),
         scenario=a_renewal_comes_while_the_end_is_on_its_way,
@@ -167,7 +167,7 @@ GRANTS = [
         profile=contended_locks,
     ),
     mutant(
-        "those who share overtake whoever waits",
+        "shared requests overtake the queue",
         "rule",
         (lock_commands, "_acquire", "if slot < 0 and not lock.queue:", "if slot < 0 and (shared or not lock.queue):"),
         profile=contended_locks,
@@ -203,7 +203,7 @@ GRANTS = [
         profile=contended_locks,
     ),
     mutant(
-        "a release does not look at the token",
+        "a release does not check the token",
         "rule",
         (
             lock_commands,
@@ -229,7 +229,7 @@ TOKENS = [
         profile=contended_locks,
     ),
     mutant(
-        "each who shares gets a token of its own",
+        "each shared holder gets its own token",
         "rule",
         (LockTable, "grant", "joins = shared and lock.holders", "joins = False"),
         profile=contended_locks,
@@ -247,13 +247,13 @@ TOKENS = [
         profile=contended_locks,
     ),
     mutant(
-        "a write under a lock does not look at the token",
+        "a fenced write does not check the token",
         "rule",
         (Machine, "plan", "self.locks.is_held(*compare[1:])", "self.locks.hold(*compare[2:4])"),
         profile=contended_locks,
     ),
     mutant(
-        "a write under a lock does not look at the lock",
+        "a fenced write does not check the lock",
         "rule",
         (Machine, "plan", "if not self.locks.is_held(*compare[1:]):", "if False:"),
         profile=contended_locks,
@@ -300,7 +300,7 @@ DELAYS = [
         profile=delayed_locks,
     ),
     mutant(
-        "those who share are let in during the delay of an exclusive hold",
+        "shared requests are granted during an exclusive lock-delay",
         "rule",
         (LockTable, "_close", "if not hold.shared:", "if False:"),
         profile=delayed_locks,
@@ -316,13 +316,13 @@ CALLERS = [
         profile=locks_in_snapshots,
     ),
     mutant(
-        "what is given up while its answer is on its way is not cancelled",
+        "a request abandoned in flight is not cancelled",
         "etcd #21128",
         (LockRequests, "abandon", "and self._withdrawn(request):", "and (self._withdrawn(request) or True):"),
         profile=contended_locks,
     ),
     mutant(
-        "what is given up while it waits is not cancelled",
+        "a request abandoned in the queue is not cancelled",
         "Curator's guaranteed delete",
         (
             LockRequests,
@@ -333,19 +333,19 @@ CALLERS = [
         profile=contended_locks,
     ),
     mutant(
-        "a grant is told though the lease does not stand",
+        "a grant is reported although the lease is not valid",
         "etcd's phantom leaders",
         (LockRequests, "_notify_granted", "if request.lease.is_valid(self._context.now):", "if True:"),
         profile=held_locks,
     ),
     mutant(
-        "what waits is not asked for again in the next session",
+        "a waiting request is not resubmitted in the next session",
         "python-etcd #181",
         (LockRequests, "session_over", "self._context.defer(self._resubmit, request)", "pass"),
         profile=held_locks,
     ),
     mutant(
-        "a grant in the same turn as its answer is overlooked",
+        "a grant in the same iteration as its reply is missed",
         "found here",
         (
             LockRequests,
@@ -369,7 +369,7 @@ CALLERS = [
         profile=old_leaders_and_locks,
     ),
     mutant(
-        "who holds is not told that its session is over",
+        "a holder is not notified that its session ended",
         "etcd #6127",
         (OwnSession, "renew", "context.requests.session_over(lease)", "pass"),
         (LockRequests, "lease_state", "elif lease.ended:", "elif False:"),
@@ -377,7 +377,7 @@ CALLERS = [
         profile=held_locks,
     ),
     mutant(
-        "what was released is told to be lost",
+        "a released lock is reported as lost",
         "client-go",
         (
             LockRequests,
@@ -398,7 +398,7 @@ FOUND_HERE = [
         scenario=a_session_that_was_given_up_comes_back,
     ),
     mutant(
-        "a grant is told by the lease that its session had then",
+        "a grant is reported under its session's old lease",
         "found here",
         (LockRequests, "_notify_granted", "if self._in_present_session(request):", "if False:"),
         scenario=granted_while_the_lease_was_over,

@@ -108,26 +108,26 @@ BOTH_HALVES = [
 
 IN_FORCE = [
     mutant(
-        "a membership comes into force when it commits",
+        "a membership takes effect only when it commits",
         "pitfall 23, etcd #7280",
         (Core, "voters", "return self.membership.voters", "return self.history.at(self.commit)[1].voters"),
         (Core, "quorums", "return self.membership.quorums", "return self.history.at(self.commit)[1].quorums"),
         profile=changing_members,
     ),
     mutant(
-        "what was cut off the log stays in force",
+        "a truncated membership stays in effect",
         "pitfall 24, canonical/raft #250",
         (Core, "truncate_from", "if self.history.truncate_from(index):", "if False:"),
         scenario=a_membership_is_taken_back,
     ),
     mutant(
-        "a snapshot leaves what it replaced in force",
+        "a membership that a snapshot replaced stays in effect",
         "pitfall 25, openraft #1808",
         (Core, "reset_log", "self.history.reset(meta.membership_index, meta.membership)", "pass"),
         profile=slow_joiners,
     ),
     mutant(
-        "a change is begun before the leader's first commit",
+        "a change starts before the leader's first commit",
         "pitfall 22, Copycat #23",
         (
             membership_changes,
@@ -139,7 +139,7 @@ IN_FORCE = [
         profile=cut_off_changes,
     ),
     mutant(
-        "a change is begun while another is under way",
+        "a change starts while another is in progress",
         "pitfall 22, hashicorp configurationChangeChIfStable",
         (membership_changes, "begin", "if index > core.commit or membership.outgoing:", "if False:"),
         (membership_changes, "begin", "if change.expected != index:", "if False:"),
@@ -173,7 +173,7 @@ NEW_VOTERS = [
         profile=slow_joiners,
     ),
     mutant(
-        "a round of catching up may take for ever",
+        "a catch-up round has no time limit",
         "pitfall 27",
         (
             membership_changes,
@@ -212,7 +212,7 @@ NEW_VOTERS = [
 
 LOST_DISKS = [
     mutant(
-        "nobody keeps the place of a lost disk",
+        "a lost disk gets no placeholder",
         "pitfall 46, openraft's FAQ",
         (
             membership_changes,
@@ -223,7 +223,7 @@ LOST_DISKS = [
         scenario=a_lost_disk_is_refused_and_then_replaced,
     ),
     mutant(
-        "the place of a lost disk is kept for ever",
+        "a placeholder is never removed",
         "found here",
         (membership_changes, "promoted", " if placeholder_name(placeholder) != name", ""),
         scenario=a_lost_disk_is_refused_and_then_replaced,
@@ -237,27 +237,27 @@ LOST_DISKS = [
         profile=quickly_changing_members,
     ),
     mutant(
-        "a late word of the old disk names its successor",
+        "a late message from the old disk identifies its successor",
         "found here",
         (sender_check, "is_awaited", "or core.history.names(sender, incarnation)", ""),
         (sender_check, "is_awaited", "if message.round <= newest:", "if False:"),
         scenario=a_late_answer_of_one_that_was_removed,
     ),
     mutant(
-        "whoever speaks first is taken for the one that was added",
+        "the first sender is taken for the added member",
         "found here",
         (sender_check, "_expected", _AWAITED, ""),
         scenario=an_old_directory_runs_on,
     ),
     mutant(
-        "whoever answers is taken for the one that was added",
+        "any responder is taken for the added member",
         "found here",
         (sender_check, "is_awaited", "if held < core.history.latest_index or ", "if "),
         (sender_check, "is_awaited", "return answers == _ANSWERS", "return True"),
         scenario=an_old_directory_where_a_new_one_is_awaited,
     ),
     mutant(
-        "who lost its place waits to be taken for its successor",
+        "a replaced member waits to be taken for its successor",
         "found here",
         (state, "on_membership_committed", "(not core.belonged or _names(core.membership, core))", "True"),
         scenario=an_old_directory_where_a_new_one_is_awaited,
@@ -276,7 +276,7 @@ LOST_DISKS = [
         scenario=two_of_one_name_ask_for_one_vote,
     ),
     mutant(
-        "one with a new disk stands because its name had a vote",
+        "a member with a new disk campaigns because its name had a vote",
         "pitfall 47, openraft #2002",
         (election, "_is_voter", _HAS, ""),
         scenario=a_removed_name_comes_back,
@@ -297,20 +297,20 @@ WHO_IS_LISTENED_TO = [
         scenario=three_of_four_and_each_lacks_something,
     ),
     mutant(
-        "whoever was removed may disturb",
+        "a removed member can disrupt the group",
         "pitfall 7, dissertation 4.2.3",
         (election, "is_ahead", "could_win(core, message)", "True"),
         (election, "_has_leader_contact", "if message.transfer:", "if True:"),
         scenario=removed_without_notice,
     ),
     mutant(
-        "whoever is removed is not told",
+        "a removed member is not notified",
         "found here",
         (sender_check, "known", "if not isinstance(message, Unknown):", "if False:"),
         scenario=removed_without_notice,
     ),
     mutant(
-        "whoever is refused by all goes on",
+        "a member that all others reject keeps running",
         "found here",
         (sender_check, "refused_by", "if core.belonged and all(", "if False and all("),
         scenario=removed_without_notice,
@@ -322,7 +322,7 @@ WHO_IS_LISTENED_TO = [
         scenario=refused_by_one_that_lags,
     ),
     mutant(
-        "who is refused by what may be taken back stops itself",
+        "a rejection based on an uncommitted membership stops a member",
         "found here",
         (
             Refusals,
@@ -332,7 +332,7 @@ WHO_IS_LISTENED_TO = [
         ),
     ),
     mutant(
-        "what refused a member once refuses it for ever",
+        "a rejection never expires",
         "found here",
         (follower, "follow", "core.refusing.clear()", "pass"),
         (sender_check, "refused_by", "if core.leader is not None:", "if False:"),
@@ -351,19 +351,19 @@ WHO_IS_LISTENED_TO = [
         scenario=replaced_while_it_runs,
     ),
     mutant(
-        "whoever reads that it is removed goes on",
+        "a member that applies its own removal keeps running",
         "pitfall 28",
         (state, "on_membership_committed", "elif core.belonged:", "elif False:"),
         profile=quickly_changing_members,
     ),
     mutant(
-        "whoever reads of times without it stops",
+        "a member stops on a membership from before it joined",
         "pitfall 47",
         (state, "on_membership_committed", "elif core.belonged:", "else:"),
         profile=quickly_changing_members,
     ),
     mutant(
-        "a removed leader leads on",
+        "a removed leader does not step down",
         "pitfall 28, etcd #79",
         (membership_changes, "advance", "elif core.name not in membership.voters:", "elif False:"),
         scenario=the_leader_is_removed_under_load,
@@ -389,25 +389,25 @@ WHO_IS_LISTENED_TO = [
 
 GROUPS = [
     mutant(
-        "a majority founds a group whatever it was told",
+        "a majority bootstraps regardless of expect",
         "pitfall 50, openraft #1535",
         (election, "_result", "if len(core.election.granted) >= wanted else PENDING", "if True else PENDING"),
         scenario=not_all_are_there_to_found_a_group,
     ),
     mutant(
-        "a majority founds a group, and disks were lost",
+        "a majority bootstraps after disks were lost",
         "pitfall 50, openraft #1535",
         (election, "_result", "if len(core.election.granted) >= wanted else PENDING", "if True else PENDING"),
         profile=bootstrap_expects_all,
     ),
     mutant(
-        "whoever waits to be taken in helps to found",
+        "a joining member takes part in the bootstrap",
         "pitfall 50",
         (election, "_may_vote_for", "or core.role == LEADER or waits", "or core.role == LEADER"),
         scenario=who_waits_to_be_taken_in_founds_nothing,
     ),
     mutant(
-        "whoever waits to be taken in takes itself for a founder",
+        "a joining member acts as an initial member",
         "pitfall 50",
         (joining, "start_of", "addresses if is_bootstrapping else others(addresses, identity.name)", "addresses"),
         profile=quickly_changing_members,
@@ -421,7 +421,7 @@ GROUPS = [
         scenario=another_groups_leader_introduces_itself,
     ),
     mutant(
-        "where a member once was, it is looked for for ever",
+        "a member's old address is used forever",
         "found here",
         (
             Joining,
@@ -432,7 +432,7 @@ GROUPS = [
         profile=quickly_changing_members,
     ),
     mutant(
-        "who introduced itself is found there though it is somebody else by now",
+        "an introduced address is used after the member was replaced",
         "found here",
         (Joining, "address_of", "if address and self._listens_to(name, incarnation):", "if address:"),
         profile=quickly_changing_members,

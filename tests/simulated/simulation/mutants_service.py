@@ -94,7 +94,7 @@ EXACTLY_ONCE = [
         ),
     ),
     mutant(
-        "what was lost on the way to the leader is not sent again",
+        "a lost proposal is not resent",
         "pitfall 54, etcd #5214",
         (Outbox, "remote", "if now >= self._retry_at:", "if False:"),
         (Outbox, "deadline", "return self._retry_at", 'return float("inf")'),
@@ -138,7 +138,7 @@ EXACTLY_ONCE = [
         scenario=a_session_ends_while_its_member_is_away,
     ),
     mutant(
-        "nobody looks for replies in a snapshot",
+        "replies in a snapshot are ignored",
         "pitfall 54",
         (
             Applier,
@@ -159,7 +159,7 @@ OUTCOMES = [
         profile=impatient_callers,
     ),
     mutant(
-        "a write whose time is up is said never to happen",
+        "a timed-out write is reported as not applied",
         "pitfall 54",
         (
             Replica,
@@ -223,13 +223,13 @@ SESSIONS = [
         profile=restarts,
     ),
     mutant(
-        "a new leader looks without pause at what it may not yet act on",
+        "a new leader busy-loops on deadlines that it may not act on yet",
         "found here",
         (LeaderTasks, "deadline", "not core.is_established_leader or ", ""),
         scenario=waits_for_its_first_commit,
     ),
     mutant(
-        "what falls due is looked at by a clock that stands still",
+        "deadlines are checked against a stale clock",
         "found here",
         (Replica, "iterate", "core.set_time(now)", "pass"),
         scenario=falls_due_in_an_idle_group,
@@ -324,19 +324,19 @@ WATCHES = [
         profile=moving_watches,
     ),
     mutant(
-        "a watch that resumes at a member that lags is told again",
+        "a watch that resumes on a lagging member gets duplicates",
         "etcd #15271",
         (Watch, "put", "if change.revision < self.first_revision:", "if False:"),
         profile=moving_watches,
     ),
     mutant(
-        "a watch is not told what a snapshot changed",
+        "a watch misses the changes in a snapshot",
         "etcd's watch guarantees: reliable",
         (Snapshots, "_install", "self._undelivered.append(ready.difference)", "pass"),
         profile=watched_snapshots,
     ),
     mutant(
-        "a watch is not told what a snapshot deleted",
+        "a watch misses the deletions in a snapshot",
         "etcd's watch guarantees: reliable",
         (Difference, "compare", "if after.get(key) is None]", "if False]"),
         profile=watched_snapshots,
@@ -348,7 +348,7 @@ WATCHES = [
         profile=pulled_snapshots,
     ),
     mutant(
-        "a watch of newest values tells an old change before a new one",
+        "a conflating watch delivers changes out of order",
         "etcd's watch guarantees: ordered",
         (Watch, "put", "self._latest.pop(change.key, None)", "pass"),
     ),
@@ -370,19 +370,19 @@ FRAMES_AND_IDENTITIES = [
         profile=damaged_frames,
     ),
     mutant(
-        "frames for another member are taken in",
+        "frames for another member are accepted",
         "pitfall 48, CockroachDB #37907",
         (peer_codec, "_check_parties", "recipient != receiver.name or ", ""),
         scenario=frames_are_misdirected,
     ),
     mutant(
-        "frames of another group are taken in",
+        "frames of another group are accepted",
         "pitfall 48, openziti/fabric #576",
         (peer_codec, "same_cluster", "one.group_number == other.group_number or", "True or"),
         scenario=another_groups_member_at_a_members_address,
     ),
     mutant(
-        "a member that lost its disk is believed",
+        "a member that lost its disk is trusted",
         "pitfall 46, CockroachDB #10266",
         (sender_check, "known", "core.membership.has(sender, incarnation)", "sender in core.membership.members"),
         (sender_check, "known", "if expected == incarnation:", "if True:"),
@@ -400,7 +400,7 @@ FRAMES_AND_IDENTITIES = [
         ),
     ),
     mutant(
-        "a member that has no snapshot is asked for it for ever",
+        "a missing snapshot is requested forever",
         "found here",
         (snapshot_transfer, "tick", "pull.without.add(pull.source)", "pass"),
         (snapshot_transfer, "on_chunk", "pull.without.add(sender)", "pass"),

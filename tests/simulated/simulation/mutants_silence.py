@@ -25,13 +25,13 @@ SILENCE = [
         scenario=a_busy_leader_is_waited_for,
     ),
     mutant(
-        "a silent leader is asked after without pause",
+        "a silent leader is probed without backoff",
         "found here",
         (PeerMonitor, "check_leader", "now + (now - self._silent_since)", "now + 0.01"),
         scenario=a_busy_leader_is_waited_for,
     ),
     mutant(
-        "whoever was late itself judges the leader",
+        "a member that was paused itself probes the leader",
         "found here",
         (PeerMonitor, "check_leader", "elif now > self._check_at + self._silence / 2:", "elif False:"),
         scenario=all_slept_and_the_leader_wakes_last,
@@ -43,13 +43,13 @@ SILENCE = [
         scenario=an_answer_that_is_out_of_date,
     ),
     mutant(
-        "nobody asks after a silent leader",
+        "a silent leader is never probed",
         "found here",
         (PeerMonitor, "check_leader", "elif now >= self._check_at:", "elif False:"),
         scenario=a_stopped_leader_is_replaced_at_once,
     ),
     mutant(
-        "a leader is asked after while its lease holds",
+        "a leader is probed while its lease is valid",
         "found here",
         (PeerMonitor, "check_leader", " or core.settings.lease_reads", ""),
         scenario=a_stopped_leader_keeps_its_lease,

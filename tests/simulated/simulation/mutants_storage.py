@@ -49,7 +49,7 @@ SYNCS_AND_NAMES = [
         (DiskStorage, "sync", "self._submit(group)", "self._submit(group); self._durable = group[-1].seq"),
     ),
     mutant(
-        "a failed sync is tried again and believed",
+        "a failed sync is retried and trusted",
         "pitfall 37, PostgreSQL in 2018, CockroachDB #37214",
         _APART,
         (
@@ -66,7 +66,7 @@ SYNCS_AND_NAMES = [
         profile=failing_disks,
     ),
     mutant(
-        "a failed sync is passed over",
+        "a failed sync is ignored",
         "pitfall 37, LevelDB and LMDB in ATC'20",
         _APART,
         (
@@ -164,7 +164,7 @@ DAMAGE = [
         profile=rotting_disks,
     ),
     mutant(
-        "damage is judged by what stands before it only",
+        "damage is classified by earlier records only",
         "pitfall 40, canonical/raft",
         (recovery, "_classify_damage", "for later in find_records(data, offset, seed):", "for later in ():"),
         (recovery, "_classify_damage", "limit - 1", "reading.durable"),
@@ -294,7 +294,7 @@ SNAPSHOT_FILES = [
         scenario=one_snapshot_rots_where_it_is_pulled_from,
     ),
     mutant(
-        "a member whose disk failed goes on",
+        "a member whose disk failed continues",
         "pitfall 37",
         (Replica, "_work", "if self.storage.failure is not None:", "if False:"),
         profile=failing_disks,

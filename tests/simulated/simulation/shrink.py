@@ -57,7 +57,7 @@ class Shrinker:
         if end < sim.knobs.chaos:
             # End the chaos phase at the time of the failure.
             self._try(self._best.with_change("chaos", round(end + 0.001, 3)))
-        self._remove_faults(sim.blows)
+        self._remove_faults(sim.injected)
         for name, value in _SIMPLER:
             self._try(self._best.with_change(name, value))
         self._remove_faults(sorted(self._best.kept or ()))
@@ -79,17 +79,17 @@ class Shrinker:
             return False
         return False
 
-    def _remove_faults(self, blows: list[FaultId]) -> None:
+    def _remove_faults(self, faults: list[FaultId]) -> None:
         """Delta debugging: leave out ever smaller parts."""
-        if not self._try(replace(self._best, kept=frozenset(blows))) and self._best.kept is None:
+        if not self._try(replace(self._best, kept=frozenset(faults))) and self._best.kept is None:
             return
-        size = max(1, len(blows) // 2)
+        size = max(1, len(faults) // 2)
         while size:
             at = 0
-            while at < len(blows):
-                fewer = blows[:at] + blows[at + size :]
+            while at < len(faults):
+                fewer = faults[:at] + faults[at + size :]
                 if self._try(replace(self._best, kept=frozenset(fewer))):
-                    blows = fewer
+                    faults = fewer
                 else:
                     at += size
             size //= 2

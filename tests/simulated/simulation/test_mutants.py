@@ -67,6 +67,10 @@ def test_every_mutant_has_a_unique_name_and_an_origin() -> None:
         assert mutant.origin, f"no origin: {mutant.name}"
 
 
+def test_every_recorded_catch_belongs_to_a_mutant() -> None:
+    assert _CAUGHT.keys() <= {mutant.name for mutant in MUTANTS}
+
+
 def test_mutants_with_the_same_seed_share_a_simulation(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(caught, "FILE", tmp_path / "caught")
     one, two, other = [mutant for mutant in MUTANTS if mutant.profile is as_drawn and not mutant.scenario][:3]
@@ -85,7 +89,7 @@ def test_a_mutant_is_reverted_after_its_context() -> None:
 
 
 def test_a_codec_mutant_leaves_nothing_in_the_header_cache() -> None:
-    (mutant,) = (mutant for mutant in MUTANTS if mutant.name == "frames of another group are taken in")
+    (mutant,) = (mutant for mutant in MUTANTS if mutant.name == "frames of another group are accepted")
     assert search(mutant.name, 1, 1).seeds
     mutant.try_seed(1)
 

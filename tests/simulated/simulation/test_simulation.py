@@ -68,7 +68,7 @@ _MORE, _MOST = 25, 600
 _CHAOS_SECONDS = 5.0
 
 
-@pytest.mark.parametrize("seed", slow_after(5, [seed for seed in range(1, 131) if seed not in _EVENTFUL]))
+@pytest.mark.parametrize("seed", slow_after(1, [seed for seed in range(1, 131) if seed not in _EVENTFUL]))
 def test_a_group_stays_safe_and_recovers(seed: int) -> None:
     case = Case(seed)
     case.with_change("chaos", min(_CHAOS_SECONDS, case.knobs().chaos)).run()

@@ -209,7 +209,7 @@ MUTANTS = (
         (("        self._files.sync_directory(self._path)\n", ""),),
     ),
     Mutant(
-        "a start goes on from what the page cache shows, without writing it anew",
+        "recovery trusts the page cache without syncing",
         WriteAheadLog,
         "start",
         (

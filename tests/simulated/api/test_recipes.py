@@ -99,7 +99,7 @@ def test_a_name_is_not_treated_as_a_prefix_of_another(group: Group) -> None:
     assert Barrier(b, "x").wait()
     # Two are there in all, one in each: neither begins.
     one = Participant(a, "x/y", 2)
-    one.comes()
+    one.start_entering()
     assert not DoubleBarrier(b, "x", 2).enter(timeout=4)
     assert one.waits
 
@@ -547,11 +547,11 @@ class Participant:
         self.node = node
         self.barrier = DoubleBarrier(node, name, count)
 
-    def comes(self) -> None:
+    def start_entering(self) -> None:
         self.barrier._begin_entering(self.node._caller.running_loop())
 
-    def goes(self) -> None:
-        self.barrier._go(self.node._caller.running_loop())
+    def start_leaving(self) -> None:
+        self.barrier._begin_leaving(self.node._caller.running_loop())
 
     @property
     def waits(self) -> bool:
@@ -566,29 +566,29 @@ class Participant:
         return self.barrier._mode == "out" and not self.barrier._round
 
 
-def all_come(group: Group, *participants: Participant) -> None:
+def all_enter(group: Group, *participants: Participant) -> None:
     for one in participants:
-        one.comes()
+        one.start_entering()
     group.wait_until(lambda: all(one.inside for one in participants), 30, "all to begin")
 
 
-def all_go(group: Group, *participants: Participant) -> None:
+def all_leave(group: Group, *participants: Participant) -> None:
     for one in participants:
-        one.goes()
+        one.start_leaving()
     group.wait_until(lambda: all(one.ended for one in participants), 30, "all to end")
 
 
 def test_participants_enter_and_leave_together_in_every_round(group: Group) -> None:
     a, b, c = (Participant(group[name]) for name in group.names)
     for _ in range(3):
-        a.comes()
-        b.comes()
+        a.start_entering()
+        b.start_entering()
         group.run(5.0)
         assert (a.waits, b.waits) == (True, True), "one is missing"
         assert c.barrier.enter(timeout=10)
         group.wait_until(lambda: a.inside and b.inside, 1, "all to begin")
-        b.goes()
-        c.goes()
+        b.start_leaving()
+        c.start_leaving()
         group.run(5.0)
         assert (b.ended, c.ended) == (False, False), "one is inside"
         assert a.barrier.leave(timeout=10)
@@ -600,14 +600,14 @@ def test_participants_enter_and_leave_together_in_every_round(group: Group) -> N
 def test_enter_and_leave_wait(group: Group) -> None:
     a, b = (Participant(group[name], count=2) for name in "ab")
     started_at = group.now
-    group.after(4.0, b.comes)
+    group.after(4.0, b.start_entering)
     assert a.barrier.enter(timeout=-1)
     assert group.now - started_at == pytest.approx(4.1, abs=0.11), "told, not asked for again and again"
     group.wait_until(lambda: b.inside, 1)
     assert not a.barrier.leave(timeout=1.0), "the other one is inside"
     group.run(1.0)
     assert (a.ended, b.inside) == (True, True), "it has left all the same"
-    group.after(4.0, a.comes)
+    group.after(4.0, a.start_entering)
     assert b.barrier.leave(timeout=1.0)
     group.run(5.0)
     assert a.waits
@@ -619,7 +619,7 @@ def test_a_participant_that_times_out_does_not_count(group: Group) -> None:
     assert not a.barrier.enter(timeout=2)
     assert group.now - started_at == pytest.approx(2, abs=0.1), "nothing but one more answer after the timeout"
     assert keys(group["a"]) == []
-    b.comes()
+    b.start_entering()
     assert not c.barrier.enter(timeout=4), "two of three are there"
     assert b.waits
 
@@ -635,7 +635,7 @@ def test_misuse_raises(group: Group) -> None:
     with pytest.raises(coord.NotHeld):
         a.leave()
     two = Participant(group["a"], "two", 2)
-    two.comes()
+    two.start_entering()
     group.run(1.0)
     with pytest.raises(coord.AlreadyHeld, match="entering"):
         two.barrier.enter()
@@ -651,19 +651,19 @@ def test_a_gate_key_that_was_set_manually_is_harmless(group: Group, value: Any) 
     a, b = (Participant(group[name], count=2) for name in "ab")
     group["c"].config["coord/double-barrier/d/gate"] = value
     group["c"].config["coord/double-barrier/d/seat"] = value
-    all_come(group, a, b)
-    all_go(group, a, b)
+    all_enter(group, a, b)
+    all_leave(group, a, b)
 
 
 def test_a_participant_that_dies_while_waiting_does_not_count(group: Group) -> None:
     leader, (one, two) = group.leader(), followers(group)
     alive, dying, late, spare = (Participant(node) for node in (leader, one, two, two))
-    alive.comes()
-    dying.comes()
+    alive.start_entering()
+    dying.start_entering()
     group.run(1.0)
     group.kill(one)
     group.run(3 * TTL)
-    late.comes()
+    late.start_entering()
     group.run(TTL)
     assert (alive.waits, late.waits) == (True, True), "one of the three is dead"
     assert spare.barrier.enter(timeout=20)
@@ -673,24 +673,24 @@ def test_a_participant_that_dies_while_waiting_does_not_count(group: Group) -> N
 def test_a_participant_that_dies_inside_has_left(group: Group) -> None:
     dead, _ = followers(group)
     all_three = [Participant(group[name]) for name in group.names]
-    all_come(group, *all_three)
+    all_enter(group, *all_three)
     one, two = (one for one in all_three if one.node is not dead)
     group.kill(dead)
-    one.goes()
+    one.start_leaving()
     started_at = group.now
     assert two.barrier.leave(timeout=100), "nobody is waited for who is dead"
     assert TTL / 2 < group.now - started_at < 2 * TTL, "but for that long it might have been alive"
     group.wait_until(lambda: one.ended, 1)
     # The next round, with another in its place.
     three = Participant(group.restart(dead))
-    all_come(group, one, two, three)
-    all_go(group, one, two, three)
+    all_enter(group, one, two, three)
+    all_leave(group, one, two, three)
 
 
 def test_a_waiting_participant_rejoins_after_losing_its_session(group: Group) -> None:
     node, other = followers(group)
     one = Participant(node, count=2)
-    one.comes()
+    one.start_entering()
     group.run(1.0)
     for _ in range(3):
         group.lose_lock_now(node)
@@ -703,14 +703,14 @@ def test_a_waiting_participant_rejoins_after_losing_its_session(group: Group) ->
 def test_a_participant_that_loses_its_session_inside_neither_waits_nor_blocks_others(group: Group) -> None:
     node, other = followers(group)
     lost, well = Participant(node, count=2), Participant(other, count=2)
-    all_come(group, lost, well)
+    all_enter(group, lost, well)
     group.lose_lock_now(node)
     group.run(3 * TTL)
     assert lost.inside
     assert len(keys(other, "coord/double-barrier/d/")) == 2, "the gate and one seat: not one of somebody who is inside"
     assert well.barrier.leave(timeout=5)
     assert lost.barrier.leave(timeout=5)
-    all_come(group, lost, well)
+    all_enter(group, lost, well)
 
 
 def test_the_next_round_begins_when_the_last_of_this_one_has_left(group: Group) -> None:
@@ -718,9 +718,9 @@ def test_the_next_round_begins_when_the_last_of_this_one_has_left(group: Group) 
     node, other = followers(group)
     first = [Participant(node, count=2), Participant(other, count=2)]
     second = [Participant(node, count=2), Participant(other, count=2)]
-    all_come(group, *first)
+    all_enter(group, *first)
     for one in second:
-        one.comes()
+        one.start_entering()
     group.run(5.0)
     assert all(one.waits for one in second), "nobody has left yet"
     assert not first[0].barrier.leave(timeout=2)
@@ -735,12 +735,12 @@ def test_a_surplus_participant_waits_for_the_next_round(group: Group) -> None:
     node, other = followers(group)
     five = [Participant(one, count=2) for one in (node, other, node, other, node)]
     for one in five:
-        one.comes()
+        one.start_entering()
     for left in (3, 1):
         group.wait_until(lambda: sum(one.inside for one in five) == 2, 20, "two to begin")
         group.run(5.0)
         assert (sum(one.inside for one in five), sum(one.waits for one in five)) == (2, left)
-        all_go(group, *[one for one in five if one.inside])
+        all_leave(group, *[one for one in five if one.inside])
     group.run(20.0)
     assert [one.waits for one in five].count(True) == 1
 
@@ -748,19 +748,19 @@ def test_a_surplus_participant_waits_for_the_next_round(group: Group) -> None:
 def test_a_change_of_leader_while_participants_arrive(group: Group) -> None:
     leader, (one, two) = group.leader(), followers(group)
     first, second = Participant(one, count=2), Participant(two, count=2)
-    first.comes()
+    first.start_entering()
     group.run(0.5)
     group.kill(leader)
     assert second.barrier.enter(timeout=60)
     group.wait_until(lambda: first.inside, 1)
-    all_go(group, first, second)
+    all_leave(group, first, second)
 
 
 def test_a_partitioned_participant_gets_an_unknown_outcome(group: Group) -> None:
     node, other = followers(group)
     victim, well = Participant(node, count=2), Participant(other, count=2)
     group.after(1.0, group.partition, [node])
-    group.after(1.5, well.comes)
+    group.after(1.5, well.start_entering)
     started_at = group.now
     with pytest.raises(coord.OutcomeUnknown, match="did not confirm whether this handle entered"):
         victim.barrier.enter(timeout=3)
@@ -775,7 +775,7 @@ def test_a_partitioned_participant_gets_an_unknown_outcome(group: Group) -> None
         lambda: not any(other.config.entry(key).session for key in keys(other)), 30, "the others to see that"
     )
     assert not well.barrier.enter(timeout=5), "nobody else is there"
-    all_come(group, victim, well)
+    all_enter(group, victim, well)
 
 
 def test_participants_agree_if_a_deadline_races_with_the_last_arrival(group: Group) -> None:
@@ -784,7 +784,7 @@ def test_participants_agree_if_a_deadline_races_with_the_last_arrival(group: Gro
     outcomes = set()
     for number in range(80):
         one, two = (Participant(member, f"d{number}", 2) for member in (node, other))
-        group.after(0.04 + 0.0002 * number, two.comes)
+        group.after(0.04 + 0.0002 * number, two.start_entering)
         result = one.barrier.enter(timeout=0.05)
         group.run(1.0)
         assert result == one.inside == two.inside, f"only one was let through, in try {number}"
@@ -802,10 +802,10 @@ def test_the_survivors_agree_if_a_participant_fails_at_any_moment(group: Group, 
     for number in range(12):
         leader, (victim, other) = group.leader(), followers(group)
         one, two, third = (Participant(node, f"d{number}", 3) for node in (leader, other, victim))
-        one.comes()
-        two.comes()
+        one.start_entering()
+        two.start_entering()
         group.run(0.5)
-        third.comes()
+        third.start_entering()
         group.run(0.0008 * number)
         if fault == "partition":
             group.partition([victim])
@@ -1045,9 +1045,9 @@ def gate_ttl(monkeypatch: pytest.MonkeyPatch) -> int:
 def test_the_gate_outlasts_a_long_round_and_expires_if_the_participants_die(group: Group, gate_ttl: int) -> None:
     node, other = followers(group)
     first, second, late = Participant(node, count=2), Participant(other, count=2), Participant(other, count=2)
-    all_come(group, first, second)
-    second.goes()
-    late.comes()
+    all_enter(group, first, second)
+    second.start_leaving()
+    late.start_entering()
     group.run(2 * gate_ttl)
     assert late.waits, "the first participant is still inside"
     late.barrier._set_mode(other._caller.running_loop(), "withdrawing", unless=())
@@ -1058,7 +1058,7 @@ def test_the_gate_outlasts_a_long_round_and_expires_if_the_participants_die(grou
 def test_a_partitioned_participant_learns_of_its_round_after_the_others_have_left(group: Group) -> None:
     node, other = followers(group)
     cut_off = Participant(node, count=2)
-    cut_off.comes()
+    cut_off.start_entering()
     group.run(1)
     group.partition([node], [other, group.leader()])
     barrier = DoubleBarrier(other, "d", 2)

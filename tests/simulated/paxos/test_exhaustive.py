@@ -40,7 +40,7 @@ def put(row, place, value):
     return (*row[:place], value, *row[place + 1 :])
 
 
-def quorum_form(crash=lambda site: site, ballots=BALLOTS, phase=rules.ASKED):
+def quorum_form(crash=lambda site: site, ballots=BALLOTS, phase=rules.ASKED, precommit=None):
     vote, promise, accept, learn = map(cache, (rules.vote, rules.promise, rules.accept, rules.learn))
 
     def following(sites, proposals, promises, accepted, decided):
@@ -79,7 +79,7 @@ def quorum_form(crash=lambda site: site, ballots=BALLOTS, phase=rules.ASKED):
         return COMMIT in found and (ABORT in found or NO in found)
 
     return search(
-        ((ParticipantState(phase),) * 3, (None,) * 3, ((None,) * 3,) * 3, (frozenset(),) * 3, frozenset()),
+        ((ParticipantState(phase),) * 3, (precommit, None, None), ((None,) * 3,) * 3, (frozenset(),) * 3, frozenset()),
         following,
         is_mixed,
     )
@@ -107,7 +107,7 @@ def test_no_order_with_two_recoveries_mixes_outcomes():
 def test_a_mutant_mixes_outcomes(edit):
     with rewritten([edit]):
         # Two smaller scopes are enough to catch these mutants.
-        assert quorum_form(ballots=BALLOTS[:2])[1] or quorum_form(phase=YES)[1]
+        assert quorum_form(ballots=BALLOTS[:2])[1] or quorum_form(phase=YES, precommit=COMMIT)[1]
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any
 
 import coord
+from coord.calls.inline_caller import MAX_WAIT_SECONDS
 from coord.engine.lock_requests import GRANTED, HELD, OVER, LockRequest
 from coord.engine.proposals import Proposal
 from coord.machine import commands, replies
@@ -30,7 +31,6 @@ from coord.testing.virtual import DiskWatcher
 from coord.transports.base import DOWN, UP, PeerEvent
 from coord.wire.client_messages import OK, QueryResponse
 from coord.wire.frame import Identity
-from support.waiting import MAX_WAIT
 
 NAMES = ("a", "b", "c")
 OPTIONS = replace(
@@ -259,7 +259,7 @@ class SimClient:
 
         sim.inline_calls[place] = came
         sim.network.send(place, sim.place_at(attached), inline_calls.frame_of(self.remote, call, sim.timeline.now))
-        sim.timeline.after(MAX_WAIT, lambda: sim.inline_calls.pop(place, lambda frame: None)(None))
+        sim.timeline.after(MAX_WAIT_SECONDS, lambda: sim.inline_calls.pop(place, lambda frame: None)(None))
 
     def _came(self, call: Proposal | Query, frame: bytes | None) -> None:
         answer = None if frame is None else inline_calls.answer_in(self.remote, call, frame)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from functools import partial
 
+import pytest
+
 from coord.machine.values import decode_value
 from remote.simulation import COUNTER, ClientSimulation, settled
 
@@ -20,6 +22,7 @@ def clients_per_member(sim: ClientSimulation) -> Counter[str]:
     )
 
 
+@pytest.mark.slow
 def test_members_that_are_killed_one_after_the_other_get_their_clients_back() -> None:
     sim = ClientSimulation(11, CLIENTS, rough=False)
     clients = list(sim.clients.values())

@@ -170,7 +170,7 @@ class _Mover:
         if self._seen.attempt != self._attempt:
             raise CommandError("The move was undone while this command was running. To move the group, run it again.")
         if claim.attempt != self._attempt:
-            raise CommandError("The move was undone in etcd. Run coord move --undo before you move the group again.")
+            raise CommandError("This move was undone in etcd, but not yet in the group. Run coord move --undo.")
 
     def _check_registers(self) -> None:
         if self._seen.roster_epoch and not self._args.without_registers:

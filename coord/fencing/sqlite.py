@@ -35,8 +35,8 @@ class SqliteConnectionStore(SqlStore):
             if autocommit is True or (autocommit is not False and connection.isolation_level is None):
                 raise ConfigurationError(
                     "this connection is in autocommit mode and no transaction is open, so the check and the write "
-                    "would not be atomic. Execute BEGIN IMMEDIATE first, or connect without isolation_level=None "
-                    "and autocommit=True."
+                    "would not be atomic. Execute BEGIN IMMEDIATE first, or connect with neither isolation_level=None "
+                    "nor autocommit=True."
                 )
         with _locked_is_unavailable("The database", "Roll back and retry, calling check() before any read"):
             if not connection.in_transaction:

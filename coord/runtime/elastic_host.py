@@ -100,7 +100,7 @@ class ElasticHost(Host):
             if isinstance(error, CoordError) and self._is_transient(error):
                 return False
             _log.warning(
-                "%s: cannot start the member to leave its group: %s. The group will replace the member after a "
+                "%s: cannot leave the group, because the member failed to restart: %s. It will be replaced after a "
                 "timeout. Call stop() before the interpreter exits.",
                 *(helper.name, error),
             )

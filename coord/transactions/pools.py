@@ -32,8 +32,8 @@ class PoolFinder:
             if not self._is_unpooled:
                 raise
             raise ConfigurationError(
-                f"connect= uses a psycopg2 pool that coord cannot find ({error}). Its connections were closed instead "
-                "of returned. Pass pool.getconn itself, or a context manager that calls putconn."
+                f"coord cannot tell which psycopg2 pool connect= uses ({error}), so it closed the connections instead "
+                "of returning them. Pass pool.getconn itself, or a context manager that calls putconn."
             ) from error
 
     def pool_of(self, connection: Any, connect: Callable[[], Any]) -> Any:

@@ -155,7 +155,9 @@ class ConfigurationError(CoordError, ValueError):
 
 
 class IdentityError(CoordError):
-    """The member's identity is invalid: wrong group, wiped disk, or a name or data directory that is already in use.
+    """The member's identity is invalid.
+
+    It belongs to a different group, its disk was wiped, or its name or data directory is already in use.
 
     The member has not voted and will not vote. The message gives the expected value, the actual value and the remedy.
     """

@@ -140,8 +140,11 @@ class ClientHealth(Health):
     """The health checks of a client. With `coord.open`, `leads` passes if the host's shared member is the leader."""
 
     def __init__(self, caller: Caller, group: str, view: Callable[[], RemoteView], member: Callable[[], str]) -> None:
-        """Create the checks. `view` returns the running client's view. `member` returns the name of the host's member,
-        or ""."""
+        """Create the health checks.
+
+        `view` is a function that returns the running client's view. `member` is a function that returns the name of
+        this host's member, or "" if there is none.
+        """
         super().__init__(caller, group)
         self._view, self._member = view, member
 

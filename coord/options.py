@@ -183,10 +183,11 @@ class Options:
 
     @property
     def lease(self) -> float:
-        """How many seconds a process may rely on its locks after sending a renewal that the group acknowledges.
+        """The lease duration in seconds, during which a process may rely on its locks.
 
-        This is `session_ttl` minus the drift of both clocks and a margin of 250 ms. If `session_ttl` is below 10 s, the
-        margin is a fortieth of it.
+        The lease starts when a renewal is sent, and counts only if the group acknowledges that renewal.
+        The duration is `session_ttl` minus the drift of both clocks and a margin of 250 ms. If `session_ttl` is below
+        10 s, the margin is `session_ttl / 40` instead.
         """
         return self.session_ttl * (1 - 2 * self.clock_drift) - min(0.25, self.session_ttl / 40)
 
@@ -334,7 +335,7 @@ def check_member(options: Options) -> Options:
 
 
 def for_member(options: Options) -> Options:
-    """Return the options for a host's shared member, given the options of the processes that share it."""
+    """Derive the options for a host's shared member from the `options` of its client processes."""
     return replace(options, session_ttl=max(options.session_ttl, _member_ttl(options)))
 
 

@@ -67,7 +67,7 @@ class AsyncLockBlock:
 
 
 class OpenBlocks(list[AsyncLockBlock]):
-    """The open blocks of one lock, on all handles of a coordinator, oldest first."""
+    """The open blocks of one lock, oldest first. The list is shared by all of a coordinator's handles."""
 
     def enclosing(self) -> list[AsyncLockBlock]:
         """Return the blocks that enclose the current code and still hold the lock."""

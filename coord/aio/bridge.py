@@ -1,4 +1,4 @@
-"""Lets a coordinator's async handles await its synchronous code without blocking the event loop."""
+"""Lets async handles await the synchronous coordinator without blocking the event loop."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Bridge:
         return self.caller.start_pending or self.caller.pid != os.getpid()
 
     async def running_loop(self) -> Loop:
-        """Return the coordinator's background loop like `Caller.running_loop`, without blocking the event loop."""
+        """Return the coordinator's background loop. This is the async version of `Caller.running_loop`."""
         self.callbacks.bind()
         return await self.call(self.caller.running_loop) if self.is_deferred else self.caller.running_loop()
 
@@ -138,7 +138,7 @@ class Bridge:
         return outcome_of(self.submit(partial(function, *arguments), _CLEANUP))
 
     def end_work(self, function: Callable[..., T], /, *arguments: Any) -> asyncio.Future[T]:
-        """Start a blocking call that waits for hooks to return, such as `resign` or `stop`.
+        """Start a call such as `resign` or `stop`, which blocks until the hooks have returned.
 
         As with `finish`, the call completes even if the task is cancelled. A call made from a hook runs on that hook's
         thread, so that the synchronous code does not wait for the calling hook.

@@ -122,7 +122,7 @@ class QueuedCallback:
     """Calls a regular function immediately, and queues the calls of a coroutine function."""
 
     def __init__(self, callbacks: Callbacks, fn: Callable[..., Any], what: str, conflate: bool) -> None:
-        """Wrap a callback. If `conflate` is true, only the newest call is queued while the callback is running."""
+        """Wrap a callback. If `conflate` is true, each new call replaces any call that is still queued."""
         self._fn = fn
         self._calls: deque[Call] = deque(maxlen=1 if conflate else None)
         self._pump = Pump(callbacks, self._take, what)
@@ -192,9 +192,9 @@ def block_on(
 
 
 def hook_thread() -> Callable[[Callable[[], None]], None] | None:
-    """Return a function that schedules a callable on the thread that is waiting for the current async hook.
+    """Return a function that submits work to the current async hook's thread.
 
-    Return None if the caller is not inside a running async hook.
+    That is the thread waiting for the hook to finish. Return None if the caller is not inside a running async hook.
     """
     hook = _hook.get()
     return None if hook is None or hook[0].done() else hook[1].put

@@ -1,4 +1,4 @@
-"""The methods of an async transaction that collect changes to the config map. None of them block."""
+"""The config map methods of an async transaction. They only buffer changes, so they never block."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class ConfigChanges:
         self._changes.delete(key)
 
     def require(self, hold: Hold) -> None:
-        """Make the commit conditional on still holding a lock or leadership, which is passed as `hold`."""
+        """Require that `hold` is still valid at commit time. `hold` is a held lock or a leadership."""
         self._changes.require(hold)
 
     def require_revision(self, key: str, revision: int) -> None:

@@ -97,7 +97,7 @@ class ConfigMap:
         return await self._bridge.query(self.sync.snapshot)
 
     async def revision(self) -> int:
-        """Return the revision of the latest change that is visible to default (non-linearizable) reads."""
+        """Return the latest revision that default (non-linearizable) reads can see."""
         return await self._bridge.query(lambda: self.sync.revision)
 
     def age(self) -> float:
@@ -143,8 +143,11 @@ class ConfigMap:
     async def update(
         self, key: str, fn: Callable[[Any], Any], *, default: Any = None, timeout: float | None = None
     ) -> Any:
-        """Set `key` to `fn(value)`, and return the new value. `fn` may be called more than once. A coroutine function
-        runs on the event loop, and a regular function on a thread."""
+        """Set `key` to `fn(value)`, and return the new value.
+
+        `fn` may be called more than once. If it is a coroutine function, it runs on the event loop. Otherwise it runs
+        on a thread.
+        """
         return await self._bridge.update(partial(self.sync.update, key, default=default), fn, timeout)
 
     async def pop(self, key: str, *default: Any) -> Any:

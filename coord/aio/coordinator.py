@@ -206,7 +206,7 @@ class Coordinator:
         return result
 
     def register(self, name: str) -> Register:
-        """Return a handle on a single value that can be read and written even while the group has no leader."""
+        """Return a handle on the register `name`. A register stores one value, and works even without a leader."""
         return Register(self, self.sync.register(name))
 
     async def registers(self, prefix: str = "", *, decisions: bool = False, timeout: float | None = None) -> list[str]:

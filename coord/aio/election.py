@@ -83,8 +83,11 @@ class Election:
         self.sync.volunteer()
 
     async def resign(self, to: str | None = None) -> bool:
-        """Stop leading and campaigning. Returns True when the work has stopped and the lock is released, and False
-        after `stop_timeout`. Completes even if the task is cancelled."""
+        """Stop leading and campaigning.
+
+        Returns True once the work has stopped and the lock is released. Returns False if that takes longer than
+        `stop_timeout`. The resignation completes even if the task is cancelled.
+        """
         return await self._bridge.end_work(self.sync.resign, to)
 
     async def close(self) -> bool:
@@ -128,7 +131,10 @@ class Election:
         return await self._bridge.query(self.sync.leader)
 
     def observe(self, callback: Callable[[Leader | None], object] | None = None) -> Observation:
-        """Report the current `Leader` (or None) and then each change, through `async for` or to `callback`."""
+        """Report the current `Leader` (None if there is no leader), and then each change.
+
+        Pass a `callback` to receive the updates, or iterate over the result with `async for`.
+        """
         return Observation(self._bridge, self.sync, callback)
 
     def __repr__(self) -> str:
@@ -228,7 +234,7 @@ class Lead:
 
 
 def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> Callable[[Leadership], object]:
-    """Return a synchronous hook that calls `fn`, and cancels an awaitable result when the leader's work must stop."""
+    """Wrap `fn` in a synchronous hook. An async `fn` is cancelled when `leadership.stopping` is set."""
     check_callable(fn, what)
     bridge.callbacks.bind()
 

@@ -132,7 +132,7 @@ def open(
     stop_on_sigterm: bool = False,
     process: str | None = None,
 ) -> Coordinator:
-    """Return a handle on the member that all processes on this host share, like `coord.open`.
+    """Return a handle on this host's shared member. This is the async version of `coord.open`.
 
     `async with` starts the handle, and can restart it after a stop. `timeout` limits the startup, in seconds. With
     `lazy=True`, the first awaited call also starts the handle. `data_dir` is required. `healthcheck` may be a coroutine

@@ -75,7 +75,7 @@ def once(bridge: Bridge, name: Name, **options: Any) -> Callable[[Callable[..., 
 
 
 def on_behalf_of_task(stop: Callable[[float], None]) -> Callable[[float], None]:
-    """Wrap a coordinator's `stop` method so that it does not wait for jobs that the current task is running.
+    """Wrap a coordinator's `stop` method so that it does not wait for the current task's own jobs.
 
     The current task awaits the wrapper on another thread.
     """
@@ -108,7 +108,7 @@ async def _run(
 
 
 async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Callable[..., Awaitable[Any]]) -> JobRun:
-    """Acquire the job's lock and await `call(hold=...)`, unless the job's records show that it must not run now."""
+    """Acquire the job's lock and await `call(hold=...)`. The call is skipped if the job's records rule out a run."""
     task = weakref.ref(this_task())
     run.check_not_inside(task, job.timeout)
     lock = Lock(job.caller, run.lock_name)

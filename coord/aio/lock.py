@@ -66,7 +66,7 @@ class Lock:
         return hold
 
     async def release(self) -> None:
-        """Release the lock held by the enclosing `async with` block, or by this handle if there is no such block.
+        """Release the lock. Inside an `async with` block, this releases the block's hold instead of this handle's.
 
         The release completes even if the task is cancelled.
         """

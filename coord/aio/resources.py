@@ -40,7 +40,7 @@ def wait_on(loop: asyncio.AbstractEventLoop | None, what: str, awaitable: Any) -
 
 
 async def check_out(resource: Any) -> Any:
-    """Return the resource to enlist, after checking out its connection if it is a SQLAlchemy session.
+    """Return the resource to enlist. For a SQLAlchemy session, first check out a connection from the pool.
 
     This runs in the caller's task, because a scoped session may be tied to that task, and so that the wait for the pool
     can be cancelled.

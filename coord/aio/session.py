@@ -27,7 +27,7 @@ class Session(session.Session):
         return self.SUSPENDED if self._deferred(self._bridge.caller.running_loop) else super().state
 
     def remaining(self) -> float:
-        """Return the number of seconds during which no other session can acquire this session's locks."""
+        """Return how many more seconds this session is guaranteed to keep its locks."""
         return 0.0 if self._deferred(self._bridge.caller.running_loop) else super().remaining()
 
     def on_change(self, fn: Callable[[str], object]) -> Callable[[str], object]:

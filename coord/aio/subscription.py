@@ -39,9 +39,9 @@ class AsyncFeed(Generic[C]):
         self.closed = False
 
     def start(self) -> None:
-        """Open the underlying watch or observation, for a subscription that has a callback.
+        """Open the underlying watch or observation. Used when the subscription has a callback.
 
-        On an event loop, the source opens in the background and errors are logged. Otherwise this call blocks and
+        On an event loop, it opens in the background and errors are logged. Otherwise this call blocks and
         raises any error.
         """
         if running_event_loop() is None:

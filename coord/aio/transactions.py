@@ -126,7 +126,7 @@ class ThreePhaseTransaction(_OnThread[three_phase.ThreePhaseTransaction]):
         return resource
 
     def call(self, member: str, name: str, argument: Value = None) -> None:
-        """Ask a member to run the `work` function that it registered for resource `name`. It runs during the commit."""
+        """Ask `member` to run its `work` function for the resource `name`. The function runs during the commit."""
         self.sync.call(member, name, argument)
 
     async def commit(self) -> None:
@@ -153,7 +153,7 @@ class Transactions:
         mode: Mode = None,
         work: Callable[[Any, Any], object] | None = None,
     ) -> None:
-        """Register a resource, so that this process can recover transactions that any process left unfinished on it.
+        """Register a resource for recovery. This process can then finish any process's unfinished transactions on it.
 
         connect: called on a thread. It may also be an `async_sessionmaker`, or return an awaitable or an async context
             manager, as `asyncpg.connect` and `pool.acquire` do. Such a connection is opened and used on the
@@ -171,7 +171,10 @@ class Transactions:
         return await self._bridge.request(self.sync.in_doubt, timeout)
 
     async def blocked(self) -> list[TransactionStatus]:
-        """Return the three-phase commits for which this member cannot reach a majority of the participants."""
+        """Return the blocked three-phase commits.
+
+        A commit is blocked if this member cannot reach a majority of its participants.
+        """
         return await self._bridge.query(self.sync.blocked)
 
     async def status(self, id: str, *, timeout: float | None = None) -> TransactionStatus:

@@ -1,4 +1,7 @@
-"""The interface between a coordinator and the code that connects it to a group. Implemented in `coord.runtime`."""
+"""The interface between a coordinator and its backend, which connects it to a group.
+
+`coord.runtime` implements the backends.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ STOP_SECONDS = 5.0
 
 
 class Backend(Protocol):
-    """Provides a coordinator's `Caller` with a running background loop and a view of the group's state.
+    """Connects a coordinator to its group. It gives the `Caller` a running loop and a view of the group's state.
 
     Each method implements the public method of the same name.
     """

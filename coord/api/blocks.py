@@ -59,7 +59,7 @@ def of_lock(lock: tuple[object, str]) -> list[LockBlock]:
 
 
 def held_on_this_event_loop(lock: tuple[object, str]) -> list[Any]:
-    """Return the `Hold` of each `async with` block on this lock that belongs to the caller's event loop.
+    """Return the holds on `lock` that belong to `async with` blocks on the caller's event loop.
 
     These blocks cannot end while the caller is blocking that event loop.
     """
@@ -72,7 +72,7 @@ def of_handle(handle: object) -> list[LockBlock]:
 
 
 def ending(handle: object, caller: FrameType, acquired: bool) -> LockBlock | None:
-    """Return the block that a call to `handle.__exit__` closes, or None if there is no unambiguous match.
+    """Return the block that this `handle.__exit__` call closes. Return None if there is no unambiguous match.
 
     acquired: the handle also has a hold from `acquire`, which the call may refer to.
     """

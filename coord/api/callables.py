@@ -1,4 +1,6 @@
-"""Argument binding for the sync and async versions of the decorators `locked`, `leader_only`, `once` and `schedule`.
+"""Binds the arguments of decorated functions.
+
+Used by `locked`, `leader_only`, `once` and `schedule`, in both the sync and the async API.
 
 A decorator injects some parameters, such as `hold`. The wrapper's signature shows only the other parameters, because
 schedulers check a call against it, and the wrapper accepts the calls that this signature allows.
@@ -222,9 +224,10 @@ def _injection_points(declared: Signature, names: Sequence[str], label: str) -> 
 
 
 def _takes_other_positions(wrapper: Callable[..., Any], declared: Signature) -> bool:
-    """Return whether another decorator's wrapper has a positional parameter that the wrapped function lacks.
+    """Return whether `wrapper` adds a positional parameter to the wrapped function.
 
-    If so, the parameter positions in the function's signature do not match the arguments of a call.
+    `wrapper` comes from another decorator. If it adds a parameter, the positions in the function's signature do not
+    match the arguments of a call.
     """
     own = _signature(wrapper, follow_wrapped=False).parameters.values()
     kinds = Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD

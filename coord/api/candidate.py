@@ -86,7 +86,7 @@ class Candidate:
         lock_delay: float | None,
         ttl: float | None,
     ) -> None:
-        """Create a candidate. `handle` is listed in `caller.elections` while it campaigns or leads."""
+        """Create a candidate. While the candidate campaigns or leads, `handle` is listed in `caller.elections`."""
         self.name = handle.name
         self._handle = handle
         self._caller = caller
@@ -440,7 +440,7 @@ class Candidate:
             self._run_hooks(term, " in jeopardy", self._call_jeopardy)
 
     def _end_interrupted_term(self, term: Term) -> None:
-        """End a term whose work has stopped because leadership was lost, or appeared to be lost."""
+        """End a term whose work was interrupted by an actual or apparent loss of leadership."""
         if term is self.term:
             if term.leadership.held():
                 self._end_term(term, FAILED)

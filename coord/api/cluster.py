@@ -90,7 +90,7 @@ class Cluster:
         self._view_to_change(timeout).change(REMOVE, name, "", False, force, timeout)
 
     def replace(self, name: str, address: str, *, force: bool = False, timeout: float | None = None) -> None:
-        """Replace a member that has lost its disk with a new member that has the same name and an empty data directory.
+        """Replace a member that has lost its disk. The new member has the same name and an empty data directory.
 
         Blocks until the old member no longer counts. The new member votes once it has caught up. Until then, the group
         needs as many of the other members as before, so safety is never reduced. See `remove` for errors.
@@ -124,7 +124,9 @@ class Cluster:
     # -- leadership
 
     def history(self, timeout: float | None = None) -> list[LeaderChange]:
-        """Return the group's leader changes, oldest first. Only those still in this member's log or memory are listed.
+        """Return the group's leader changes, oldest first.
+
+        The history covers only the changes that are still in this member's log or memory.
 
         A member returns immediately. A client queries the member that it is attached to.
         """

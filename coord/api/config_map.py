@@ -437,7 +437,7 @@ class ConfigMap(MutableMapping[str, Any]):
                 yield_gil()
 
     def _entry_by(self, key: str, deadline: float) -> Entry | None:
-        """Return the entry of `key` with a non-linearizable read that may block until `deadline`."""
+        """Return the entry of `key`, using a non-linearizable read. `deadline` determines the read's timeout."""
         return self.entry(key, timeout=max(_REREAD_SECONDS, deadline - self._caller.running_loop().clock()))
 
     def _acquire_update_lock(self, queue: Lock, deadline: float) -> Hold | None:
@@ -521,10 +521,10 @@ class Transaction:
         self._require(commands.compare_empty(prefix))
 
     def require(self, hold: Hold) -> None:
-        """Make the commit conditional on still holding a lock or leadership, which is passed as `hold`.
+        """Require that `hold` is still valid at commit time. `hold` is a held lock or a leadership.
 
-        The group checks this when it applies the changes, so a holder that lost the lock while paused or partitioned
-        cannot write. If the hold has ended, this call or the commit raises LockLost or LeadershipLost.
+        The group checks the hold when it applies the changes, so a holder that lost the lock while paused or
+        partitioned cannot write. If the hold has ended, this call or the commit raises LockLost or LeadershipLost.
         """
         self._require(requirement(hold))
 

@@ -52,7 +52,10 @@ class Coordinator:
     """
 
     def __init__(self, caller: Caller | None = None) -> None:
-        """Create the coordinator's handles. `Node` and `Client` pass a `caller`, which is required for startup."""
+        """Create the coordinator's handles.
+
+        `Node` and `Client` pass a `caller`. A coordinator without a `caller` cannot start.
+        """
         forks.install_hooks()
         if caller is None:
             caller = Caller("", "coord", Options(), self.status)
@@ -238,7 +241,10 @@ class Coordinator:
     # -- registers
 
     def register(self, name: str) -> Register:
-        """Return a handle on a single value that can be read and written even without a leader. Sends no request."""
+        """Return a handle on the register `name`, without sending a request.
+
+        A register stores one value. It can be read and written even while the group has no leader.
+        """
         self._caller.require("registers")
         return Register(self._caller, name)
 

@@ -401,7 +401,7 @@ def lease_of(hold: Hold) -> Lease:
 
 
 def end_of(hold: Hold) -> str:
-    """Return RELEASED, LOST or GIVEN_UP if `hold` has ended, or "" while its lock is held or still being acquired."""
+    """Return how `hold` ended: RELEASED, LOST or GIVEN_UP. Return "" if the lock is held or still being acquired."""
     return hold._ended
 
 

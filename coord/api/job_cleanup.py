@@ -39,7 +39,7 @@ _has_run: WeakKeyDictionary[Jobs, set[str]] = WeakKeyDictionary()
 
 
 class _JobEntries(NamedTuple):
-    """The config entries of one job, excluding the record of the period that is about to run."""
+    """The config entries of one job. The record for the upcoming run is not included."""
 
     #: The least recently written first.
     records: list[Entry]
@@ -48,7 +48,7 @@ class _JobEntries(NamedTuple):
 
 
 def commit_start(caller: Caller, period: Period, commit: Callable[[], T]) -> T:
-    """Call `commit` to record the start of `period`, after deleting the job's old records if a cleanup is due.
+    """Call `commit` to record the start of `period`. If a cleanup is due, first delete the job's old records.
 
     If the commit exceeds a quota, more records are deleted and the commit is retried. The caller must hold the job's
     lock.

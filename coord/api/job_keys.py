@@ -1,4 +1,4 @@
-"""Tracks the period keys that a job's key function returns, to detect an old key that is being reused."""
+"""Detects when a job's key function returns a period key that was already used for an earlier period."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _KEYS_MAX = 2000
 
 
 class KeyUse(Enum):
-    """How a period key relates to the earlier results of the same key function."""
+    """Whether a key function returned a new period key, the same key as last time, or an older key."""
 
     #: The function has not returned the key before, as far as this process knows.
     NEW = "new"

@@ -27,7 +27,7 @@ _KEY_BYTES_MAX = 200
 
 
 def retry_path(name: str, key: str) -> str:
-    """Return the config key that marks a failed run's retry delay. The key exists until the delay is over."""
+    """Return the config key that tracks the retry delay after a failed run. It exists until the delay is over."""
     return RETRY_DELAYS + record_path(name, key).removeprefix(RECORDS)
 
 

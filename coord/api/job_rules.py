@@ -100,7 +100,9 @@ class _StoredRecord(NamedTuple):
 
 
 def check(period: Period, read: Read, now: float, key_use: KeyUse = KeyUse.NEW) -> Check:
-    """Return whether the period is known to be done, and whether to renew its record. The job's lock is not required.
+    """Check whether the period is known to be done, and whether its record needs renewing.
+
+    The caller does not need to hold the job's lock.
 
     A backfill from the command line, or a host whose clock is in another period, supersedes a period that is still in
     use. If its renewal fails, the next call returns the renewal again.
@@ -147,8 +149,9 @@ def obstacle(period: Period, read: Read, record: dict[str, Any], host: str | Non
 
 
 def begin(period: Period, read: Read, by: str, now: float, host: str | None = None) -> RunStart | str:
-    """Return a `RunStart` if the period may run, and otherwise the reason from `obstacle`. `by` is the coordinator's
-    name.
+    """Decide whether the period may run. Return a `RunStart` if it may, or else the reason from `obstacle`.
+
+    `by` is the coordinator's name.
 
     The caller holds the job's lock, and the transaction must require that hold. After a conflict, call this again:
     renewals change records without the lock.
@@ -196,7 +199,7 @@ def end(period: Period, read: Read, record: dict[str, Any], error: str | None, n
 
 
 def is_period(entry: Entry) -> bool:
-    """Return whether `entry` is known to record a regular period, as opposed to a run with an explicit key."""
+    """Return True if `entry` definitely records a regular period. A run with an explicit key is not regular."""
     if not isinstance(entry.value, dict):
         return False
     if "explicit" in entry.value:
@@ -216,9 +219,10 @@ def has_expired(period: Period, entry: Entry, host: str, now: float) -> bool:
 
 
 def _has_lapsed(period: Period, record: dict[str, Any], now: float) -> bool:
-    """Return whether a superseded record, whose period key has come up again, is past its retention time (`keep`).
+    """Return whether a superseded record is past its retention time (`keep`).
 
-    Its TTL stops while no member runs, and if all of the job's keys recur, no run starts that would delete it.
+    This matters when the record's period key is used again. Such a record may still exist, because its TTL pauses while
+    no member is running. Also, if all of the job's keys recur, no new run starts that would delete the record.
     """
     keep = number_in(record.get("keep")) or period.ttl
     return bool(record.get("was_absent")) and now - _last_change(record) >= keep

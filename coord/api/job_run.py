@@ -63,7 +63,7 @@ class JobInvocation:
     _jobs: Jobs
 
     def __init__(self, caller: Caller, period: job_rules.Period, history: KeyHistory | None = None) -> None:
-        """Create a run. `history` holds the earlier results of the key function that produced this period key."""
+        """Create a run. `history` holds the period keys that the job's key function returned earlier."""
         self.key = period.key
         self.lock_name = LOCK + period.name
         #: The value for `JobRun.outcome`, given the steps so far.
@@ -107,9 +107,10 @@ class JobInvocation:
         return reason
 
     def grace(self) -> float:
-        """Return how many seconds to keep waiting for a lock that was just refused, or 0 if another worker is using it.
+        """Return how many more seconds to wait after the job's lock was refused.
 
-        A new group briefly refuses even free locks.
+        Return 0 if another worker is using the lock. Waiting can help because a new group
+        briefly refuses even free locks.
         """
         lock = Lock(self._caller, self.lock_name).describe()
         return 0.0 if lock.holders or lock.waiting or lock.delay else _READY_SECONDS
@@ -123,8 +124,10 @@ class JobInvocation:
             raise Unavailable(f"Job {self._period.name!r} was not started. {notice}")
 
     def check_not_inside(self, owner: object, timeout: float | None) -> None:
-        """Raise AlreadyHeld if `owner`, a thread or task, is already running this job and would deadlock on its
-        lock."""
+        """Raise AlreadyHeld if the job was called from inside itself and would deadlock.
+
+        `owner` is the calling thread or task.
+        """
         if timeout == -1 and (self.lock_name, owner) in self._caller.jobs.executing:
             raise AlreadyHeld(
                 f"Job {self._period.name!r} was called from its own function, and would wait for itself. A job runs "

@@ -205,7 +205,7 @@ class Lock:
         return len(info.holders) >= self.permits
 
     def describe(self) -> LockInfo:
-        """Return the lock's holders and waiters, and the reason why this handle cannot acquire it now, if any.
+        """Return the lock's holders and waiters. If this handle cannot acquire the lock now, the result explains why.
 
         The result comes from this member's copy of the state. The call may block for one iteration of the background
         loop or, on a client, until a member responds. Raises Unavailable after `default_timeout`.
@@ -295,7 +295,7 @@ class Lock:
         return self._hold if block is None else block.hold
 
     def _settle_unmatched(self, more: int) -> None:
-        """Update the count of `__exit__` calls that could not be matched to a block. `more` is the increment.
+        """Add `more` to the count of unmatched `__exit__` calls. A call is unmatched if its block is unknown.
 
         Any open block may still be running, so the locks are released only after all blocks have exited.
         """
@@ -355,7 +355,10 @@ class Lock:
                 raise self._busy(block.hold)
 
     def _check_not_inside(self) -> None:
-        """Raise AlreadyHeld if waiting would deadlock, because `with` blocks that need this thread hold all permits."""
+        """Raise AlreadyHeld if waiting would deadlock on an open `with` block.
+
+        This happens when all permits are held by blocks that cannot exit while this thread waits.
+        """
         rivals = [block for block in self._active_blocks() if block.hold and not (self.shared and block.hold.shared)]
         if self.permits > 1:
             # A producer may take permits through separate handles, and pass them to threads that release them.
@@ -509,7 +512,10 @@ def timed_out(lock: Lock, function: str = "") -> LockTimeout:
 
 
 def gate_notice(caller: Caller) -> str:
-    """Return why the group is not granting locks yet, or "" if its latest reply gave no reason. Never blocks."""
+    """Return the group's reason for not granting locks yet. Never blocks.
+
+    Return "" if the group's latest reply gave no reason.
+    """
     loop = caller.loop
     return "" if loop is None else loop.engine.requests.gate.text(loop.clock())
 

@@ -80,8 +80,10 @@ class Schedule:
         self.function.prepare(arguments, keywords)
 
     def prepare_manual_run(self, moment: object) -> tuple[float, JobInvocation]:
-        """Validate the due time of a manual call, and return it along with its `JobInvocation`. None means the latest
-        due time."""
+        """Prepare a manual run, and return its due time and its `JobInvocation`.
+
+        `moment` is the requested due time, which is validated here. None selects the most recent due time.
+        """
         if moment is not None and not isinstance(moment, datetime):
             raise TypeError(f"due={moment!r:.100} is not a datetime. Pass a due time of schedule {self.name!r}.")
         if moment is not None and moment.utcoffset() is None:
@@ -117,7 +119,7 @@ class Schedule:
         self.update_key(lambda stored: rules.completed(self.timetable, stored, due, clock(), ran=ran))
 
     def was_replaced(self, stored: rules.StoredTimetable, due: float, now: float) -> bool:
-        """Return whether the run that was due at `due` was skipped because the job had a different timetable then."""
+        """Return whether the run at `due` was skipped because a different timetable was in effect."""
         config, prefix = ConfigMap(self.caller), self.path.rpartition("/")[0] + "/"
         keys = config.items(prefix, linearizable=True)
         # The prefix also matches the keys of a job such as NAME/part.

@@ -75,7 +75,7 @@ def completed(
 
 
 def is_replaced(stored: StoredTimetable, others: Iterable[StoredTimetable | None], due: float, now: float) -> bool:
-    """Return whether the stored timetable was replaced by one of the others before the given due time.
+    """Return whether a timetable in `others` replaced `stored` before the time `due`.
 
     A replacement counts only if it is not overdue itself.
     """
@@ -126,7 +126,7 @@ class SchedulePlan:
     def refreshed(
         self, stored: StoredTimetable | None, was_replaced: Callable[[StoredTimetable, float, float], bool]
     ) -> StoredTimetable:
-        """Return the value that the timetable's config key should have, given its current value.
+        """Return the updated value for the timetable's config key. `stored` is the key's current value.
 
         `was_replaced(stored, due, now)` returns whether `due` was skipped because another timetable applied instead.
         """

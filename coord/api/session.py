@@ -54,7 +54,7 @@ class Session:
         return self._lease().state(loop.clock())
 
     def remaining(self) -> float:
-        """Return the number of seconds during which no other process can acquire this session's locks.
+        """Return how many more seconds this session is guaranteed to keep its locks.
 
         Returns 0 if there is no such guarantee.
         """

@@ -1,4 +1,4 @@
-"""The request path below the handles of `coord.api`: sending a request, waiting for its reply, and reading the state.
+"""Sends requests, waits for replies and reads the group's state on behalf of the `coord.api` handles.
 
 This code runs mostly on the application's threads. It must not import `coord.api`.
 """

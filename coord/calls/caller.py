@@ -29,7 +29,7 @@ Feature = Literal["cluster", "registers", "transactions"]
 
 
 class Registration(Protocol):
-    """A handle or callback whose state is valid for one run of a coordinator, from its start to its stop.
+    """A handle or callback that keeps per-run state. A run lasts from the coordinator's start until it stops.
 
     A `coord.open` handle starts a new run in each forked child and after each restart.
     """
@@ -43,7 +43,7 @@ class Registration(Protocol):
 
 
 class Starter(Protocol):
-    """Starts a coordinator that can run more than once: see `coord.calls.lifecycle`."""
+    """Starts a restartable coordinator. See `coord.calls.lifecycle`."""
 
     def start_if_waiting(self) -> None:
         """Start the coordinator if it is waiting for its first use. Raises ClosedError if it was stopped."""
@@ -264,7 +264,7 @@ class Caller:
             raise self.no_answer(True, 0.0)
 
     def await_session(self, deadline: float) -> None:
-        """If the session is not open, wait for the outcome of the next attempt to open it.
+        """Wait until the next attempt to open the session succeeds or fails. Do nothing if it is already open.
 
         A command that is sent before then takes effect if a later attempt succeeds, so it could not be reported as
         refused. Returns immediately if no leader is known, and at `deadline` if there is no outcome.
@@ -305,7 +305,7 @@ class Caller:
         max_age: float | None = None,
         min_revision: int | None = None,
     ) -> ConfigReader:
-        """Return the config map for a read with the consistency options of `ConfigMap.get`."""
+        """Return a config reader that meets the given consistency options. See `ConfigMap.get` for the options."""
         if not linearizable and timeout is None and max_age is None and min_revision is None:
             return self.config()
         loop = self.running_loop()

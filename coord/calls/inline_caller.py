@@ -1,4 +1,4 @@
-"""Makes inline calls, in which the caller's thread borrows a dedicated connection, sends a request and waits.
+"""Makes inline calls. The caller's thread borrows a dedicated connection, sends the request itself, and waits.
 
 `coord.remote.inline_calls` decides which calls are eligible and applies their responses.
 """

@@ -366,7 +366,7 @@ def _explain_no_leader(replica: Replica) -> str:
 
 
 def _membership_timeout_error(request: MembershipRequest, leader: str | None) -> CoordError:
-    """Return the exception for a membership change that timed out, based on how far the change got."""
+    """Return the exception for a timed-out membership change. Its type depends on how far the change progressed."""
     what = f"to {request.kind} {request.name!r}"
     if not request.sent and not request.reason:
         return Unavailable(

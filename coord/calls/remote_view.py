@@ -418,7 +418,7 @@ class RemoteView:
 
     @property
     def is_rejected(self) -> bool:
-        """Whether connecting has failed at every address, with at least one outright rejection.
+        """Whether all addresses have failed to connect, and at least one of them rejected this client.
 
         A rejection means that the address belongs to another group, or that CURVE authentication failed.
         """
@@ -521,7 +521,7 @@ class RemoteReader:
         return [key for key, _ in self._range(prefix, values=False)[1]]
 
     def _record_read(self, found: T, mirror: KeyMirror) -> T:
-        """Record the revision of the cache that served a read, and return the read's result (`found`) unchanged.
+        """Record the revision of `mirror`, the cache that served a read. Return `found` unchanged.
 
         This keeps later reads from other caches from returning older data.
         """

@@ -1,4 +1,4 @@
-"""The steps of a write and of a linearizable read, which threads and asyncio tasks share.
+"""The steps that make up writes and linearizable reads. Threads and asyncio tasks use the same steps.
 
 A procedure that waits is a generator. It yields a `WaitStep`, and receives whether the answer came in time; or it
 yields a function that may block, and receives its result. `run` drives it on a thread, and `coord.aio.bridge` in a

@@ -1,4 +1,4 @@
-"""A driver for tooz, OpenStack's coordination library, that lets tooz programs run without a separate server.
+"""A driver for tooz, OpenStack's coordination library. With this driver, tooz programs need no separate server.
 
     tooz.coordination.get_coordinator("coord://10.0.0.1:7400", b"worker-1")
 

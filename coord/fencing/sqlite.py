@@ -1,4 +1,4 @@
-"""Stores fencing tokens in SQLite, through the application's connection or in a file that the guard opens itself."""
+"""Stores fencing tokens in SQLite. The guard either uses the application's connection or opens the file itself."""
 
 from __future__ import annotations
 

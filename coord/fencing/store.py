@@ -12,7 +12,11 @@ class TokenStore(Protocol):
     """The token storage of a guard. Arguments have already been validated."""
 
     def advance(self, resource: str, token: int) -> int:
-        """Store `token` and return it. If a newer token is already stored, return a token greater than `token`."""
+        """Store `token` unless it is stale. Return `token` itself if it was accepted.
+
+        A token is stale if a newer token is already stored. The result is then greater than `token`. It is normally the
+        stored token, but `token + 1` if a database snapshot hides the stored token.
+        """
         ...
 
     def newest(self, resource: str) -> int: ...

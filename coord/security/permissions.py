@@ -1,4 +1,4 @@
-"""Client permissions: the config keys, locks and elections that a client's CURVE key gives access to.
+"""Client permissions. A client's CURVE key determines which config keys, locks and elections it may access.
 
 The attached member checks each request before forwarding it. Members have full access. `coord.security.keys` reads the
 permissions, and `coord.member.clients.service` responds to denied requests.

@@ -1,4 +1,4 @@
-"""Checks whether coord can start a subprocess without side effects on the application, such as a SIGCHLD.
+"""Checks whether starting a subprocess would affect the application, for example by sending it a SIGCHLD.
 
 A detached process is started through a shell that exits immediately. For that moment the shell is a child of this
 process, and afterwards the nearest subreaper or PID 1 adopts the detached process. Both steps must stay invisible.

@@ -33,7 +33,10 @@ class Descriptors:
         return descriptor
 
     def close(self, descriptor: int) -> None:
-        """Close the file, unless it was already closed after a fork and its file descriptor may have been reused."""
+        """Close the file, unless the fork hook has already closed it.
+
+        In that case the file descriptor may now refer to a different file.
+        """
         with forks.postponed():
             if descriptor in self._open:
                 self._open.discard(descriptor)

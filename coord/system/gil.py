@@ -60,7 +60,7 @@ class ContentionDetector:
         self._checked_at, self._used = time.perf_counter(), time.process_time()
 
     def is_contended(self) -> bool:
-        """Return whether other threads have been CPU-bound since the last call and still are.
+        """Return whether other threads are keeping the CPU busy, both since the last call and right now.
 
         This requires both that the process used a significant share of a core and that most short sleeps wake up late.
         Neither sign is enough alone, because C code may release the GIL, and all sleeps run late on a busy machine.

@@ -1,4 +1,4 @@
-"""Keeps a data directory usable by its owner when root writes to it, as `sudo manage.py` does.
+"""Preserves file ownership when root writes to a data directory, for example under `sudo manage.py`.
 
 Everything in a data directory is private to one user, so a single file that belongs to root would keep the service from
 starting.

@@ -1,4 +1,4 @@
-"""Watches a member's local client processes, so that a dead client's locks and keys are released immediately.
+"""Detects when a local client process exits, so that its locks and keys are released immediately.
 
 An unresponsive client on another machine may just be slow, so the group waits for its session to expire. For a local
 process, the member can be certain. It holds a pidfd, which becomes readable when the process exits for any reason, and

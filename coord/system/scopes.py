@@ -55,7 +55,10 @@ class Scope:
         return _module(self._caller) == "contextlib" and self._caller.f_code.co_name == "enter_context"
 
     def is_left_by(self, caller: FrameType) -> bool:
-        """Return whether the frame that called `__exit__` belongs to the `with` statement that entered the block."""
+        """Return whether `caller` is exiting this block's own `with` statement.
+
+        `caller` is the frame that called `__exit__`.
+        """
         return self._is_statement(_statement_frame(caller))
 
     def is_managed_by(self, caller: FrameType) -> bool:
@@ -66,7 +69,7 @@ class Scope:
         return manager is not None and self._caller.f_locals.get("self") is manager
 
     def is_on_stack(self) -> bool:
-        """Return whether the running code was called from the block, or from a generator that keeps it open."""
+        """Return whether the block is on the current call stack. A generator that keeps the block open also counts."""
         generators = () if self._callers is None else self._callers.generators
         return any(self._is_statement(frame) or frame in generators for frame in _stack(sys._getframe()))
 

@@ -61,8 +61,11 @@ class PythonProcess:
     """A process that calls `main(fd)` of a module, where `fd` is the other end of `channel`."""
 
     def __init__(self, module: str, *, detached: bool) -> None:
-        """Start the process, or raise SpawnError. A `detached` process is not a child of this one, and starts only if
-        the application cannot notice it."""
+        """Start the process, or raise SpawnError.
+
+        A `detached` process is not a child of the current process. It is started only if that has no side effects on
+        the application.
+        """
         command = [_interpreter(), "-S", "-X", f"utf8={sys.flags.utf8_mode}", "-c", _PROGRAM.format(module=module)]
         self._owner = os.getpid()
         self._child: subprocess.Popen[bytes] | None = None

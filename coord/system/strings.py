@@ -28,8 +28,11 @@ def decode(data: bytes) -> str:
 
 
 def decode_settings(data: bytes) -> str:
-    """Decode a file with `#` comments. Comment lines may be in a legacy code page, as older Windows tools save them.
-    Raises ValueError with the line number if any other line is not UTF-8, because the code page cannot be guessed."""
+    """Decode a UTF-8 settings file that may contain `#` comments.
+
+    Comment lines may use a legacy code page, because older Windows tools save them that way. Any other line that is not
+    UTF-8 raises ValueError with its line number, because the code page cannot be guessed.
+    """
     with suppress(UnicodeDecodeError):
         return decode(data)
     data = re.sub(rb"(?m)^[ \t]*#[^\r\n]*", b"", data)

@@ -77,7 +77,7 @@ _awaited: dict[int, int] = {}
 
 @contextmanager
 def awaited() -> Iterator[None]:
-    """Mark the current thread as one that other threads wait for. It must not block on them in turn."""
+    """Record that other threads wait for the current thread. To avoid deadlock, it must not wait for them."""
     number = threading.get_ident()
     _awaited[number] = os.getpid()
     try:
@@ -360,7 +360,10 @@ def attempt(task: Task) -> None:
 
 
 class _OnDemand:
-    """A lazily created field that only waiting threads need. Reading the field marks the future as being in use."""
+    """A field of a future that is created on first access, because only waiting threads need it.
+
+    Reading the field marks the future as in use.
+    """
 
     def __init__(self, make: Callable[[], Any]) -> None:
         self._make = make

@@ -1,4 +1,6 @@
-"""Keeps members running after the application drops its last reference, as when a notebook cell is run again.
+"""Keeps a member running after the application drops its last reference to it.
+
+This happens, for example, when a notebook cell is run again.
 
 Such a member runs until the process exits, or until the application starts another member in the same data directory.
 """

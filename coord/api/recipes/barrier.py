@@ -60,7 +60,7 @@ class Barrier:
         return self._config.delete(self._key, timeout=timeout)
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Block until the barrier is removed, and return True, even if the barrier has since been recreated.
+        """Block until the barrier is removed, and return True. A removal counts even if the barrier is then recreated.
 
         Returns True immediately if the barrier does not exist. Returns False after `timeout` seconds if it still exists
         or the group is unreachable. A timeout of -1 waits forever.

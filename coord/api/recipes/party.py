@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class _PartyMembership(Reconciler):
-    """This coordinator's membership in one party, which all its handles on that party share.
+    """This coordinator's membership in one party. All of the coordinator's handles on the party share it.
 
     The membership stays in `Caller.memberships` until the last handle has left and the key has been deleted.
     """
@@ -41,7 +41,7 @@ class _PartyMembership(Reconciler):
         caller.register(self)
 
     def inherit(self, party: Party, value: bytes) -> None:
-        """Rejoin the party in a forked child on behalf of a handle that had joined in the parent."""
+        """Rejoin the party in a forked child. `party` is a handle that joined before the fork."""
         self.claims[party], self._inherited = value, True
         self._caller.when_started(self._wake, f"party {party.name!r}")
 

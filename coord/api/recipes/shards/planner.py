@@ -1,5 +1,7 @@
-"""The planner, an elected worker that assigns items to workers. All code but `_check_locks` runs on the loop's
-thread."""
+"""The planner, which is the worker elected to assign items.
+
+Everything here runs on the loop's thread, except `_check_locks`.
+"""
 
 from __future__ import annotations
 

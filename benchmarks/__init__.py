@@ -1,1 +1,1 @@
-"""coord beside its peers, on one machine, under the same load: `python -m benchmarks`. See benchmarks/README.md."""
+"""Benchmarks that compare coord with other systems on one machine, under the same load. See benchmarks/README.md."""

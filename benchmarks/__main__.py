@@ -1,4 +1,4 @@
-"""`python -m benchmarks`: starts coord and the peers that are installed, and has each do the same in turns."""
+"""Run the same workloads on coord and on the other installed systems, in interleaved rounds."""
 
 from __future__ import annotations
 
@@ -61,14 +61,14 @@ def batches(names: Iterable[str]) -> list[list[str]]:
 
 
 class Run:
-    """One run: where its files are, how much it does, and what it has found so far."""
+    """One benchmark run, with its directory, its settings and its results so far."""
 
     def __init__(self, directory: Path, plan: Plan, rounds: int, found: report.Found) -> None:
         self.directory, self.plan, self.rounds, self.found = directory, plan, rounds, found
         self._ports = Ports()
 
     def measure(self, kinds: Iterable[type[Group]], names: Sequence[str]) -> None:
-        """These workloads, one after the other, of the same groups; all on the terms of the first."""
+        """Run the workloads in order on the same groups. The groups use the settings of the first workload."""
         workload = WORKLOADS[names[0]]
         with contextlib.ExitStack() as stack:
             groups = [
@@ -86,7 +86,7 @@ class Run:
         group.start()
 
     def _prepare(self, group: Group, workload: Workload) -> None:
-        """There must be something to read, and a JVM has to get warm."""
+        """Write the keys that read workloads need, and warm up the system (a JVM needs this)."""
         leader = group.leader()
         group.ask(leader, "fill", entries=2 * KEYS, keys=KEYS)
         group.ask(leader, "closed loop", call="put", callers=16, seconds=self.plan.seconds)
@@ -94,7 +94,7 @@ class Run:
         say(f"{group.name}: {leader} leads")
 
     def _take_turns(self, groups: Iterable[Group], name: str) -> None:
-        """Measure each group once, then each again, and so on: what else the machine does hits all alike."""
+        """Measure all groups in interleaved rounds, so that other load on the machine affects them equally."""
         workload = WORKLOADS[name]
         able = [group for group in groups if takes_part(type(group), name)]
         for turn in range(1 if workload.once else self.rounds):
@@ -108,7 +108,7 @@ class Run:
         say(f"  {group.name}: {figure.value:,.6g} {WORKLOADS[name].unit}")
 
     def _try(self, group: Group, name: str, act: Callable[[Group, T], None], argument: T) -> bool:
-        """Do it; False if the system cannot, or failed. The others go on without it."""
+        """Call `act`. Return False if the system failed or does not support the step, so that the run can skip it."""
         try:
             act(group, argument)
         except NotImplementedError:
@@ -122,16 +122,18 @@ class Run:
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    parser.add_argument("--peers", default="all", help=f"of {', '.join(PEERS)}; or all that are installed, or none")
-    parser.add_argument("--workloads", default="", help=f"of {', '.join([*WORKLOADS, *SELECTIONS])}")
-    parser.add_argument("--rounds", type=int, help="how often each measures each; 5")
-    parser.add_argument("--seconds", type=float, help="how long each load lasts; 2")
-    parser.add_argument("--rate", type=float, default=500.0, help="writes a second when paced; 500")
-    parser.add_argument("--entries", type=int, help="for restart and memory; 1000000")
-    parser.add_argument("--spread", action="store_true", help="callers of a library on all members, not on the leader")
-    parser.add_argument("--quick", action="store_true", help="1 round, 0.5 s, 20000 entries: to see that it works")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write all figures there")
-    parser.add_argument("--svg", type=Path, metavar="FILE", help="draw the ratios there")
+    parser.add_argument(
+        "--peers", default="all", help=f"systems to compare with: {', '.join(PEERS)}, all or none (default: all)"
+    )
+    parser.add_argument("--workloads", default="", help=f"workloads to run: {', '.join([*WORKLOADS, *SELECTIONS])}")
+    parser.add_argument("--rounds", type=int, help="number of measurements per system and workload (default: 5)")
+    parser.add_argument("--seconds", type=float, help="duration of each measurement (default: 2)")
+    parser.add_argument("--rate", type=float, default=500.0, help="writes per second in 'paced' (default: 500)")
+    parser.add_argument("--entries", type=int, help="entries written by 'restart' and 'memory' (default: 1000000)")
+    parser.add_argument("--spread", action="store_true", help="spread an embedded library's callers over all members")
+    parser.add_argument("--quick", action="store_true", help="run a smoke test: 1 round, 0.5 s, 20000 entries")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="write all results to FILE as JSON")
+    parser.add_argument("--svg", type=Path, metavar="FILE", help="write a chart of the ratios to FILE")
     args = parser.parse_args()
     for name, usual, quick in (("rounds", 5, 1), ("seconds", 2.0, 0.5), ("entries", 1_000_000, 20_000)):
         if getattr(args, name) is None:
@@ -141,7 +143,7 @@ def arguments() -> argparse.Namespace:
     args.peers = {"all": list(PEERS), "none": []}.get(args.peers, args.peers.split(","))
     for option, asked, known in (("--workloads", names, [*WORKLOADS, *SELECTIONS]), ("--peers", args.peers, [*PEERS])):
         if unknown := [name for name in asked if name not in known]:
-            parser.error(f"{option}: {unknown[0]!r} is none of {', '.join(known)}")
+            parser.error(f"{option}: unknown name {unknown[0]!r}. Choose from {', '.join(known)}")
     return args
 
 
@@ -150,7 +152,7 @@ def main() -> int:
     kinds: list[type[Group]] = [Coord, CoordWithLeases]
     for name in args.peers:
         if missing := PEERS[name][0].missing():
-            say(f"{name} is left out; to have it: {missing}")
+            say(f"Skipping {name} because it is not installed. To install it, run: {missing}")
         else:
             kinds += PEERS[name]
     kinds = [kind for kind in kinds if any(takes_part(kind, name) for name in args.workloads)]
@@ -162,9 +164,9 @@ def main() -> int:
                 run.measure(kinds, names)
     except KeyboardInterrupt:
         interrupted = True
-        say("interrupted; the figures so far:")
+        say("Interrupted. Results so far:")
     finally:
-        # Whatever ends it: this took long.
+        # A run takes a long time, so keep its results even after an error.
         if args.json:
             args.json.write_text(json.dumps(found.to_json(), indent=1) + "\n")
         if args.svg:

@@ -1,6 +1,6 @@
-"""`python -m benchmarks.at_rest`: what idle members and clients cost, and how long a start with a long log takes.
+"""`python -m benchmarks.at_rest`: measure the cost of idle members and clients, and the startup time with a long log.
 
-Linux only. What must not live here: comparisons with other systems (`python -m benchmarks`).
+Linux only.
 """
 
 from __future__ import annotations
@@ -49,7 +49,10 @@ def idle(directory: Path) -> None:
 
 
 def start(directory: Path, under_way: int) -> None:
-    """Of a group of one, to its first write. The log is copied from a running member, as a kill would leave it."""
+    """Time a single-member group from startup to its first write.
+
+    The log is copied from a running member, so it is in the state that a crash would leave.
+    """
     options, took = coord.Options(snapshot_entries=1 << 30, snapshot_bytes=1 << 40), []
     with coord.Node(data_dir=directory / "filled", options=options, registry=None) as node:
         load.pipelined(load.async_puts(load.CoordTarget(node)), under_way, calls=ENTRIES)

@@ -1,4 +1,4 @@
-"""What the machine itself can do in the same minute: no commit is quicker than one sync and one round trip."""
+"""Measures the machine's disk sync and network round trip. No commit can be faster than their sum."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from coord.cli.load import Histogram
 
 
 def sync(directory: Path, times: int) -> Histogram:
-    """Write 512 bytes into a preallocated file and fdatasync, over and over."""
+    """Time repeated 512-byte writes to a preallocated file, each followed by fdatasync."""
     took, block = Histogram(), b"x" * 512
     descriptor = os.open(directory / "floor", os.O_RDWR | os.O_CREAT, 0o600)
     synced = getattr(os, "fdatasync", os.fsync)
@@ -30,7 +30,7 @@ def sync(directory: Path, times: int) -> Histogram:
 
 
 def round_trip(times: int) -> Histogram:
-    """One byte there and back between two threads, over TCP."""
+    """Time one-byte TCP round trips between two threads."""
     took = Histogram()
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as near:
         far, _ = server.accept()

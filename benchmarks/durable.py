@@ -1,8 +1,8 @@
-"""`python -m benchmarks.durable`: was every write on the disks of a majority before it was answered?
+"""`python -m benchmarks.durable`: check that a majority syncs each write to disk before it is acknowledged.
 
-strace notes when each member of a group begins and ends each sync; the caller notes when it asks for a write and when
-it has the answer. Writes come one at a time, so between the two at least two members of three must have begun and ended
-a sync. What must not live here: whether the disk keeps its word, which is for whoever pulls its plug.
+strace records the start and end of every sync in each member. The caller records when it sends each write and when it
+receives the response. Writes are sequential, so at least two of the three members must start and finish a sync in that
+interval. This does not check that the disk itself honors a sync, which would need a power-loss test.
 """
 
 from __future__ import annotations
@@ -23,23 +23,23 @@ from benchmarks.systems import Terms
 from benchmarks.systems.embedded_coord import Coord
 
 _ATTACH_SECONDS = 20.0
-#: The calls after which something is on the disk; a write is one if it has this flag.
+#: The system calls that make data durable. A write counts only if it has this flag.
 _CALLS, _FLAG = "fdatasync|fsync|pwritev2", "RWF_DSYNC"
-#: Thread, seconds since 1970, and the call, whole or in two parts with others in between.
+#: Matches the thread ID, the Unix time and the call. strace splits a call over two lines if other calls overlap it.
 _LINE = re.compile(rf"(\d+) +(\d+\.\d+) (?:(<\.\.\. )?({_CALLS}))(.*)")
 _TOOK = re.compile(r"= \d+ <(\d+\.\d+)>$")
 
 
 class Sync(NamedTuple):
-    """One that succeeded; seconds since 1970."""
+    """A successful sync. Times are Unix timestamps."""
 
     began: float
     ended: float
 
 
 def syncs_in(text: str) -> Iterator[Sync]:
-    """What strace noted with `-f -ttt -T`."""
-    #: By thread, whether the call that is in two parts syncs.
+    """Yield the successful syncs in the output of `strace -f -ttt -T`."""
+    #: For each thread, whether its unfinished call is a sync.
     begun: dict[str, bool] = {}
     for line in text.splitlines():
         found = _LINE.match(line)
@@ -56,7 +56,7 @@ def syncs_in(text: str) -> Iterator[Sync]:
 
 
 class _Watched:
-    """Has strace note what a process syncs."""
+    """Records the syncs of a process with strace."""
 
     def __init__(self, process: Process, notes: Path) -> None:
         self._notes = notes
@@ -75,9 +75,9 @@ class _Watched:
 
     @property
     def begun(self) -> bool:
-        """It has noted something. That takes a while after it was started."""
+        """Whether strace has recorded anything yet. Attaching takes a moment."""
         if self._strace.poll() is not None:
-            raise Failed("strace cannot attach; it may need more rights, see ptrace(2)")
+            raise Failed("strace cannot attach to the member's process. It may need more permissions; see ptrace(2).")
         return self._notes.exists() and self._notes.stat().st_size > 0
 
     def stop(self) -> list[Sync]:
@@ -87,7 +87,7 @@ class _Watched:
 
 
 def synced_by(writes: int) -> list[int]:
-    """Of each write, by how many of three members it was synced between the call and its answer."""
+    """Return, for each write, how many of the three members synced between the request and the response."""
     with temporary_directory() as directory:
         group = Coord(directory, Ports(), Terms())
         watched: list[_Watched] = []
@@ -101,7 +101,7 @@ def synced_by(writes: int) -> list[int]:
             while not all(each.begun for each in watched):
                 group.ask(leader, "moments", calls=1)
                 if time.monotonic() > deadline:
-                    raise Failed(f"strace has noted nothing for {_ATTACH_SECONDS:g} s")
+                    raise Failed(f"strace did not record any syncs within {_ATTACH_SECONDS:g} s.")
             moments = group.ask(leader, "moments", calls=writes)
         finally:
             syncs = [each.stop() for each in watched]
@@ -117,7 +117,7 @@ def main() -> int:
     parser.add_argument("--writes", type=int, default=1000)
     arguments = parser.parse_args()
     if shutil.which("strace") is None:
-        parser.error("there is no strace; install it, on Debian by: apt-get install strace")
+        parser.error("strace is not installed. On Debian, run: apt-get install strace")
     found = synced_by(arguments.writes)
     for members in sorted(set(found)):
         print(f"{found.count(members)} writes: synced by {members} of 3 members before they were answered")

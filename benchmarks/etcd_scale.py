@@ -1,4 +1,4 @@
-"""`python -m benchmarks.etcd_scale`: measure what many clients of one etcd cost, in counts and CPU time.
+"""`python -m benchmarks.etcd_scale`: measure the requests and CPU time that many clients of one etcd server cost.
 
 Each measurement has its own server, and clients that are spread over a few processes. The server counts the requests,
 so that any revision of coord can be measured. Linux only.
@@ -193,14 +193,21 @@ def print_header(title: str, *columns: str) -> None:
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.etcd_scale", description=__doc__.splitlines()[0])
     parser.add_argument("--revision", help="measure this git revision instead of the working tree")
-    parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="what to measure; everything")
-    parser.add_argument("--processes", type=int, default=4, help="processes that run the clients; 4")
-    parser.add_argument("--few", type=int, default=40, help="clients in the part 'idle'; 40")
-    parser.add_argument("--many", type=int, default=1000, help="clients in the parts 'many' and 'queue'; 1000")
-    parser.add_argument("--waiters", type=int, nargs="+", default=[10, 200], help="in the part 'hand-over'; 10 200")
-    parser.add_argument("--seconds", type=float, default=30.0, help="duration of each idle measurement; 30")
-    parser.add_argument("--session-ttl", type=float, default=10.0, help="in the parts 'idle' and 'many'; 10")
-    parser.add_argument("--limit", type=float, default=300.0, help="seconds to fill a queue, and to serve it; 300")
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="what to measure (default: all)")
+    parser.add_argument("--processes", type=int, default=4, help="number of client processes (default: 4)")
+    parser.add_argument("--few", type=int, default=40, help="number of clients in 'idle' (default: 40)")
+    parser.add_argument("--many", type=int, default=1000, help="clients in 'many' and 'queue' (default: 1000)")
+    parser.add_argument(
+        "--waiters", type=int, nargs="+", default=[10, 200], help="queue lengths in 'hand-over' (default: 10 200)"
+    )
+    parser.add_argument("--seconds", type=float, default=30.0, help="duration of each idle measurement (default: 30)")
+    parser.add_argument("--session-ttl", type=float, default=10.0, help="TTL in 'idle' and 'many' (default: 10)")
+    parser.add_argument(
+        "--limit",
+        type=float,
+        default=300.0,
+        help="seconds allowed to fill a queue, and again to serve it (default: 300)",
+    )
     arguments = parser.parse_args()
     if not 0 < arguments.processes <= min(arguments.few, arguments.many, *arguments.waiters):
         parser.error("--processes must be at least 1, and at most the smallest number of clients")

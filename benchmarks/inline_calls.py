@@ -1,6 +1,6 @@
 """`python -m benchmarks.inline_calls`: compare a client's inline calls with calls through the background thread.
 
-Linux only. What must not live here: comparisons with other systems (`python -m benchmarks`).
+Linux only.
 """
 
 from __future__ import annotations

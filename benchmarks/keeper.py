@@ -1,9 +1,12 @@
-"""Keeps what a run starts from outliving it, however it ends: a process of its own beside each program, and one for the
-directory, which know of the run by one end of a socket.
+"""A supervisor process that cleans up after a benchmark run, even if the run is killed.
 
-`keeper.py FD COMMAND...` runs a command: tells its process id, sends it the signals it is told, each a byte, and kills
-it once the other end is closed. `keeper.py FD --directory` makes a temporary directory, tells its path, and removes it
-then. Started without site packages: there is only the standard library here, and nothing of this package.
+Each child program and the temporary directory have their own supervisor, which is connected to the run by a socket.
+
+`keeper.py FD COMMAND...` starts the command and sends its process ID over the socket. It treats each received byte as a
+signal number to forward, and kills the command when the socket closes. `keeper.py FD --directory` creates a temporary
+directory, sends its path, and removes the directory when the socket closes.
+
+This script runs without site packages, so it can import only the standard library.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ import tempfile
 import threading
 import time
 
-#: What was killed may take a moment to be gone, and writes until then.
+#: How long to retry removing the directory. A killed process may keep writing to it for a moment.
 SWEEP_SECONDS = 10.0
 
 
@@ -27,14 +30,14 @@ def run(link: socket.socket, command: list[str]) -> int:
     process = subprocess.Popen(command)
 
     def obey() -> None:
-        # A run that has died is an end of file, or an error if it left something unread.
+        # If the run dies, recv() returns end of file, or raises an error if the run left data unread.
         with contextlib.suppress(ConnectionError):
             link.sendall(process.pid.to_bytes(4, "little"))
             while order := link.recv(1):
                 process.send_signal(order[0])
         process.send_signal(signal.SIGKILL)
 
-    # Only here, where the process is waited for, is it certain that its id is not already another's.
+    # Only the parent that waits for the process can signal it without the risk that its ID has been reused.
     threading.Thread(target=obey, daemon=True).start()
     return process.wait()
 
@@ -59,6 +62,6 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    # Not by way of exit handlers: the thread that obeys may be in the middle of something.
+    # Skip exit handlers, because the thread that forwards signals may still be running.
     code = main()
     os._exit(code if code >= 0 else 128 - code)

@@ -1,7 +1,7 @@
-"""A process of callers: `python -m benchmarks.load MODULE SETTINGS` obeys lines of JSON until it is ended.
+"""The load generator: `python -m benchmarks.load MODULE SETTINGS` executes JSON requests from stdin, one per line.
 
-Of a library it is a member as well; of a system with servers it has a client for each member asked. What must not live
-here: how load is made and measured (`coord.cli.load`).
+For an embedded library, this process is also a member. For a system with servers, it has one client per server that it
+calls. The load patterns and the timing code are in `coord.cli.load`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import Any
 from benchmarks.systems import Client
 from coord.cli import load
 
-#: To add up so many numbers takes some tenths of a second.
+#: Summing this many numbers takes a few tenths of a second.
 _SUMMED = 10_000_000
 
 
@@ -65,8 +65,10 @@ def fan_out(client: Client, seconds: float) -> Any:
 
 @contextmanager
 def _busy(threads: int, in_c: bool) -> Iterator[None]:
-    """Meanwhile so many other threads of the process compute, and never wait. Python takes the interpreter from them
-    every few milliseconds; `in_c`, only after some tenths of a second."""
+    """Run CPU-bound threads during the block.
+
+    The threads release the GIL every few milliseconds, or with `in_c` only every few tenths of a second.
+    """
     done = threading.Event()
 
     def compute() -> None:
@@ -89,19 +91,19 @@ def _busy(threads: int, in_c: bool) -> Iterator[None]:
 
 
 def beside_a_hog(client: Client, call: str, callers: int, seconds: float) -> Any:
-    """A closed loop in a busy process."""
+    """Run a closed loop alongside one CPU-bound thread."""
     with _busy(1, in_c=False):
         return closed_loop(client, call, callers, seconds)
 
 
 def in_a_busy_host(client: Client, threads: int, in_c: bool, seconds: float) -> Any:
-    """Some calls a second: a closed loop is always there when the interpreter is free, and would not see the wait."""
+    """Write at a low rate alongside CPU-bound threads. A closed loop would hide the wait for the GIL."""
     with _busy(threads, in_c):
         return open_loop(client, "put", 20, 4, seconds)
 
 
 def between_work(client: Client, threads: int, seconds: float) -> Any:
-    """A write after each pause of 50 ms. Its time counts from the call, and not from the end of the pause."""
+    """Write after each 50 ms pause. Latency is measured from the call, not from the scheduled end of the pause."""
     put, took, end = CALLS["put"](client), load.Histogram(), time.perf_counter() + seconds
     with _busy(threads, in_c=False):
         while (began := time.perf_counter()) < end:
@@ -132,7 +134,7 @@ def as_worker(client: Client, call: str, start: float, offset: float, interval: 
 
 
 def moments(client: Client, calls: int) -> Any:
-    """Of so many writes, one after the other: when each was called, and when it was answered, in seconds since 1970."""
+    """Make sequential writes, and return the Unix times at which each write was sent and acknowledged."""
     put, found = CALLS["put"](client), []
     for number in range(calls):
         called = time.time()
@@ -142,7 +144,7 @@ def moments(client: Client, calls: int) -> Any:
 
 
 def fill(client: Client, entries: int, keys: int) -> Any:
-    """Write so many entries, over so many keys."""
+    """Write `entries` entries, spread over `keys` keys."""
     return load.pipelined(load.async_puts(client, keys), load.WINDOW, calls=entries).to_json()
 
 
@@ -164,7 +166,7 @@ ORDERS: dict[str, Callable[..., Any]] = {
 
 
 def main() -> None:
-    # What a library prints must not get among the answers.
+    # Redirect stdout to stderr, so that a library's output cannot mix with the responses.
     answers = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)
     connect = importlib.import_module(f"benchmarks.systems.{sys.argv[1]}").connect

@@ -41,7 +41,7 @@ SCRAPE_INTERVAL = 0.6
 
 
 class Host:
-    """Processes that run one checkout. The workers share a group of one, and the first worker runs its member."""
+    """The processes that run one checkout. They share a single-member group, whose member runs in the first worker."""
 
     def __init__(self, checkout: Path, directory: Path, stack: ExitStack, script: Path) -> None:
         self._checkout, self._directory, self._stack, self._script = checkout, directory, stack, script
@@ -88,7 +88,7 @@ def start_hosts(
 
 
 def export(revision: str, directory: Path) -> Path:
-    """Write the library's sources at `revision` to a new directory, and return that."""
+    """Write the library's sources at `revision` to a new directory, and return its path."""
     checkout = Path(mkdtemp(dir=directory))
     command = ["git", "archive", revision, "coord", "metrics", "transports"]
     archive = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE)
@@ -110,7 +110,7 @@ class Cost(NamedTuple):
 
 
 def interleave(sides: Sequence[Sequence[JsonProcess]], workload: str, seconds: float) -> list[Cost]:
-    """Measure a workload on each side. A side's first process calls, and all its processes count for CPU time."""
+    """Measure a workload on each side. The first process of a side makes the calls, and CPU time covers them all."""
 
     def cpu(side: Sequence[JsonProcess]) -> float:
         return sum(usage_of(process.pid)[0] for process in side)
@@ -213,12 +213,20 @@ def print_row(*cells: object) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.overhead", description=__doc__.splitlines()[0])
-    parser.add_argument("revision", help="the baseline; HEAD in a clean checkout shows the noise")
-    parser.add_argument("--pairs", type=int, default=14, help="pairs of fresh processes; 14")
-    parser.add_argument("--seconds", type=float, default=0.7, help="duration of each workload in each pair; 0.7")
-    parser.add_argument("--names", type=int, default=10_000, help="lock names for the series count; 10000")
-    parser.add_argument("--workers", type=int, nargs="+", default=[4, 32], help="numbers of workers to scrape; 4 32")
-    parser.add_argument("--idle", type=float, default=10.0, help="seconds for which idle processes are measured; 10")
+    parser.add_argument("revision", help="the baseline revision. To measure the noise, pass HEAD in a clean checkout")
+    parser.add_argument("--pairs", type=int, default=14, help="number of pairs of fresh processes (default: 14)")
+    parser.add_argument("--seconds", type=float, default=0.7, help="duration of each workload per pair (default: 0.7)")
+    parser.add_argument(
+        "--names", type=int, default=10_000, help="number of lock names to use before counting series (default: 10000)"
+    )
+    parser.add_argument(
+        "--workers",
+        type=int,
+        nargs="+",
+        default=[4, 32],
+        help="worker counts for which to time a scrape (default: 4 32)",
+    )
+    parser.add_argument("--idle", type=float, default=10.0, help="seconds to measure idle processes (default: 10)")
     arguments = parser.parse_args()
     if min(arguments.pairs, *arguments.workers) < 2 or min(arguments.seconds, arguments.idle) <= 0:
         parser.error("--pairs and --workers must be at least 2, and durations must be positive")

@@ -1,6 +1,6 @@
-"""The processes of a run, as its driver sees them: started, signalled, asked, measured, ended; and ports for them.
+"""Starts, controls and measures the child processes of a benchmark run, and allocates their ports.
 
-Each is under a keeper (`benchmarks.keeper`), so none outlives the driver. What must not live here: what they run.
+Each child runs under a supervisor (`benchmarks.keeper`), so that no child outlives the benchmark driver.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 _KEEPER = [sys.executable, "-S", "-E", str(Path(__file__).with_name("keeper.py"))]
-#: Seconds for what was killed to be gone.
+#: Seconds to wait for a killed process to exit.
 _GONE_SECONDS = 20.0
-#: Seconds for an answer, but for what an order says it takes.
+#: Seconds to wait for a response, unless the request sets its own timeout.
 ANSWER_SECONDS = 120.0
 
 
 class Failed(Exception):
-    """A system did not do what was asked of it, or one of its processes is gone."""
+    """A request to a system failed, or one of the system's processes exited."""
 
 
 def _keep(arguments: Sequence[str], **streams: Any) -> tuple[subprocess.Popen[str], socket.socket]:
@@ -37,7 +37,7 @@ def _keep(arguments: Sequence[str], **streams: Any) -> tuple[subprocess.Popen[st
         keeper = subprocess.Popen(
             [*_KEEPER, str(theirs.fileno()), *arguments],
             pass_fds=(theirs.fileno(),),
-            # What a terminal sends on Ctrl-C is for the driver, which ends the others in order.
+            # Only the driver should receive Ctrl-C. It then stops its children in order.
             start_new_session=True,
             cwd=ROOT,
             text=True,
@@ -48,7 +48,7 @@ def _keep(arguments: Sequence[str], **streams: Any) -> tuple[subprocess.Popen[st
 
 @contextlib.contextmanager
 def temporary_directory() -> Iterator[Path]:
-    """One that is gone when the run is over, or the driver dead. TMPDIR decides on which disk."""
+    """Create a directory under TMPDIR that is removed when the block ends, even if the driver is killed."""
     keeper, link = _keep(["--directory"], stdin=subprocess.DEVNULL)
     try:
         yield Path(link.recv(4096).decode())
@@ -58,7 +58,7 @@ def temporary_directory() -> Iterator[Path]:
 
 
 class Process:
-    """A program that was started. What it says goes to `log`, but what it answers if it `answers`."""
+    """A child process. Its output goes to `log`, except that with `answers`, stdin and stdout are pipes."""
 
     def __init__(self, command: Sequence[str], log: Path, *, answers: bool = False) -> None:
         self.log = log
@@ -70,13 +70,13 @@ class Process:
             raise self.died("could not be started")
         self.pid = int.from_bytes(found, "little")
 
-    def died(self, how: str = "has ended") -> Failed:
-        """The error that says so, with its last words: the log goes with the run."""
+    def died(self, how: str = "has exited") -> Failed:
+        """Return an error that includes the end of the log, because the log is deleted after the run."""
         said = self.log.read_text(errors="replace").splitlines()[-12:]
-        return Failed("\n".join([f"process {self.log.stem!r} {how}; it said last:", *said]))
+        return Failed("\n".join([f"Process {self.log.stem!r} {how}. Its last output was:", *said]))
 
     def check(self) -> None:
-        """Failed, if it runs no more."""
+        """Raise Failed if the process has exited."""
         if self._keeper.poll() is not None:
             raise self.died()
 
@@ -84,16 +84,16 @@ class Process:
         self._link.sendall(bytes([number]))
 
     def stop(self) -> None:
-        """SIGKILL, and wait until it is gone."""
+        """Kill the process with SIGKILL, and wait for it to exit."""
         self._link.close()
         self._keeper.wait(_GONE_SECONDS)
 
     def processor(self) -> float | None:
-        """Seconds of processor time it has used; None on other systems than Linux."""
+        """Return the CPU time used so far in seconds, or None on systems other than Linux."""
         return processor_of(self.pid)
 
     def memory(self) -> int | None:
-        """Bytes of it that are in memory; None where the system has no /proc."""
+        """Return the resident memory in bytes, or None if the system has no /proc."""
         try:
             return int(Path(f"/proc/{self.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
         except OSError:
@@ -101,7 +101,10 @@ class Process:
 
 
 def processor_of(pid: int) -> float | None:
-    """By the clock that clock_getcpuclockid(3) names. /proc counts hundredths of a second: too coarse for idle ones."""
+    """Return a process's CPU time in seconds, or None if it is unavailable.
+
+    Uses the clock from clock_getcpuclockid(3), because the 10 ms resolution of /proc is too coarse for idle processes.
+    """
     try:
         return time.clock_gettime(~pid << 3 | 2) if sys.platform == "linux" else None
     except OSError:
@@ -121,9 +124,9 @@ class JsonProcess(Process):
         super().__init__(command, log, answers=True)
 
     def ask(self, do: str, within: float = ANSWER_SECONDS, **order: Any) -> Any:
-        """Have it do something, within so many seconds; returns the answer.
+        """Send a request, wait up to `within` seconds, and return the result.
 
-        NotImplementedError: the system cannot, ever; Failed: it did not.
+        Raises NotImplementedError if the system does not support the request, and Failed if the request fails.
         """
         self.check()
         assert self._keeper.stdin is not None and self._keeper.stdout is not None
@@ -132,11 +135,11 @@ class JsonProcess(Process):
             self._keeper.stdin.flush()
         except BrokenPipeError:
             raise self.died() from None
-        # Nothing of an answer is left behind by the last, so what is readable is this one.
+        # The previous response was read completely, so any readable data belongs to this response.
         if not select.select([self._keeper.stdout], [], [], within)[0]:
-            # Its answer would be taken for that of the next order.
+            # Stop the process, because a late response would be mistaken for the response to the next request.
             self.stop()
-            raise self.died(f"has not answered for {within:g} s")
+            raise self.died(f"did not respond within {within:g} s")
         line = self._keeper.stdout.readline()
         if not line:
             raise self.died()
@@ -156,14 +159,14 @@ class JsonProcess(Process):
 
 
 class LoadProcess(JsonProcess):
-    """A Python process that makes load on a system: `benchmarks.load`."""
+    """A process that runs `benchmarks.load` to generate load on a system."""
 
     def __init__(self, system: str, settings: dict[str, Any], log: Path) -> None:
         super().__init__([sys.executable, "-m", "benchmarks.load", system, json.dumps(settings)], log)
 
 
 class Ports:
-    """Loopback ports nobody listens on, below those that a system gives to whoever dials; each given once."""
+    """Allocates unused loopback ports below the ephemeral range. An instance never returns the same port twice."""
 
     def __init__(self) -> None:
         self._given: set[int] = set()

@@ -1,4 +1,4 @@
-"""The figures of a run: kept, as JSON, as Markdown, and drawn. What must not live here: measuring."""
+"""Collects the results of a benchmark run, and formats them as JSON, Markdown or SVG."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ OURS = "coord"
 
 
 class Found:
-    """All that a run has measured."""
+    """All results of a benchmark run."""
 
     def __init__(self, kinds: Iterable[type[Group]]) -> None:
-        #: By system: its lane, and what a reader has to know.
+        #: For each system, its durability class (a key of `LANES`) and a note for the report.
         self.systems = {kind.name: (kind.lane, kind.note) for kind in kinds}
-        #: By workload, then system: a figure for each round.
+        #: One measurement per round, keyed by workload and then by system.
         self.figures: dict[str, dict[str, list[Figure]]] = defaultdict(lambda: defaultdict(list))
         self.failures: list[str] = []
         self._sync, self._round_trip = Histogram(), Histogram()
@@ -37,7 +37,7 @@ class Found:
         self.figures[workload][group.name].append(figure)
 
     def calibrate(self, directory: Path) -> None:
-        """What the machine can do varies from minute to minute, so it has its turns as well."""
+        """Sample the machine's sync and round-trip times. They vary over time, so this is called in every round."""
         self._sync.merge(calibrate.sync(directory, 100))
         self._round_trip.merge(calibrate.round_trip(400))
 
@@ -47,14 +47,14 @@ class Found:
 
     @property
     def floor(self) -> float:
-        """Seconds below which no write by one caller can be on the disks of a majority."""
+        """The minimum time, in seconds, for a single write to reach the disks of a majority."""
         return self._sync.quantile(0.5) + self._round_trip.quantile(0.5)
 
     def value(self, workload: str, system: str) -> float:
         return median(figure.value for figure in self.figures[workload][system])
 
     def ratio(self, workload: str, system: str) -> float:
-        """How many times better coord is."""
+        """Return the factor by which coord outperforms `system` in the workload."""
         ours, theirs = self.value(workload, OURS), self.value(workload, system)
         better, worse = (ours, theirs) if WORKLOADS[workload].more_is_better else (theirs, ours)
         return better / worse if worse else math.nan
@@ -87,7 +87,7 @@ def _quantiles(histogram: Histogram) -> dict[str, float]:
 
 
 def _summary(figures: list[Figure]) -> dict[str, Any]:
-    """The rounds as one: values by their median, times of all calls together."""
+    """Combine the rounds: take the median of their values, and compute latency percentiles over all their calls."""
     took = Histogram()
     failed = 0
     for figure in figures:
@@ -116,10 +116,10 @@ def _median(values: Iterable[float | None]) -> float | None:
 def markdown(found: Found) -> str:
     sync, round_trip = (1e3 * floor.quantile(0.5) for floor in found.floors.values())
     lines = [
-        f"{machine()}; values of {VALUE_BYTES} bytes. An fdatasync takes {sync:.3f} ms, a loopback round trip "
-        f"{round_trip:.3f} ms, half of the time.",
+        f"{machine()}; values of {VALUE_BYTES} bytes. The median fdatasync takes {sync:.3f} ms, and the median "
+        f"loopback round trip takes {round_trip:.3f} ms.",
         "",
-        "What a write has reached, on a majority, when it is answered:",
+        "Where a majority has stored a write by the time it is acknowledged:",
         "",
         *(f"- {name}: {LANES[lane]} ({lane}); {note}" for name, (lane, note) in found.systems.items()),
         *(f"- {failure}" for failure in found.failures),
@@ -145,7 +145,7 @@ def _deployed_row(found: Found, name: str) -> list[str]:
 
 
 def _comparison(found: Found) -> list[list[str]]:
-    """A line for each workload: what each system did, and how many times better coord was."""
+    """Return one row per workload, with each system's result and the factor by which coord outperforms it."""
     systems = list(found.systems)
     rows = [["", *(f"{system} ({lane})" for system, (lane, _) in found.systems.items())]]
     for workload, by_system in found.figures.items():
@@ -218,13 +218,13 @@ def _table(rows: list[list[str]]) -> list[str]:
 
 # ---------------------------------------------------------------------------------------------------------------------
 
-#: In pixels: the height of a row; where the systems' names, the bars and the drawing end.
+#: In pixels: the row height, the left edges of the system names and of the bars, and the total width.
 _ROW, _NAMES, _BARS, _WIDTH = 16, 290, 400, 900
 _BETTER, _WORSE = "#3b6ea5", "#c8553d"
 
 
 def svg(found: Found) -> str:
-    """A bar for each workload and peer, of logarithmic length: to the right coord was better, to the left worse."""
+    """Draw one log-scale bar per workload and peer. A bar points right if coord was better, and left if worse."""
     rows = [
         (WORKLOADS[workload].label, peer, ratio)
         for workload, by_system in found.figures.items()
@@ -232,7 +232,7 @@ def svg(found: Found) -> str:
         if peer != OURS and peer in by_system and OURS in by_system and (ratio := found.ratio(workload, peer)) > 0
     ]
     middle = (_BARS + _WIDTH) / 2
-    # Room for the number at the end of the longest.
+    # Leave room for the label at the end of the longest bar.
     scale = (middle - _BARS - 40) / max([1.0, *(abs(math.log10(ratio)) for _, _, ratio in rows)])
     height = (len(rows) + 2) * _ROW
     parts = [

@@ -61,7 +61,7 @@ def spread(workers: int) -> list[int]:
 
 
 def steady(setups: Sequence[str], workers: int, seconds: int) -> None:
-    """Run all set-ups together with a period of 1 s. Their clocks are offset, so that their due times alternate."""
+    """Run all setups concurrently with a period of 1 s. Their clocks are offset, so that their due times alternate."""
     with ExitStack() as stack:
         fleets = []
         for number, kind in enumerate(setups):
@@ -125,7 +125,7 @@ def kill(machines: list[int], attempts: int | None) -> str:
 
 
 def kills() -> None:
-    """Run the four cases together: they mostly wait."""
+    """Run the four kill scenarios concurrently, because they spend most of their time waiting."""
     with ThreadPoolExecutor(4) as pool:
         rows = [pool.submit(kill, machines, attempts) for attempts in (None, 1) for machines in ([2], [1, 1, 1])]
         table("SIGKILL during a run | further runs | completed after", [row.result() for row in rows])
@@ -180,12 +180,12 @@ def parse_arguments() -> argparse.Namespace:
         "python -m benchmarks.schedules", description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
     )
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="what to measure")
-    parser.add_argument("--setups", nargs="+", choices=SETUPS, default=SETUPS, help="steady: what runs the workers")
-    parser.add_argument("--workers", type=int, default=16, help="steady: workers of each set-up; uvicorn has 4")
-    parser.add_argument("--seconds", type=int, default=120, help="steady: the number of due times")
-    parser.add_argument("--down", type=int, default=150, help="outage: the least seconds without workers")
-    parser.add_argument("--schedules", type=int, default=1000, help="idle, burst: the number of schedules")
-    parser.add_argument("--idle", type=float, default=10.0, help="idle: seconds of each measurement")
+    parser.add_argument("--setups", nargs="+", choices=SETUPS, default=SETUPS, help="worker setups in 'steady'")
+    parser.add_argument("--workers", type=int, default=16, help="workers per setup in 'steady'; uvicorn always has 4")
+    parser.add_argument("--seconds", type=int, default=120, help="duration of 'steady', with one due time per second")
+    parser.add_argument("--down", type=int, default=150, help="minimum seconds without workers in 'outage'")
+    parser.add_argument("--schedules", type=int, default=1000, help="number of schedules in 'idle' and 'burst'")
+    parser.add_argument("--idle", type=float, default=10.0, help="seconds per measurement in 'idle'")
     arguments = parser.parse_args()
     if arguments.workers < 3 or min(arguments.seconds, arguments.down, arguments.schedules, arguments.idle) <= 0:
         parser.error("--workers must be at least 3, and the other numbers must be positive")

@@ -1,8 +1,7 @@
-"""`python -m benchmarks.watched`: what do metrics cost, to count them and to have them fetched?
+"""`python -m benchmarks.watched`: measure the cost of updating and scraping metrics.
 
-One group, each member in the process of an application that shows its metrics. Load is measured in turns, while nobody
-fetches them and while somebody does, so that whatever else the machine does hits both alike. What must not live here:
-how load is made (`benchmarks.load`).
+Each member of one group runs in an application process that serves its metrics. Rounds with and without scraping are
+interleaved, so that other load on the machine affects both equally.
 """
 
 from __future__ import annotations
@@ -25,17 +24,17 @@ from benchmarks.systems.embedded_coord import Coord
 from coord.cli.load import Result
 from coord.engine.counters import Counters
 
-#: What the background thread does whenever there is something to count.
+#: The statements with which the background thread updates a metric.
 COUNTS = {"a counter": "counters.iterations += 1", "a histogram": "counters.fsync.add(0.002)"}
-#: How often each is done for one figure, of which the least counts: whatever else happens only adds.
+#: Executions per timing, and the number of timings. The fastest timing is used, because noise only adds time.
 _TIMES, _REPEATS = 200_000, 10
-#: Processor time is told in hundredths of a second.
+#: The number of scrapes over which CPU time is averaged.
 _PAGES = 500
 _ANSWER_SECONDS = 10.0
 
 
 class WatchedCoord(Coord):
-    """Each member's process shows its metrics on a port."""
+    """A group in which each member serves its metrics on a port."""
 
     def __init__(self, directory: Path, ports: Ports) -> None:
         super().__init__(directory, ports, Terms())
@@ -53,7 +52,7 @@ def fetch(port: int) -> None:
 
 
 class Scraper:
-    """Fetches what a port shows, so many times a second, or as often as it answers."""
+    """Scrapes a port `rate` times per second, or as fast as the server responds if that is slower."""
 
     def __init__(self, port: int, rate: float) -> None:
         self.fetched = 0
@@ -78,25 +77,25 @@ class Scraper:
 
 
 def nanoseconds(statement: str) -> float:
-    """What it takes, the loop round it included."""
+    """Return the CPU time of one execution of `statement`, including the loop overhead."""
     timer = timeit.Timer(statement, timer=time.process_time, globals={"counters": Counters()})
     return min(timer.repeat(_REPEATS, _TIMES)) / _TIMES * 1e9
 
 
 def milliseconds(group: WatchedCoord) -> float:
-    """Of processor time that a member takes to answer once, while it has nothing else to do."""
+    """Return the CPU time that an idle member needs to serve one scrape."""
     member, port = next(iter(group.metrics.items()))
     before = group.running[member].processor()
     for _ in range(_PAGES):
         fetch(port)
     after = group.running[member].processor()
     if before is None or after is None:
-        raise Failed("no /proc")
+        raise Failed("Cannot read the member's CPU time. This benchmark requires Linux.")
     return (after - before) / _PAGES * 1000
 
 
 def measure(group: WatchedCoord, arguments: argparse.Namespace, rate: float) -> tuple[float, float]:
-    """Writes a second on the leader, and how often the metrics of each member were fetched meanwhile."""
+    """Return the writes per second on the leader, and the scrapes per second that each member served meanwhile."""
     leader = group.leader()
     with ExitStack() as stack:
         scrapers = [stack.enter_context(Scraper(port, rate)) for port in group.metrics.values()] if rate else []
@@ -107,10 +106,12 @@ def measure(group: WatchedCoord, arguments: argparse.Namespace, rate: float) -> 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.watched", description=__doc__.splitlines()[0])
-    parser.add_argument("--rates", type=float, nargs="+", default=[1.0, 50.0], help="fetched so often a second; 1 50")
+    parser.add_argument(
+        "--rates", type=float, nargs="+", default=[1.0, 50.0], help="scrapes per second (default: 1 50)"
+    )
     parser.add_argument("--rounds", type=int, default=6)
-    parser.add_argument("--seconds", type=float, default=10.0, help="how long each load lasts; 10")
-    parser.add_argument("--callers", type=int, default=16, help="that write, on the leader; 16")
+    parser.add_argument("--seconds", type=float, default=10.0, help="duration of each measurement (default: 10)")
+    parser.add_argument("--callers", type=int, default=16, help="number of writers on the leader (default: 16)")
     arguments = parser.parse_args()
     for what, statement in COUNTS.items():
         print(f"to add to {what}: {nanoseconds(statement):.0f} ns")
@@ -118,8 +119,8 @@ def main() -> int:
         group = WatchedCoord(directory, Ports())
         try:
             group.start()
-            measure(group, arguments, 0.0)  # warm
-            print(f"to answer who fetches them: {milliseconds(group):.1f} ms")
+            measure(group, arguments, 0.0)  # warm-up
+            print(f"to serve one scrape: {milliseconds(group):.1f} ms")
             for rate in arguments.rates:
                 changes = []
                 for _ in range(arguments.rounds):

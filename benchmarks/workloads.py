@@ -1,7 +1,4 @@
-"""What is measured: a table of workloads, each a function of a running group, the same for every system.
-
-What must not live here: how any system is started or asked (`benchmarks.systems`), how load is made (`coord.cli.load`).
-"""
+"""The benchmark workloads. Each workload is a function that measures a running group of any system."""
 
 from __future__ import annotations
 
@@ -22,11 +19,11 @@ from benchmarks.processes import ANSWER_SECONDS, ROOT, Failed
 from benchmarks.systems import Embedded, Group, Terms
 from coord.cli.load import Histogram, Result
 
-#: Writes a second while a leader is lost, and callers enough for all that wait for the next.
+#: Writes per second during a failover, and enough callers for all writes that wait for the new leader.
 GAP_RATE, GAP_CALLERS = 200.0, 256
-#: How long there are writes before something happens to the leader.
+#: Seconds of writes before the leader is disrupted.
 GAP_BEFORE = 1.0
-#: Entries a second below which filling a group is as good as hanging.
+#: Filling a group times out if it is slower than this many entries per second.
 SLOWEST_FILL = 100
 #: Seconds between the calls of all workers together, at the low rate.
 LOW_RATE_INTERVAL = 0.025
@@ -36,28 +33,28 @@ START_SECONDS = 0.1
 
 @dataclass(frozen=True)
 class Plan:
-    """How much to do."""
+    """The duration and size of the workloads."""
 
-    #: For each measurement of a load.
+    #: Duration of each measurement.
     seconds: float
-    #: Writes a second of the workload "paced".
+    #: Writes per second in the "paced" workload.
     rate: float
-    #: For "memory" and "restart".
+    #: The number of entries in the "memory" and "restart" workloads.
     entries: int
-    #: Callers of a library are in all its members' processes, rather than in the leader's.
+    #: Whether an embedded library's callers run in all member processes, instead of only in the leader's.
     spread: bool = False
 
 
 @dataclass(frozen=True)
 class Figure:
-    """One measurement. What it cost is for each call, and None where nobody can tell."""
+    """One measurement. Costs are per call, and are None if they cannot be measured."""
 
-    #: What is compared, in the unit of the workload.
+    #: The value to compare, in the workload's unit.
     value: float
     load: Result | None = None
-    #: Seconds of processor time, of all members and callers together.
+    #: CPU seconds, summed over all members and callers.
     processor: float | None = None
-    #: Syncs to disk of each member.
+    #: Disk syncs per member.
     syncs: float | None = None
 
 
@@ -69,17 +66,17 @@ class Workload:
     title: str
     measure: Measure
     unit: str = "/s"
-    #: It has a group of its own, on these terms, since it leaves it in another state; None: it does not.
+    #: Settings for a dedicated group, for a workload that changes the group's state. None uses the shared group.
     terms: Terms | None = None
-    #: Done once to that group, before the first measurement.
+    #: Called once for that group, before the first measurement.
     prepare: Callable[[Group, Plan], None] = lambda group, plan: None
-    #: It takes minutes, so it is done only when asked for by name.
+    #: Whether the workload takes minutes, and therefore runs only when it is selected explicitly.
     long: bool = False
     #: Measured once, not in every round.
     once: bool = False
     #: The name of its table in `DEPLOYED`, if any. The workloads of a table share their groups.
     table: str = ""
-    #: The only system that coord is compared with; "": all.
+    #: The only system that coord is compared with, or "" for all systems.
     peer: str = ""
 
     @property
@@ -93,7 +90,7 @@ class Workload:
 
 
 def _load(do: str, *, follower: bool = False, **order: Any) -> Measure:
-    """Load by callers on the leader, or on a follower."""
+    """Return a measurement that generates load on the leader, or on a follower."""
 
     def measure(group: Group, plan: Plan) -> Figure:
         at = _follower(group) if follower else group.leader()
@@ -109,7 +106,7 @@ def _load(do: str, *, follower: bool = False, **order: Any) -> Measure:
 
 def _rate_and_costs(group: Group, result: Result, before: tuple[float | None, float | None]) -> Figure:
     if not len(result.took):
-        raise Failed("no call came through")
+        raise Failed("No call succeeded.")
     costs = [
         None if earlier is None or later is None else (later - earlier) / len(result.took)
         for earlier, later in zip(before, _costs(group), strict=True)
@@ -181,7 +178,7 @@ def _children_cpu_seconds() -> float:
 
 
 def _spread(group: Group, do: str, callers: int, **order: Any) -> Result:
-    """Have every member's process make its share of the load."""
+    """Split the callers evenly among the member processes, and combine their results."""
     members = list(group.running)
     shares = [len(range(place, callers, len(members))) for place in range(len(members))]
     with ThreadPoolExecutor(len(members)) as waits:
@@ -190,7 +187,7 @@ def _spread(group: Group, do: str, callers: int, **order: Any) -> Result:
 
 
 def _costs(group: Group) -> tuple[float | None, float | None]:
-    """So far: processor time of all, syncs of a member on average."""
+    """Return the total CPU time of all processes so far, and the average number of syncs per member."""
     times = [process.processor() for process in group.processes()]
     processor = None if None in times else sum(time for time in times if time is not None)
     try:
@@ -204,7 +201,7 @@ def _follower(group: Group) -> str:
     for member in group.running:
         if member != leader:
             return member
-    raise NotImplementedError("there is only one")
+    raise NotImplementedError("The group has no follower.")
 
 
 def _paced(group: Group, plan: Plan) -> Figure:
@@ -214,7 +211,7 @@ def _paced(group: Group, plan: Plan) -> Figure:
 
 
 def _busy(threads: int, *, in_c: bool = False) -> Measure:
-    """Half of the calls take less."""
+    """Return a measurement of the median write latency in a process with CPU-bound threads."""
 
     def measure(group: Group, plan: Plan) -> Figure:
         figure = _load("in a busy host", threads=threads, in_c=in_c)(group, plan)
@@ -225,7 +222,7 @@ def _busy(threads: int, *, in_c: bool = False) -> Measure:
 
 
 def _busy_hosts(group: Group, plan: Plan) -> Figure:
-    """Each of three hosts computes, and writes now and then."""
+    """Measure the median latency of occasional writes while each of the three members has a CPU-bound thread."""
     order = {"threads": 1, "seconds": 2 * plan.seconds}
     with ThreadPoolExecutor(len(group.running)) as waits:
         answers = waits.map(lambda at: group.ask(at, "between work", **order), group.running)
@@ -234,13 +231,15 @@ def _busy_hosts(group: Group, plan: Plan) -> Figure:
 
 
 def _keep_busy(group: Group, plan: Plan) -> None:
-    """For as long as `coord.open` takes to notice it."""
+    """Keep the processes busy for long enough that `coord.open` detects the load."""
     _busy_hosts(group, replace(plan, seconds=15.0))
 
 
 def _gap(after: float, disturb: Callable[[Group, str], None], heal: Callable[[Group, str], None]) -> Measure:
-    """The longest time in which no write came through, of the second before something happens to the leader and `after`
-    seconds afterwards. The callers are on a follower."""
+    """Return a measurement of the longest interval without a successful write.
+
+    Callers on a follower write from one second before the leader is disrupted until `after` seconds afterwards.
+    """
 
     def measure(group: Group, plan: Plan) -> Figure:
         leader, at = group.leader(), _follower(group)
@@ -259,14 +258,14 @@ def _gap(after: float, disturb: Callable[[Group, str], None], heal: Callable[[Gr
 
 
 def _idle(group: Group, plan: Plan) -> Figure:
-    """Processor time of a member to which nothing happens."""
+    """Measure the CPU usage of an idle member."""
     members = list(group.running.values())
     seconds = 5 * plan.seconds
     before = [member.processor() for member in members]
     time.sleep(seconds)
     used = [(member.processor() or 0) - (earlier or 0) for member, earlier in zip(members, before, strict=True)]
     if None in before:
-        raise NotImplementedError("no /proc")
+        raise NotImplementedError("Measuring CPU time requires Linux.")
     return Figure(100 * sum(used) / len(used) / seconds)
 
 
@@ -282,7 +281,7 @@ def _memory(group: Group, plan: Plan) -> Figure:
     _fill(group, plan.entries, plan.entries)
     after = group.running[leader].memory()
     if before is None or after is None:
-        raise NotImplementedError("no /proc")
+        raise NotImplementedError("Measuring memory requires /proc.")
     return Figure((after - before) / plan.entries * 1e6 / (1 << 20))
 
 
@@ -293,7 +292,7 @@ def _fill_log(group: Group, plan: Plan) -> None:
 def _restart(group: Group, plan: Plan) -> Figure:
     """Kill all members, start them again, and write."""
     if group.lane == "M":
-        raise NotImplementedError("nothing is left of it")
+        raise NotImplementedError("An in-memory system loses its data in a restart.")
     members = list(group.running)
     for member in members:
         group.kill(member)
@@ -305,12 +304,12 @@ def _restart(group: Group, plan: Plan) -> Figure:
 
 
 def _nothing(group: Group, leader: str) -> None:
-    """It heals by itself."""
+    """Do nothing, because the group needs no repair."""
 
 
 _IMPATIENT = Terms(patience=1.0)
 
-#: The tables of the deployed setup: their headings and terms, by name.
+#: The heading and group settings of each table for the deployed setup, by table name.
 DEPLOYED = {
     "3x3": ("3 hosts with 3 workers each", Terms(workers=3, encrypted=True)),
     "3x8": ("3 hosts with 8 workers each", Terms(workers=8, encrypted=True)),

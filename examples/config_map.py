@@ -1,6 +1,7 @@
-"""The config map in five minutes: a dict whose writes a majority has on disk before they return.
+"""A tour of the config map: a replicated dict whose writes return once a majority has them on disk.
 
-A group of one, so that it runs as it is. In yours, give `coord.Node` a name, an address, the peers and a directory.
+The example uses a single-member group, so it needs no setup. In your application, pass `coord.Node` a name, an address,
+the peers and a data directory.
 """
 
 from __future__ import annotations
@@ -12,22 +13,22 @@ def main() -> None:
     with coord.Node() as node:
         config = node.config
 
-        # As a dict. Reads look into this process's own copy and never wait.
+        # Use it like a dict. Reads use this process's local copy and never block.
         config["db/url"] = "postgres://10.0.0.5/orders"
         config["db/pool"] = {"min": 2, "max": 10}
         print("db/url is", config["db/url"])
         print("keys under db/:", config.keys(prefix="db/"))
 
-        # What is returned is yours: changing it changes nothing for others.
+        # Reads return a copy, so modifying the result does not change the map.
         config["db/pool"]["max"] = 99
         print("db/pool is still", config["db/pool"])
 
-        # Two processes that both change one key: nobody's change is lost.
+        # update() is atomic, so no change is lost if two processes update the same key.
         for _ in range(3):
             config.update("jobs/done", lambda done: done + 1, default=0)
         print("jobs/done is", config["jobs/done"])
 
-        # Or by hand: write only if nobody has written since we looked.
+        # compare_and_set() writes only if the key has not changed since it was read.
         entry = config.entry("db/url")
         assert entry is not None
         config.compare_and_set("db/url", "postgres://10.0.0.6/orders", revision=entry.revision)
@@ -36,7 +37,7 @@ def main() -> None:
         except coord.Conflict as conflict:
             print("refused:", conflict)
 
-        # Several changes at one revision, or none of them.
+        # A transaction applies all of its changes at one revision, or none of them.
         with config.transaction() as change:
             change.require_revision("feature/new-checkout", coord.ABSENT)
             change.put("feature/new-checkout", True)

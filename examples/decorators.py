@@ -1,6 +1,7 @@
-"""A job that must not run twice at the same time: ways to say so above its definition.
+"""Decorators that prevent a job from running twice at the same time.
 
-A group of one, so that it runs as it is; in a larger group every process starts the job, as by a cron of its own.
+The example uses a single-member group, so it needs no setup. In a larger group, every process would start the job, for
+example from its own cron schedule.
 """
 
 from __future__ import annotations
@@ -14,13 +15,13 @@ def main() -> None:
     with coord.Node() as node:
         begun, go_on = threading.Event(), threading.Event()
 
-        # Whoever comes while it runs does nothing: the job is being done. It is given the hold because it asks for it.
+        # on_busy="skip": a concurrent call does nothing. The function receives the hold if it has a `hold` parameter.
         @node.locked("reports/nightly", on_busy="skip")
         def make_report(day: str, *, hold: coord.Hold) -> str:
             print(f"reporting on {day}; fencing token {'is there' if hold.token else 'is missing'}")
             begun.set()
             assert go_on.wait(10)
-            # Before what must not be done twice: is it still ours, and for long enough?
+            # Before a step that must not run twice, check that the lock is still held and has enough time left.
             hold.check(min_remaining=1.0)
             return f"report on {day}"
 
@@ -29,7 +30,7 @@ def main() -> None:
         assert begun.wait(10)
         print("a second one at the same time:", make_report("monday"))
 
-        # Whoever comes while it runs is told.
+        # on_busy="raise": a concurrent call raises LockTimeout when its timeout expires.
         @node.locked("reports/nightly", timeout=0.1, on_busy="raise")
         def delete_reports() -> None:
             print("deleted")
@@ -39,7 +40,7 @@ def main() -> None:
         except coord.LockTimeout as error:
             print(f"refused: {error}")
 
-        # Whoever comes while it runs waits for its turn.
+        # By default, a concurrent call waits for the lock.
         @node.locked("reports/nightly", timeout=10)
         def send_reports() -> None:
             print("sent, after the report was made")
@@ -48,7 +49,7 @@ def main() -> None:
         first.join()
         send_reports()
 
-        # Or one process does all of a kind, as long as it leads; in the others a call does nothing.
+        # leader_only runs the function only in the elected leader. In other processes, a call does nothing.
         @node.leader_only("scheduler")
         def schedule() -> str:
             return "scheduled"

@@ -1,8 +1,8 @@
-"""A lock, and a database that refuses whoever held it too long ago: mutual exclusion that survives any pause.
+"""A lock with fencing tokens: the database rejects writes from a former holder, however long that holder was paused.
 
-A lock that is held over a network can be lost unnoticed: its holder was paused, or its host suspended.
-So every hold has a fencing token, greater than all before it; the database keeps the greatest it has seen with each
-row, and takes no write with a smaller one.
+A process can lose a distributed lock without noticing, for example while it is paused or its machine is suspended.
+Each acquisition therefore gets a fencing token that is greater than all earlier tokens. The database stores the highest
+token with each row, and rejects writes with a lower token.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import coord
 
 
 def write(database: sqlite3.Connection, text: str, token: int) -> bool:
-    """Write the report, unless somebody with a newer token has. Check and write are one statement."""
+    """Write the report, unless the row has a newer token. One statement does both the check and the write."""
     with database:
         done = database.execute(
             "UPDATE reports SET text = ?, fence = ? WHERE name = 'nightly' AND fence <= ?", (text, token, token)
@@ -27,36 +27,38 @@ def main() -> None:
     database.execute("INSERT INTO reports VALUES ('nightly', '', 0)")
 
     with coord.Node() as node:
-        # `fenced`: all that it protects compares tokens, so nobody need wait longer for a holder that was lost.
+        # fenced=True declares that every protected resource checks tokens, so no lock-delay is needed after a lost
+        # holder.
         lock = node.lock("reports/nightly", fenced=True)
         with lock as hold:
             print("a holder writes:", write(database, "first", hold.token))
             print("somebody else meanwhile:", node.lock("reports/nightly", fenced=True).acquire(blocking=False))
             print("why:", lock.describe().why)
-            # What a worker would still have in its hands that is paused right here, before its next write.
+            # A worker that is paused here would still have this token for its next write.
             stale = hold.token
 
-        # Time passes, and another worker has the lock.
+        # Later, another worker acquires the lock.
         with node.lock("reports/nightly", fenced=True) as hold:
             print("the next holder writes:", write(database, "second", hold.token))
             print("its token is greater:", hold.token > stale)
 
-            # Now the paused one goes on. It believes that it holds the lock, and nothing it could ask would be in time.
+            # The paused worker resumes and acts as if it still held the lock. Checking first could not rule this out.
             print("the paused one writes:", write(database, "late", stale))
 
-            # A third party can ask whether a hold stands, by the text that its holder passed on with its request.
+            # A holder can send this sequencer string with a request, so that the receiver can check that the hold is
+            # valid.
             text = hold.sequencer
             print("its hold stands:", node.check_sequencer(text))
         print("and when it is released:", node.check_sequencer(text))
 
-        # What is written into the group's own configuration needs no token: the group decides in the same moment.
+        # Writes to the config map need no token, because the group checks the hold atomically with the write.
         with lock as hold:
             with node.config.transaction() as transaction:
                 transaction.require(hold)
                 transaction.put("reports/last", "nightly")
             print("written while the lock was held:", node.config["reports/last"])
 
-        # Not to be had in time is no error, and nothing is left waiting.
+        # On a timeout, acquire() returns None instead of raising, and leaves the queue.
         with lock:
             other = node.lock("reports/nightly", fenced=True).acquire(timeout=0.2)
             print("within 0.2 s:", other)

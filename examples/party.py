@@ -1,7 +1,7 @@
-"""Who is here: three processes join a party, one is killed, and comes back; the others are told.
+"""Presence tracking: three processes join a party, and a watcher is notified when one is killed and when it returns.
 
-This process is member `a`; `b` and `c` run in processes of their own, as they would on other machines. Sessions are
-short here, so that the death of a process is noticed soon.
+This process is member `a`. Members `b` and `c` run in separate processes, as they would on other machines. The session
+TTL is short, so that a killed process is detected quickly.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ PATIENCE = 30.0
 
 
 def member(name: str, folder: str) -> coord.Node:
-    """How every process of the group makes its node; only `name` differs."""
+    """Create the node for one member. Only `name` differs between the processes."""
     return coord.Node(
         name,
         bind=f"ipc://{folder}/{name}.sock",
@@ -33,21 +33,21 @@ def member(name: str, folder: str) -> coord.Node:
 
 
 def serve(name: str, folder: str) -> None:
-    """What `b` and `c` do: run until the parent closes their stdin, by purpose or by dying."""
+    """Run member `b` or `c` until the parent closes this process's stdin or exits."""
     with member(name, folder) as node:
         node.counter("started").add(1, timeout=PATIENCE)
-        # Until it leaves or stops; if its session is lost, it joins again by itself.
+        # The process stays in the party until it leaves or stops. It rejoins automatically if its session is lost.
         node.party("workers", value={"role": "worker"}).join(timeout=PATIENCE)
         sys.stdin.read()
 
 
 def start(name: str, folder: str) -> subprocess.Popen[bytes]:
-    """A list of arguments, no shell; the pipe is how a child notices that its parent is gone."""
+    """Start a member in a child process. The child detects the parent's exit when the stdin pipe closes."""
     return subprocess.Popen([sys.executable, __file__, name, folder], stdin=subprocess.PIPE)
 
 
 def wait_for(names: Iterable[str], told: queue.SimpleQueue[dict[str, Any]]) -> dict[str, Any]:
-    """The members, once they are just these."""
+    """Block until the party consists of exactly `names`, and return its members."""
     while list(members := told.get(timeout=PATIENCE)) != list(names):
         continue
     return members

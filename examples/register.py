@@ -1,4 +1,4 @@
-"""Registers and decisions go on while the group's leader hangs; the config map waits for the next one."""
+"""Registers and decisions keep working while the group's leader hangs, but the config map waits for a new leader."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""No more than so many at a time, over all processes: a lock with permits.
+"""A semaphore: a lock with several permits limits concurrency across all processes.
 
-Each permit is a numbered slot with fencing tokens of its own, so a slot can stand for something: a license, a port, a
-share of the work. A group of one, so that it runs as it is; in a larger group the workers may be anywhere.
+Each permit is a numbered slot with its own fencing tokens, so a slot can represent a license, a port or a share of the
+work. The example uses a single-member group, so it needs no setup. In a larger group, workers can run on any machine.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def main() -> None:
             nonlocal most
             with node.lock("licenses", permits=PERMITS) as hold:
                 with guard:
-                    assert hold.slot not in busy, "two have the same license"
+                    assert hold.slot not in busy, "two workers have the same license"
                     busy.add(hold.slot)
                     most = max(most, len(busy))
                 print(f"worker {number} works with license {hold.slot}")
@@ -37,7 +37,7 @@ def main() -> None:
             worker.join()
         print(f"never more than {PERMITS} at a time: {most <= PERMITS}")
 
-        # Who does not want to wait asks once.
+        # With blocking=False, acquire() tries once and does not wait.
         lock = node.lock("licenses", permits=PERMITS)
         taken = [node.lock("licenses", permits=PERMITS).acquire(timeout=5) for _ in range(PERMITS)]
         if not lock.acquire(blocking=False):
@@ -47,7 +47,7 @@ def main() -> None:
                 hold.release()
         print(f"again {PERMITS} are free: {not lock.locked()}")
 
-        # All have to agree on the number.
+        # All users of the lock must pass the same number of permits.
         with node.lock("licenses", permits=PERMITS):
             try:
                 node.lock("licenses", permits=3).acquire(timeout=5)

@@ -1,7 +1,7 @@
-"""How a service tests its own use of coord: copy this next to your code, and run pytest.
+"""An example of testing a service that uses coord. Copy this file next to your code, and run pytest.
 
-Above, the code under test, which would live in modules of its own. Below, what must be true of it when things go wrong.
-`python test_with_coord.py` runs the tests, too.
+The first part is the code under test, which would normally be in its own modules. The second part tests how that code
+behaves during failures. You can also run the tests with `python test_with_coord.py`.
 """
 
 from __future__ import annotations
@@ -18,24 +18,24 @@ import coord
 if TYPE_CHECKING:
     from coord.testing import Group
 
-# What is tested: a nightly report that some worker makes, once; a list of workers; a limit read for every request.
+# The code under test: a nightly report that only one worker makes, a list of workers, and a limit read on each request.
 
 
 def make_report(node: coord.Node, day: str, report: Callable[[], None]) -> bool:
-    """Make the report of `day`, unless some worker has begun to. False: not this one's, or nobody could tell."""
+    """Make the report for `day`. Return False if another worker has claimed it, or the claim could not be confirmed."""
     try:
         node.config.compare_and_set(f"reports/{day}", node.name, revision=coord.ABSENT)
     except (coord.Conflict, coord.Unavailable):
         return False
     except coord.OutcomeUnknown:
-        # It may have been written, or may yet be: leave it to whoever reads the key.
+        # The claim may have been written, or may still be written later. Skip the report to avoid making it twice.
         return False
     report()
     return True
 
 
 def sign_on(node: coord.Node) -> None:
-    """The key goes when this worker's session ends."""
+    """Register this worker under a key that is deleted when the worker's session ends."""
     node.config.put(f"workers/{node.name}", True, ephemeral=True)
 
 
@@ -44,7 +44,7 @@ def workers(node: coord.Node) -> list[str]:
 
 
 def limit(node: coord.Node) -> int:
-    """The newest if it can be had soon, else the last this process has seen: an old limit is better than none."""
+    """Return the latest limit. If the group does not respond in time, fall back to this process's local copy."""
     try:
         found: int = node.config.get("limit", 100, linearizable=True, timeout=2.0)
     except coord.Unavailable:
@@ -52,7 +52,7 @@ def limit(node: coord.Node) -> int:
     return found
 
 
-# The tests. In real time: three nodes with threads of their own.
+# Tests in real time, with three nodes that each have their own threads.
 
 
 def test_a_report_is_made_once_though_leaders_die(coord_group: Group) -> None:
@@ -75,7 +75,7 @@ def test_a_worker_that_lost_its_session_is_missed(coord_group: Group) -> None:
     coord_group.wait_until(lambda: workers(coord_group["a"]) == ["a", "b", "c"])
 
 
-# In virtual time: a call that waits takes no time, and the seed decides everything.
+# Tests in virtual time: blocking calls take no real time, and the seed makes each run deterministic.
 
 
 def test_without_a_majority_no_report_is_made(coord_virtual_group: Group) -> None:
@@ -98,10 +98,10 @@ def test_an_old_limit_is_better_than_none(coord_virtual_group: Group) -> None:
     assert limit(group["a"]) == 300
     assert limit(group["e"]) == 200
     group.after(1.0, group.heal)
-    assert limit(group["e"]) == 300, "it waited for the network, which came back in time"
+    assert limit(group["e"]) == 300, "the read should wait for the partition to heal"
 
 
 if __name__ == "__main__":
-    # In a process of its own: pytest wants to be there before what it tests.
+    # Use a new process, because pytest must start before coord is imported.
     options = ["-q", "-p", "coord.testing.plugin", "-p", "no:cacheprovider"]
     sys.exit(subprocess.call([sys.executable, "-m", "pytest", *options, __file__]))

@@ -1,7 +1,7 @@
-"""Three members, one of them killed: the other two go on, and what was written is there.
+"""Failover in a group of three: when the leader is killed, the other two members continue without losing data.
 
-This process is member `a`; `b` and `c` run in processes of their own, as they would on other machines. `a` votes,
-but leads only while the others need it, so that killing the leader does not end the example.
+This process is member `a`. Members `b` and `c` run in separate processes, as they would on other machines. Member `a`
+votes but has a low leadership priority, so that killing the leader does not end the example.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ NAMES = ("a", "b", "c")
 
 
 def member(name: str, folder: str) -> coord.Node:
-    """How every process of the group makes its node; only `name` differs."""
+    """Create the node for one member. Only `name` differs between the processes."""
     return coord.Node(
         name,
         bind=f"ipc://{folder}/{name}.sock",
@@ -28,13 +28,13 @@ def member(name: str, folder: str) -> coord.Node:
 
 
 def serve(name: str, folder: str) -> None:
-    """What `b` and `c` do: run until the parent closes their stdin, by purpose or by dying."""
+    """Run member `b` or `c` until the parent closes this process's stdin or exits."""
     with member(name, folder):
         sys.stdin.read()
 
 
 def main(folder: str) -> None:
-    # A list of arguments, no shell; the pipe is how a child notices that its parent is gone.
+    # Each child detects the parent's exit when its stdin pipe closes.
     others = {
         name: subprocess.Popen([sys.executable, __file__, name, folder], stdin=subprocess.PIPE) for name in NAMES[1:]
     }
@@ -50,7 +50,7 @@ def main(folder: str) -> None:
             revision = node.config.put("greeting", "still here")
             print(f"{node.cluster.leader()} leads; a wrote revision {revision}, with two of three members")
 
-            # Asks the quorum, so it is as new as any write that was finished before.
+            # A linearizable read checks with a majority, so it sees every write that completed before it.
             print("greeting is", repr(node.config.get("greeting", linearizable=True)))
             for row in node.cluster.members():
                 print(f"  {row.name} at {row.address.rpartition('/')[2]}")

@@ -1,7 +1,7 @@
-"""Three members each write a row, all or none, and decide that among themselves.
+"""Three-phase commit: three members each write a row, and either all rows are committed or none are.
 
-`python three_phase.py "dbname=..."` needs psycopg, and a PostgreSQL with max_prepared_transactions. It makes the table
-`coord_example` there, and drops it again.
+`python three_phase.py "dbname=..."` needs psycopg, and a PostgreSQL server with max_prepared_transactions above 0. The
+example creates the table `coord_example`, and drops it at the end.
 """
 
 from __future__ import annotations

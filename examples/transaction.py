@@ -1,4 +1,4 @@
-"""A row of SQLite and a key of the config map change together or not at all, even if the worker dies in between."""
+"""Update a SQLite row and a config map key atomically, even if the worker dies during the commit."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import coord
 
 
 class Doomed(sqlite3.Connection):
-    """Ends its process at the worst moment: the database has committed, and the group has not heard of it."""
+    """Exits the process at the worst moment: after the database commits, but before the group learns of the commit."""
 
     def execute(self, sql, *parameters):
         cursor = super().execute(sql, *parameters)

@@ -1,4 +1,4 @@
-"""Django's connection in a transaction with the config map. Needs `pip install django`.
+"""Use a Django database connection in a transaction with the config map. Requires `pip install django`.
 
 Enlist the connection outside `atomic()`. With ATOMIC_REQUESTS, decorate the view with `non_atomic_requests`.
 """

@@ -1,4 +1,4 @@
-"""A Session of SQLAlchemy in a transaction with the config map. Needs `pip install sqlalchemy`."""
+"""Use a SQLAlchemy Session in a transaction with the config map. Requires `pip install sqlalchemy`."""
 
 from __future__ import annotations
 

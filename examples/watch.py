@@ -1,6 +1,6 @@
-"""Told about changes instead of asking for them: a watch with a callback, and one to iterate.
+"""Watch the config map for changes instead of polling, with a callback or with an iterator.
 
-A group of one, so that it runs as it is; in a larger group the changes may come from any member.
+The example uses a single-member group, so it needs no setup. In a larger group, changes can come from any member.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ def main() -> None:
     with coord.Node() as node:
         node.config["limits/requests"] = 100
 
-        # A callback runs on a thread of its own. First it is told what is there, then every change.
+        # The callback runs on its own thread. It receives the current values first, and then every change.
         seen = threading.Event()
 
         def apply(event: coord.Event) -> None:
@@ -27,8 +27,8 @@ def main() -> None:
             node.config["unrelated"] = "not told"
             assert seen.wait(5)
 
-        # To iterate: it blocks until something happens, here for half a second at most. Without `conflate` every single
-        # change is told; with it a slow reader gets the latest of each key.
+        # Iterating blocks until the next event, here for at most half a second. With conflate=False, every change is
+        # delivered. With conflate=True, a slow reader gets only the latest value of each key.
         watch = node.config.watch("limits/", initial=False, conflate=False, timeout=0.5)
         for number in (1, 2, 3):
             node.config["limits/requests"] = number
@@ -38,7 +38,7 @@ def main() -> None:
             print(f"iterating: {event.kind} {event.key} = {event.value}")
         watch.close()
 
-        # A process that was away: everything since the revision it knows, as long as that is kept.
+        # To catch up after downtime, resume from a known revision. This works while that history is retained.
         known = node.config.put("limits/users", 5)
         node.config["limits/users"] = 6
         with node.config.watch("limits/", from_revision=known + 1, timeout=0.2) as missed:

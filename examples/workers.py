@@ -1,7 +1,7 @@
-"""The workers of one host, as gunicorn or Celery would start them: together they are one member of the group.
+"""Worker processes on one machine, like those of gunicorn or Celery, that together form one member of the group.
 
-Whichever of them locks the data directory first runs the member; the others attach to it. Here that one is killed, and
-another takes over: what was written is there, and a lock that a third one holds stays held.
+The first worker to lock the data directory runs the member, and the other workers attach to it. The example kills that
+worker, and another worker takes over. No data is lost, and a lock held by a surviving worker stays held.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ PATIENCE = 30.0
 
 
 def serve(data_dir: str) -> None:
-    """What each worker does, from its start, or fork, on."""
+    """Run a worker. A real worker would call `coord.open` like this after it starts or is forked."""
     with coord.open(data_dir=data_dir) as here:
         lock = here.lock("nightly")
         for line in sys.stdin:
@@ -45,7 +45,7 @@ class Worker:
 
 
 def roles(workers: list[Worker]) -> str:
-    """One leads, a group of one as it is; the others attach to it."""
+    """Return the workers' roles. One worker leads the single-member group, and the others are its clients."""
     return ", ".join(sorted(worker.ask("role") for worker in workers))
 
 
@@ -65,7 +65,7 @@ def main(data_dir: str) -> None:
         print("the lock is still held:", others[0].ask("locked"))
     finally:
         for worker in workers:
-            # They end when their input does.
+            # A worker exits when its stdin is closed.
             worker.process.communicate(timeout=PATIENCE)
 
 

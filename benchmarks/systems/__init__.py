@@ -1,7 +1,7 @@
-"""The systems that are compared, a module for each, behind two small interfaces.
+"""Adapters for the systems under comparison. Each system has a module that implements two small interfaces.
 
-`Client` is one system as callers see it, in the process that makes the load; `Group` is its processes, as the driver of
-the run sees them. What must not live here: what is measured (`benchmarks.workloads`).
+`Client` makes calls to a system from the load generator. `Group` lets the benchmark driver control the system's
+processes.
 """
 
 from __future__ import annotations
@@ -20,28 +20,28 @@ from benchmarks.processes import LoadProcess, Ports, Process
 from coord.cli.load import LoadTarget
 
 MEMBERS = ("a", "b", "c")
-#: Seconds for a group to elect a leader; a JVM takes its time.
+#: Seconds to wait for a group to elect a leader. A JVM is slow to start.
 READY_SECONDS = 60.0
 
 
 class Client(LoadTarget):
-    """Asks one member of a system."""
+    """A client of one member of a system."""
 
     def leader(self) -> str | None:
-        """The member that leads, as far as the asked one knows; None also when it does not answer."""
+        """Return the leader according to this member, or None if it knows of no leader or does not respond."""
         raise NotImplementedError
 
     def hand_over(self) -> None:
-        """Have the asked member, which leads, hand over to another. Returns once it has."""
+        """Transfer leadership from this member to another member, and block until the transfer is complete."""
         raise NotImplementedError
 
     def syncs(self) -> int:
-        """How many times the asked member has synced to disk since it was started, by its own account."""
+        """Return the number of disk syncs that this member reports since it started."""
         raise NotImplementedError
 
 
 class MemberClient(Client):
-    """Of a library: in the process of the member it asks, so its syncs can be counted as they are called."""
+    """A client of an embedded library. It runs in the member's process, so it can count sync calls directly."""
 
     def __init__(self) -> None:
         self._calls = itertools.count()
@@ -68,18 +68,18 @@ class MemberClient(Client):
         return counted
 
     def syncs(self) -> int:
-        # To look at such a counter is to count, so the looks are taken off again.
+        # Reading an itertools.count also increments it, so subtract the reads.
         self._looks += 1
         return next(self._calls) - self._looks + 1
 
 
 @dataclass(frozen=True)
 class Terms:
-    """What a workload needs of a group that is not as it comes."""
+    """The group settings that a workload requires."""
 
-    #: Seconds a call waits for its answer.
+    #: The timeout of each call, in seconds.
     patience: float = 10.0
-    #: Whether the log is kept whole, rather than cut off at snapshots.
+    #: Whether to keep the whole log instead of compacting it at snapshots.
     whole_log: bool = False
     #: Worker processes per member. Each calls the member of its own host; coord's use `coord.open`.
     workers: int = 0
@@ -90,17 +90,17 @@ class Terms:
 
 
 class Group(ABC):
-    """The members of a system, each a process with a directory of its own."""
+    """The members of a system. Each member is a process with its own directory."""
 
-    #: In the tables, and of the module below `benchmarks.systems` that has its `connect`.
+    #: The name shown in tables, and the module in `benchmarks.systems` that defines the system's `connect`.
     name: ClassVar[str]
     module: ClassVar[str]
-    #: What a write that was answered has reached: "D" the disks of a majority, "P" the page cache, "M" memory.
+    #: Where an acknowledged write is stored: "D" on the disks of a majority, "P" in the page cache, "M" in memory.
     lane: ClassVar[str]
-    #: What a reader of the figures has to know.
+    #: A note that the report shows with the results.
     note: ClassVar[str] = ""
     members: ClassVar[tuple[str, ...]] = MEMBERS
-    #: The workloads it is there for; None: all.
+    #: The workloads that this system runs, or None for all workloads.
     only: ClassVar[tuple[str, ...] | None] = None
 
     def __init__(self, directory: Path, ports: Ports, terms: Terms) -> None:
@@ -117,15 +117,15 @@ class Group(ABC):
     @classmethod
     @abstractmethod
     def missing(cls) -> str:
-        """How to install what is not there; "" if all is."""
+        """Return the command that installs a missing dependency, or "" if nothing is missing."""
 
     @abstractmethod
     def launch(self, member: str) -> Process:
-        """Start a member, for the first time or on what it left."""
+        """Start a member, with its existing data if it has any."""
 
     @abstractmethod
     def ask(self, at: str, do: str, **order: Any) -> Any:
-        """Have load made on member `at`, or something else of `benchmarks.load`."""
+        """Run a `benchmarks.load` request against member `at`, and return the result."""
 
     def script(self) -> str:
         """Return the source of a program that starts, takes a lock and stops."""
@@ -148,11 +148,11 @@ class Group(ABC):
             self._relay.stop()
 
     def processes(self) -> list[Process]:
-        """All that the system and its callers run in."""
+        """Return all processes of the system and its callers."""
         return list({*self.running.values(), *itertools.chain(*self.workers.values())})
 
     def leader(self) -> str:
-        """Who leads, once all members that run say the same."""
+        """Block until all running members agree on a leader, and return its name."""
         deadline = time.monotonic() + READY_SECONDS
         while time.monotonic() < deadline:
             for process in self.running.values():
@@ -161,19 +161,21 @@ class Group(ABC):
             if len(named) == 1 and (leader := named.pop()) is not None:
                 return str(leader)
             time.sleep(0.02)
-        raise next(iter(self.running.values())).died(f"and the others had no leader for {READY_SECONDS:g} s")
+        raise next(iter(self.running.values())).died(
+            f"and its peers did not agree on a leader within {READY_SECONDS:g} s"
+        )
 
     def kill(self, member: str) -> None:
-        """As SIGKILL does: it has no time for a last word."""
+        """Kill a member with SIGKILL, so that it cannot shut down cleanly."""
         self.running.pop(member).stop()
 
     def restart(self, member: str) -> None:
-        """Start one that was killed on what it left."""
+        """Restart a killed member with its existing data."""
         self.running[member] = self.launch(member)
 
 
 class Embedded(Group):
-    """A library: its members are in the processes that make the load, as in an application."""
+    """An embedded library. Its members run in the processes that generate the load, as in an application."""
 
     def settings(self, member: str) -> dict[str, Any]:
         raise NotImplementedError
@@ -197,18 +199,18 @@ class Embedded(Group):
 
 
 class Served(Group):
-    """Servers, and one Python process with all that call them."""
+    """A system with separate servers. Its callers run in Python client processes."""
 
     def __init__(self, directory: Path, ports: Ports, terms: Terms) -> None:
         super().__init__(directory, ports, terms)
-        #: Where each member takes callers: host and port.
+        #: The host and port on which each member accepts clients.
         self.addresses = {member: f"127.0.0.1:{ports.take()}" for member in self.members}
         self._clients: dict[str, LoadProcess] = {}
 
     def start(self) -> None:
         super().start()
         settings = {"addresses": self.addresses, "patience": self.terms.patience}
-        # The operator asks what is no load, also while the callers are busy.
+        # The operator process handles status and admin requests, even while the callers are busy.
         for name in ("callers", "operator"):
             self._clients[name] = LoadProcess(self.module, settings, self.directory / f"{name}.log")
         for member in self.members:

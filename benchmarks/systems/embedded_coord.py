@@ -1,4 +1,4 @@
-"""coord, in the processes of its callers."""
+"""Benchmark adapter for coord, which runs in the processes of its callers."""
 
 from __future__ import annotations
 

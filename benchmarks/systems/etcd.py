@@ -1,7 +1,7 @@
-"""etcd: its servers as Debian installs them, and a client over gRPC.
+"""Benchmark adapter for etcd, with Debian's server package and a gRPC client.
 
-The client writes the few messages it needs by hand. The published Python clients either need a protobuf of long ago or
-go by the JSON gateway, which is slower; so etcd is not held back by them.
+The client encodes the few messages that it needs by hand. The published Python clients either require an outdated
+protobuf version or use the slower JSON gateway, which would put etcd at a disadvantage.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from benchmarks.systems import Client, Served, Terms
 
 #: Seconds that a lock outlives its holder; longer than any measurement.
 LEASE_SECONDS = 600
-#: Entries after which a log that is to be kept is cut all the same.
+#: A snapshot threshold so high that the log is never compacted during a run.
 WHOLE_LOG = 1 << 30
-#: Seconds for what is not measured.
+#: The timeout in seconds for setup, lock and admin requests.
 ASK_SECONDS = 10.0
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Protocol buffers, as far as needed: fields that are whole numbers, or bytes.
+# A minimal Protocol Buffers codec, for integer and bytes fields only.
 
 Field = int | bytes
 
@@ -52,7 +52,7 @@ def _varint(value: int) -> bytes:
 
 
 def decode(message: bytes) -> Iterator[tuple[int, Any]]:
-    """Each field's number and value."""
+    """Yield the number and value of each field."""
     place = 0
 
     def varint() -> int:
@@ -85,7 +85,7 @@ class EtcdClient(Client):
 
         self._address = addresses[at]
         self._patience = patience
-        # A server that is back must not wait for its callers, which by default try again after a second.
+        # Reconnect quickly after a server restart. By default, gRPC waits a second before it retries.
         waits = ("initial_reconnect_backoff_ms", "min_reconnect_backoff_ms", "max_reconnect_backoff_ms")
         channel = grpc.insecure_channel(self._address, [(f"grpc.{name}", 100) for name in waits])
         self._failure = grpc.RpcError
@@ -122,7 +122,7 @@ class EtcdClient(Client):
         requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         requests.put(encode({1: encode({1: key.encode()})}))
         answers = self._watch(iter(requests.get, None))
-        next(answers)  # It watches now.
+        next(answers)  # The first response confirms that the watch is active.
 
         def listen() -> None:
             with contextlib.suppress(self._failure):

@@ -1,4 +1,4 @@
-"""PySyncObj, in the processes of its callers: as it comes, and with what it offers for quick and lasting writes."""
+"""Benchmark adapters for PySyncObj: one with default settings, and one tuned for fast, journaled writes."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class PySyncObjClient(MemberClient):
 
     def lock(self, name: str) -> _Lock:
         if name == "shared":
-            # All threads of a process are one holder to it, and who has to wait must ask again.
+            # PySyncObj treats all threads of a process as one holder, and waiters have to poll.
             raise NotImplementedError
         return _Lock(self._locks, name, self._patience)
 
@@ -67,7 +67,7 @@ class _Lock:
 
     def __enter__(self) -> None:
         if not self._locks.tryAcquire(self._name, sync=True, timeout=self._patience):
-            raise RuntimeError(f"PySyncObj says that lock {self._name!r} is held by another")
+            raise RuntimeError(f"PySyncObj lock {self._name!r} is held by another client.")
 
     def __exit__(self, *_: object) -> None:
         self._locks.release(self._name, sync=True, timeout=self._patience)

@@ -1,4 +1,4 @@
-"""Redis: one server that syncs its log before it answers, and redis-py. No second copy: nothing survives its disk."""
+"""Benchmark adapter for Redis, with redis-py. A single server, without replicas, syncs its log before it responds."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from typing import Any
 from benchmarks.processes import Process
 from benchmarks.systems import Client, Served
 
-#: Seconds after which Redis frees a lock whose holder said nothing; longer than any measurement.
+#: Seconds after which a Redis lock expires. This is longer than any measurement.
 LOCK_SECONDS = 600
-#: One for each caller that waits.
+#: Enough for one connection per concurrent caller.
 CONNECTIONS = 1000
 
 
@@ -31,7 +31,7 @@ class RedisClient(Client):
         return self._redis.set(key, value)
 
     def put_async(self, key: str, value: bytes) -> Callable[[], object]:
-        """For one thread: what was begun is sent in one piece, as soon as the first of it is waited for."""
+        """Queue a write. Waiting for any queued write sends them all in one pipeline. Not thread-safe."""
         pipeline = self._pipeline
         pipeline.set(key, value)
 

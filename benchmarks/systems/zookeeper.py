@@ -1,4 +1,4 @@
-"""ZooKeeper: its servers as Debian installs them, and kazoo."""
+"""Benchmark adapter for ZooKeeper, with Debian's server package and the kazoo client."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from benchmarks.processes import Ports, Process
 from benchmarks.systems import Client, Served, Terms
 
 JAR = Path("/usr/share/java/zookeeper.jar")
-#: Seconds for an answer to a four-letter word.
+#: The timeout in seconds for ZooKeeper's four-letter admin commands.
 ASK_SECONDS = 5.0
 
 
 def four_letter_word(address: str, word: bytes) -> str:
-    """What a server says about itself; "" if it does not."""
+    """Send a four-letter admin command, and return the response, or "" if the server does not respond."""
     host, port = address.split(":")
     try:
         with socket.create_connection((host, int(port)), ASK_SECONDS) as link:
@@ -36,7 +36,7 @@ class ZooKeeperClient(Client):
 
     @cached_property
     def _client(self) -> Any:
-        """Connected at the first call: before there is a leader, no server takes it."""
+        """The kazoo client. It connects on first use, because servers reject clients until there is a leader."""
         from kazoo.client import KazooClient
 
         client = KazooClient(self._addresses[self._at])

@@ -1,4 +1,4 @@
-"""coord as a store of Patroni's suite: a witness founds the group, and each Patroni joins it with a member."""
+"""Adds coord as a store to Patroni's test suite. A witness bootstraps the group, and each Patroni instance joins it."""
 
 import itertools
 import os
@@ -9,17 +9,17 @@ import psutil
 
 import coord
 
-#: Ports are fixed, since each feature has a network of its own.
+#: A fixed port is safe, because each feature runs in its own network namespace.
 WITNESS = "tcp://127.0.0.1:7400"
 
 
 def install(store_controller, patroni_controller):
-    """Extend these two classes of the suite; returns the controller, which the suite finds by its name."""
+    """Extend the suite's two controller classes. Returns the store controller, which the suite finds by its name."""
     ports = itertools.count(7401)
     make_config = patroni_controller._make_patroni_test_config
 
     def with_member(self, name, custom):
-        # That feature takes the store down by stopping one process, so its Patronis are clients, as with raft.
+        # The failsafe feature takes the store down by stopping one process, so its instances are clients, as with raft.
         if self._context.pctl.dcs == "coord" and not self._output_dir.endswith("dcs_failsafe_mode"):
             member = {"bind": f"127.0.0.1:{next(ports)}", "data_dir": os.path.abspath(f"member-{name}")}
             custom = {**(custom or {}), "coord": member}
@@ -47,6 +47,6 @@ def install(store_controller, patroni_controller):
                 return None
 
         def cleanup_service_tree(self):
-            """Each feature has a new group."""
+            """Do nothing, because each feature starts a new group."""
 
     return CoordController

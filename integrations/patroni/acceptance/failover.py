@@ -1,5 +1,8 @@
-"""Kills the primary's machine again and again, with coord, etcd and Patroni's raft option side by side. Then moves the
-other two clusters to coord, as README.md tells. Fails if coord has two primaries, or a longer median than etcd."""
+"""Compare Patroni's failover times with coord, etcd and raft by repeatedly killing the primary's machine.
+
+Afterwards, the etcd and raft clusters are migrated to coord as README.md describes. The run fails if the coord cluster
+ever has two primaries, or if its median failover time is longer than with etcd.
+"""
 
 import argparse
 import shutil
@@ -19,13 +22,13 @@ STORES = ["coord", "etcd", "raft"]
 
 
 def fail_over(store, kills):
-    """The cluster, and the seconds from each kill to the first write that another machine took."""
+    """Return the cluster, and the seconds from each kill to the first write that another machine accepted."""
     cluster, seconds = Cluster(store), []
     for number in range(kills):
         primary = cluster.await_whole()
-        for _ in range(3):  # until the machine that came back has told the others of itself
+        for _ in range(3):  # gives the restarted machine time to announce itself
             primary.await_renewal()
-        # The age of the leader key decides most, so all stores get the same ages.
+        # Failover time depends mostly on the age of the leader key, so use the same ages for all stores.
         time.sleep(LOOP_WAIT * number / kills)
         killed = time.monotonic()
         primary.kill()
@@ -53,7 +56,7 @@ def move_to_coord(cluster):
     patronictl("pause", "--wait")
     for machine in cluster.machines:
         machine.patroni.terminate()
-    until("the Patronis to end", lambda: not any(machine.patroni.is_running() for machine in cluster.machines))
+    until("Patroni to exit", lambda: not any(machine.patroni.is_running() for machine in cluster.machines))
     for machine in cluster.machines:
         machine.start("coord", cluster.machines)
     for _ in range(2):
@@ -75,26 +78,28 @@ def compare(stores, kills):
         medians[store], writes = median(seconds), clusters[store].writes
         times = " | ".join(f"{of(seconds):.2f} s" for of in (min, median, max))
         print(f"| {store} | {kills} | {times} | {len(writes):,} | {len(of_second_primaries(writes))} |")
-    assert not of_second_primaries(clusters.pop("coord").writes), "two primaries"
+    assert not of_second_primaries(clusters.pop("coord").writes), "The coord cluster had two primaries."
     with ThreadPoolExecutor() as pool:
         list(pool.map(move_to_coord, clusters.values()))
-    assert "etcd" not in medians or medians["coord"] <= medians["etcd"], "slower than with etcd"
+    assert "etcd" not in medians or medians["coord"] <= medians["etcd"], (
+        "Failover was slower with coord than with etcd."
+    )
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--checkout", type=Path, help="Patroni's sources; by default the Patroni from PyPI")
+    parser.add_argument("--checkout", type=Path, help="a Patroni source checkout (default: the installed Patroni)")
     parser.add_argument("--kills", type=int, default=10)
-    parser.add_argument("--beside", nargs="*", choices=STORES[1:], default=STORES[1:], help="the other stores")
+    parser.add_argument("--beside", nargs="*", choices=STORES[1:], default=STORES[1:], help="stores to compare with")
     given = parser.parse_args()
     if given.kills < 1:
-        parser.error("--kills: at least 1")
+        parser.error("--kills must be at least 1")
     if "etcd" in given.beside and not shutil.which("etcd"):
-        parser.error("etcd is missing: apt-get install etcd-server")
+        parser.error("etcd is not installed. On Debian, run: apt-get install etcd-server")
     folder = Path(tempfile.mkdtemp(prefix="patroni-"))
     shutil.copytree(Path(__file__).parent, folder, dirs_exist_ok=True)
     sandbox.add_patroni(folder, given.checkout)
-    print(f"logs are in {folder}, and stay if the run fails", flush=True)
+    print(f"Logs are in {folder}. They are kept if the run fails.", flush=True)
     program = f"import failover; failover.compare({['coord', *given.beside]}, {given.kills})"
     status = sandbox.run(["-c", program], folder, timeout=600 + 180 * given.kills)
     if status == 0:

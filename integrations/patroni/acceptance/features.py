@@ -1,4 +1,4 @@
-"""Runs Patroni's own features/ against coord, each in a copy and a network of its own."""
+"""Run Patroni's acceptance tests against coord. Each feature gets its own directory and network namespace."""
 
 import argparse
 import json
@@ -13,7 +13,8 @@ from pathlib import Path
 import sandbox
 
 LEFT_OUT = {"citus": "needs the extension", "bootstrap_labels": "needs Kubernetes"}
-#: The suite starts every program by `python -m coverage run ... -p PROGRAM`. This starts it without measuring.
+#: The suite starts every program with `python -m coverage run ... -p PROGRAM`. This stub skips the coverage
+#: measurement.
 NO_COVERAGE = """import os, sys
 if "-p" in sys.argv:
     os.execv(sys.executable, [sys.executable, *sys.argv[sys.argv.index("-p") + 1 :]])
@@ -59,16 +60,23 @@ def run(feature, given):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("checkout", type=Path, help="Patroni's sources, with features/, which PyPI's files lack")
-    parser.add_argument("features", nargs="*", help="as basic_replication; all by default")
-    parser.add_argument("--installed", action="store_true", help="test the Patroni from PyPI, not the checkout's")
-    parser.add_argument("--jobs", type=int, default=2, help="features side by side")
-    parser.add_argument("--patient", action="store_true", help="the five times longer waits that the suite has for CI")
-    parser.add_argument("--store", choices=["coord", "etcd3", "raft"], default="coord", help="to compare a failure")
+    parser.add_argument("checkout", type=Path, help="a Patroni source checkout (the PyPI package lacks features/)")
+    parser.add_argument("features", nargs="*", help="features to run, such as basic_replication (default: all)")
+    parser.add_argument("--installed", action="store_true", help="test the installed Patroni instead of the checkout")
+    parser.add_argument("--jobs", type=int, default=2, help="number of features to run in parallel")
+    parser.add_argument("--patient", action="store_true", help="use the suite's CI timeouts, which are 5 times longer")
+    parser.add_argument(
+        "--store",
+        choices=["coord", "etcd3", "raft"],
+        default="coord",
+        help="the store to test. Use another store to check whether a failure is specific to coord",
+    )
     given = parser.parse_intermixed_args()
     there = sorted(file.stem for file in given.checkout.glob("features/*.feature"))
     if not there or set(given.features) - set(there):
-        parser.error(f"{given.checkout}/features has {', '.join(there) or 'no features'}")
+        parser.error(
+            f"Cannot find the features in {given.checkout}/features. Available: {', '.join(there) or 'no features'}"
+        )
     print("| feature | scenarios | seconds |\n|---|---|---:|", flush=True)
     with ThreadPoolExecutor(given.jobs) as pool:
         passed = list(pool.map(lambda feature: run(feature, given), given.features or there))

@@ -1,4 +1,4 @@
-"""Three "machines" with Patroni, PostgreSQL and their part of a store, and writers that try all of them."""
+"""Simulates three machines that each run Patroni, PostgreSQL and a member of the store, and writes to all three."""
 
 import itertools
 import json
@@ -15,9 +15,9 @@ import psycopg2
 from checker import Write
 
 TTL, LOOP_WAIT, RETRY_TIMEOUT = 20, 2, 8
-#: Ports are fixed, since the run has a network of its own.
+#: Fixed ports are safe, because the run has its own network namespace.
 _ports = itertools.count(7400)
-#: Starts a program and adopts its orphans (36 is PR_SET_CHILD_SUBREAPER): the postmaster leaves its Patroni.
+#: Starts a program and adopts its orphans (36 is PR_SET_CHILD_SUBREAPER), because the postmaster detaches from Patroni.
 _ADOPTER = """import contextlib, ctypes, os, sys
 ctypes.CDLL(None).prctl(36, 1, 0, 0, 0)
 print(os.spawnvp(os.P_NOWAIT, "sh", ["sh", "-c", 'exec "$@" >&2', "sh", *sys.argv[1:]]), flush=True)
@@ -32,7 +32,7 @@ def until(what, condition, pause=0.2):
     deadline = time.monotonic() + 240
     while not (found := condition()):
         if time.monotonic() > deadline:
-            raise TimeoutError(f"waited in vain for {what}")
+            raise TimeoutError(f"Timed out waiting for {what}.")
         time.sleep(pause)
     return found
 
@@ -57,7 +57,7 @@ class Machine:
         self.patroni = self._run([sys.executable, "-m", "patroni", self.file], self.log)
 
     def kill(self):
-        """Stop all its processes before the first dies, so that none can react; then kill -9."""
+        """Kill all of the machine's processes. They are suspended first, so that none can react to another's exit."""
         stopped = set()
         roots = [psutil.Process(adopter.pid) for adopter in self.adopters]
         while running := {process for root in roots for process in root.children(recursive=True)} - stopped:
@@ -77,7 +77,7 @@ class Machine:
         return closing(connection)
 
     def ask(self, statement):
-        """The first value of the answer; None after an error."""
+        """Run a SQL statement, and return the first value of its result, or None on a database error."""
         with suppress(psycopg2.Error), self.connect() as connection, connection.cursor() as cursor:
             cursor.execute(statement)
             return cursor.fetchone()[0]
@@ -121,14 +121,15 @@ class Machine:
                 "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
                 "pg_hba": ["host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"],
                 "basebackup": [{"checkpoint": "fast"}],
-                # Nine servers share one disk, and the kernel that has their writes does not die.
+                # Nine servers share one disk. Skipping fsync is safe, because the kernel survives the simulated
+                # crashes.
                 "parameters": {"unix_socket_directories": "", "shared_buffers": "8MB", "fsync": "off"},
             },
         }
 
 
 class Cluster:
-    """A running cluster. Every machine is offered a write ten times a second; `writes` has those that were taken."""
+    """A running cluster. A write is attempted on each machine ten times a second, and `writes` lists the successes."""
 
     def __init__(self, store):
         self.machines = [Machine(f"{store}-{number}") for number in (1, 2, 3)]
@@ -141,12 +142,12 @@ class Cluster:
         self.await_write(0)
 
     def await_whole(self):
-        """The primary, once both others stream from it."""
+        """Block until both replicas are streaming from the primary, and return the primary."""
         streams = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND replay_lsn IS NOT NULL"
         return until("two replicas", lambda: [each for each in self.machines if each.ask(streams) == 2], 1)[0]
 
     def await_write(self, after):
-        """The first write that began after that time."""
+        """Block until a write that started after the time `after` has succeeded, and return that write."""
         return until("a write", lambda: [write for write in self.writes if write.began > after])[0]
 
     def _write(self, machine):

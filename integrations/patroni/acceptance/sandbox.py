@@ -1,4 +1,4 @@
-"""Runs a command in Linux namespaces of its own: it reaches no server but those it starts, and leaves no process."""
+"""Runs a command in new Linux namespaces, so that it can reach only its own servers and leaves no processes behind."""
 
 import os
 import pwd
@@ -9,16 +9,19 @@ from pathlib import Path
 
 
 def postgres_programs():
-    """The folder of `initdb`: on the path, or where Debian has it."""
+    """Return the directory that contains `initdb`, from the PATH or from Debian's default location."""
     found = shutil.which("initdb") or max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
     if found is None:
-        sys.exit("PostgreSQL is missing: apt-get install postgresql")
+        sys.exit("PostgreSQL is not installed. On Debian, run: apt-get install postgresql")
     return Path(found).resolve().parent
 
 
 def run(arguments, folder, *, timeout, variables=None, output=None):
-    """Run Python with `arguments` in `folder`; returns the exit status. PostgreSQL refuses root, so for root it runs as
-    nobody, who is given the folder."""
+    """Run Python with `arguments` in `folder`, and return the exit status.
+
+    PostgreSQL refuses to run as root. For root, the command runs as the user `nobody`, who becomes the directory's
+    owner.
+    """
     unshare = ["unshare", "--net", "--ipc", "--pid", "--mount-proc", "--kill-child"]
     user = []
     if os.geteuid() == 0:
@@ -26,7 +29,9 @@ def run(arguments, folder, *, timeout, variables=None, output=None):
         subprocess.run(["chown", "-hR", f"{nobody.pw_uid}:{nobody.pw_gid}", folder], check=True)
         user = ["setpriv", f"--reuid={nobody.pw_uid}", f"--regid={nobody.pw_gid}", "--clear-groups"]
         if subprocess.run([*user, "env", sys.executable, "-c", "import patroni_coord"], cwd=folder).returncode:
-            sys.exit(f"the user nobody cannot use {sys.executable}: run this as an ordinary user")
+            sys.exit(
+                f"The user 'nobody' cannot import patroni_coord with {sys.executable}. Run this as a non-root user."
+            )
     else:
         unshare += ["--map-current-user", "--keep-caps"]
     path = f"{postgres_programs()}:{Path(sys.executable).parent}:/usr/bin:/bin:/usr/sbin:/sbin:{os.environ['PATH']}"
@@ -38,7 +43,7 @@ def run(arguments, folder, *, timeout, variables=None, output=None):
 
 
 def add_patroni(folder, checkout):
-    """Put a Patroni that finds coord into `folder`: that of `checkout`, or for None the installed one."""
+    """Copy Patroni into `folder` and add the coord module. Uses the installed Patroni if `checkout` is None."""
     import patroni
 
     shutil.copytree(checkout / "patroni" if checkout else Path(patroni.__file__).parent, folder / "patroni")

@@ -72,7 +72,7 @@ def test_the_deployed_setup_is_compared_with_etcd_on_a_slow_network(tmp_path: Pa
     run = start(tmp_path, *arguments)
     output, progress = run.communicate(timeout=2 * LONG_WAIT)
     assert run.returncode == 0, progress
-    systems = {"coord"} if "etcd is left out" in progress else {"coord", "etcd"}
+    systems = {"coord"} if "Skipping etcd because it is not installed" in progress else {"coord", "etcd"}
     found = json.loads(results.read_text())["workloads"]
     assert list(found) == names
     for workload in found.values():
@@ -123,7 +123,7 @@ def test_an_unknown_workload_lists_the_known_ones(tmp_path: Path) -> None:
     run = start(tmp_path, "--workloads", "put-17")
     _, said = run.communicate(timeout=LONG_WAIT)
     assert run.returncode == 2
-    assert "'put-17' is none of put-1, put-16" in said
+    assert "unknown name 'put-17'. Choose from put-1, put-16" in said
 
 
 @pytest.mark.skipif(shutil.which("strace") is None, reason="strace is not installed")

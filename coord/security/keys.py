@@ -209,7 +209,7 @@ def generate(path: str) -> str:
     secret = new_secret()
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with open(fd, "w", encoding="ascii") as file:
-        file.write(f"# coord: a secret key. Who can read it can be whom it stands for.\n{secret.hex()}\n")
+        file.write(f"# coord: a secret key. Anyone who can read this file can impersonate its owner.\n{secret.hex()}\n")
         file.flush()
         os.fsync(fd)
     return public_of(secret).hex()

@@ -103,9 +103,9 @@ class Run:
             able = [group for group in able if self._try(group, name, self._take_turn, name)]
 
     def _take_turn(self, group: Group, name: str) -> None:
-        figure = WORKLOADS[name].measure(group, self.plan)
-        self.found.add(group, name, figure)
-        say(f"  {group.name}: {figure.value:,.6g} {WORKLOADS[name].unit}")
+        measurement = WORKLOADS[name].measure(group, self.plan)
+        self.found.add(group, name, measurement)
+        say(f"  {group.name}: {measurement.value:,.6g} {WORKLOADS[name].unit}")
 
     def _try(self, group: Group, name: str, act: Callable[[Group, T], None], argument: T) -> bool:
         """Call `act`. Return False if the system failed or does not support the step, so that the run can skip it."""

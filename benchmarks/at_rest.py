@@ -48,14 +48,14 @@ def idle(directory: Path) -> None:
                 _watch({f"client, one of {count} in its process": os.getpid()}, count)
 
 
-def start(directory: Path, under_way: int) -> None:
+def start(directory: Path, in_flight: int) -> None:
     """Time a single-member group from startup to its first write.
 
     The log is copied from a running member, so it is in the state that a crash would leave.
     """
     options, took = coord.Options(snapshot_entries=1 << 30, snapshot_bytes=1 << 40), []
     with coord.Node(data_dir=directory / "filled", options=options, registry=None) as node:
-        load.pipelined(load.async_puts(load.CoordTarget(node)), under_way, calls=ENTRIES)
+        load.pipelined(load.async_puts(load.CoordTarget(node)), in_flight, calls=ENTRIES)
         for number in range(STARTS):
             copytree(directory / "filled", directory / str(number), ignore=ignore_patterns("*.sock"))
     os.sync()
@@ -67,14 +67,14 @@ def start(directory: Path, under_way: int) -> None:
             node.config["first"] = 1
             took.append(time.perf_counter() - began)
     spread = f"{statistics.median(took):.2f} s ({min(took):.2f} to {max(took):.2f})"
-    print(f"start with {ENTRIES:,} entries, written {under_way} at a time: {spread}", flush=True)
+    print(f"start with {ENTRIES:,} entries, written {in_flight} at a time: {spread}", flush=True)
 
 
 def main() -> None:
     with temporary_directory() as directory:
         idle(directory)
-        for under_way in (load.WINDOW, 1):
-            start(directory / f"log-{under_way}", under_way)
+        for in_flight in (load.WINDOW, 1):
+            start(directory / f"log-{in_flight}", in_flight)
 
 
 if __name__ == "__main__":

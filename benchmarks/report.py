@@ -29,12 +29,12 @@ class Found:
         #: For each system, its durability class (a key of `LANES`) and a note for the report.
         self.systems = {kind.name: (kind.lane, kind.note) for kind in kinds}
         #: One measurement per round, keyed by workload and then by system.
-        self.figures: dict[str, dict[str, list[Figure]]] = defaultdict(lambda: defaultdict(list))
+        self.measurements: dict[str, dict[str, list[Figure]]] = defaultdict(lambda: defaultdict(list))
         self.failures: list[str] = []
         self._sync, self._round_trip = Histogram(), Histogram()
 
-    def add(self, group: Group, workload: str, figure: Figure) -> None:
-        self.figures[workload][group.name].append(figure)
+    def add(self, group: Group, workload: str, measurement: Figure) -> None:
+        self.measurements[workload][group.name].append(measurement)
 
     def calibrate(self, directory: Path) -> None:
         """Sample the machine's sync and round-trip times. They vary over time, so this is called in every round."""
@@ -51,7 +51,7 @@ class Found:
         return self._sync.quantile(0.5) + self._round_trip.quantile(0.5)
 
     def value(self, workload: str, system: str) -> float:
-        return median(figure.value for figure in self.figures[workload][system])
+        return median(measurement.value for measurement in self.measurements[workload][system])
 
     def ratio(self, workload: str, system: str) -> float:
         """Return the factor by which coord outperforms `system` in the workload."""
@@ -70,9 +70,9 @@ class Found:
                 workload: {
                     "title": WORKLOADS[workload].label,
                     "unit": WORKLOADS[workload].unit,
-                    "systems": {name: _summary(figures) for name, figures in by_system.items()},
+                    "systems": {name: _summary(measurements) for name, measurements in by_system.items()},
                 }
-                for workload, by_system in self.figures.items()
+                for workload, by_system in self.measurements.items()
             },
         }
 
@@ -86,22 +86,22 @@ def _quantiles(histogram: Histogram) -> dict[str, float]:
     return {name: histogram.quantile(fraction) for name, fraction in QUANTILES.items()}
 
 
-def _summary(figures: list[Figure]) -> dict[str, Any]:
+def _summary(measurements: list[Figure]) -> dict[str, Any]:
     """Combine the rounds: take the median of their values, and compute latency percentiles over all their calls."""
     took = Histogram()
     failed = 0
-    for figure in figures:
-        if figure.load is not None:
-            took.merge(figure.load.took)
-            failed += figure.load.failed.total()
+    for measurement in measurements:
+        if measurement.load is not None:
+            took.merge(measurement.load.took)
+            failed += measurement.load.failed.total()
     return {
-        "value": median(figure.value for figure in figures),
-        "rounds": [figure.value for figure in figures],
+        "value": median(measurement.value for measurement in measurements),
+        "rounds": [measurement.value for measurement in measurements],
         "seconds": _quantiles(took) if len(took) else None,
         "calls": len(took),
         "failed": failed,
-        "processor_seconds": _median(figure.processor for figure in figures),
-        "syncs": _median(figure.syncs for figure in figures),
+        "processor_seconds": _median(measurement.processor for measurement in measurements),
+        "syncs": _median(measurement.syncs for measurement in measurements),
     }
 
 
@@ -126,7 +126,7 @@ def markdown(found: Found) -> str:
         "",
     ]
     for table, (heading, _) in DEPLOYED.items():
-        if rows := [_deployed_row(found, name) for name in found.figures if WORKLOADS[name].table == table]:
+        if rows := [_deployed_row(found, name) for name in found.measurements if WORKLOADS[name].table == table]:
             head = [heading, OURS, "peer", "times better", "CPU per call, coord", "CPU per call, peer"]
             lines += [*_table([head, *rows]), ""]
     if len(rows := _comparison(found)) > 1:
@@ -135,11 +135,11 @@ def markdown(found: Found) -> str:
 
 
 def _deployed_row(found: Found, name: str) -> list[str]:
-    workload, by_system = WORKLOADS[name], found.figures[name]
+    workload, by_system = WORKLOADS[name], found.measurements[name]
     values, cpu = [], []
     for system, prefix in ((OURS, ""), (workload.peer, f"{workload.peer} ")):
         values.append(prefix + _value(workload, found.value(name, system)) if system in by_system else "-")
-        cpu.append(_cpu(_median(figure.processor for figure in by_system.get(system, []))))
+        cpu.append(_cpu(_median(measurement.processor for measurement in by_system.get(system, []))))
     ratio = f"{found.ratio(name, workload.peer):.2f}x" if {OURS, workload.peer} <= by_system.keys() else "-"
     return [workload.title, *values, ratio, *cpu]
 
@@ -148,7 +148,7 @@ def _comparison(found: Found) -> list[list[str]]:
     """Return one row per workload, with each system's result and the factor by which coord outperforms it."""
     systems = list(found.systems)
     rows = [["", *(f"{system} ({lane})" for system, (lane, _) in found.systems.items())]]
-    for workload, by_system in found.figures.items():
+    for workload, by_system in found.measurements.items():
         if WORKLOADS[workload].table:
             continue
         row = [WORKLOADS[workload].title]
@@ -166,10 +166,10 @@ def _comparison(found: Found) -> list[list[str]]:
 
 def _details(found: Found) -> list[list[str]]:
     rows = [["", "system", "median", "least to most", *QUANTILES, "failed", "processor", "syncs", "of the floor"]]
-    for workload, by_system in found.figures.items():
+    for workload, by_system in found.measurements.items():
         kind = WORKLOADS[workload]
-        for system, figures in by_system.items():
-            summary = _summary(figures)
+        for system, measurements in by_system.items():
+            summary = _summary(measurements)
             times = summary["seconds"] or {}
             processor, syncs = summary["processor_seconds"], summary["syncs"]
             least, most = (_number(end(summary["rounds"])) for end in (min, max))
@@ -227,7 +227,7 @@ def svg(found: Found) -> str:
     """Draw one log-scale bar per workload and peer. A bar points right if coord was better, and left if worse."""
     rows = [
         (WORKLOADS[workload].label, peer, ratio)
-        for workload, by_system in found.figures.items()
+        for workload, by_system in found.measurements.items()
         for peer in found.systems
         if peer != OURS and peer in by_system and OURS in by_system and (ratio := found.ratio(workload, peer)) > 0
     ]

@@ -131,11 +131,11 @@ def _all_workers(call: str, *, low_rate: bool = False) -> Measure:
                 for number, (at, worker) in enumerate(workers)
             ]
         result = Result.joined(Result.from_json(answer.result()) for answer in answers)
-        figure = _rate_and_costs(group, result, before)
+        measurement = _rate_and_costs(group, result, before)
         # The histogram is exact to within 1 %.
         if (fastest := result.took.quantile(0)) < 0.99 * group.terms.delay:
             raise Failed(f"A call took only {1000 * fastest:.2f} ms, so it did not wait for a delayed round trip.")
-        return replace(figure, value=1000 * result.took.quantile(0.5)) if low_rate else figure
+        return replace(measurement, value=1000 * result.took.quantile(0.5)) if low_rate else measurement
 
     return measure
 
@@ -205,18 +205,22 @@ def _follower(group: Group) -> str:
 
 
 def _paced(group: Group, plan: Plan) -> Figure:
-    figure = _load("open loop", call="put", rate=plan.rate, callers=64)(group, plan)
-    assert figure.load is not None
-    return Figure(1000 * figure.load.took.quantile(0.99), figure.load, figure.processor, figure.syncs)
+    measurement = _load("open loop", call="put", rate=plan.rate, callers=64)(group, plan)
+    assert measurement.load is not None
+    return Figure(
+        1000 * measurement.load.took.quantile(0.99), measurement.load, measurement.processor, measurement.syncs
+    )
 
 
 def _busy(threads: int, *, in_c: bool = False) -> Measure:
     """Return a measurement of the median write latency in a process with CPU-bound threads."""
 
     def measure(group: Group, plan: Plan) -> Figure:
-        figure = _load("in a busy host", threads=threads, in_c=in_c)(group, plan)
-        assert figure.load is not None
-        return Figure(1000 * figure.load.took.quantile(0.5), figure.load, figure.processor, figure.syncs)
+        measurement = _load("in a busy host", threads=threads, in_c=in_c)(group, plan)
+        assert measurement.load is not None
+        return Figure(
+            1000 * measurement.load.took.quantile(0.5), measurement.load, measurement.processor, measurement.syncs
+        )
 
     return measure
 

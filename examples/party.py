@@ -17,61 +17,61 @@ import coord
 
 NAMES = ("a", "b", "c")
 OPTIONS = coord.Options(heartbeat=0.05, election_timeout=(0.3, 0.6), session_ttl=2.0)
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 
-def member(name: str, folder: str) -> coord.Node:
+def member(name: str, directory: str) -> coord.Node:
     """Create the node for one member. Only `name` differs between the processes."""
     return coord.Node(
         name,
-        bind=f"ipc://{folder}/{name}.sock",
-        peers={peer: f"ipc://{folder}/{peer}.sock" for peer in NAMES},
-        data_dir=f"{folder}/{name}",
+        bind=f"ipc://{directory}/{name}.sock",
+        peers={peer: f"ipc://{directory}/{peer}.sock" for peer in NAMES},
+        data_dir=f"{directory}/{name}",
         group="example",
         options=OPTIONS,
     )
 
 
-def serve(name: str, folder: str) -> None:
+def serve(name: str, directory: str) -> None:
     """Run member `b` or `c` until the parent closes this process's stdin or exits."""
-    with member(name, folder) as node:
-        node.counter("started").add(1, timeout=PATIENCE)
+    with member(name, directory) as node:
+        node.counter("started").add(1, timeout=TIMEOUT)
         # The process stays in the party until it leaves or stops. It rejoins automatically if its session is lost.
-        node.party("workers", value={"role": "worker"}).join(timeout=PATIENCE)
+        node.party("workers", value={"role": "worker"}).join(timeout=TIMEOUT)
         sys.stdin.read()
 
 
-def start(name: str, folder: str) -> subprocess.Popen[bytes]:
+def start(name: str, directory: str) -> subprocess.Popen[bytes]:
     """Start a member in a child process. The child detects the parent's exit when the stdin pipe closes."""
-    return subprocess.Popen([sys.executable, __file__, name, folder], stdin=subprocess.PIPE)
+    return subprocess.Popen([sys.executable, __file__, name, directory], stdin=subprocess.PIPE)
 
 
-def wait_for(names: Iterable[str], told: queue.SimpleQueue[dict[str, Any]]) -> dict[str, Any]:
+def wait_for(names: Iterable[str], updates: queue.SimpleQueue[dict[str, Any]]) -> dict[str, Any]:
     """Block until the party consists of exactly `names`, and return its members."""
-    while list(members := told.get(timeout=PATIENCE)) != list(names):
+    while list(members := updates.get(timeout=TIMEOUT)) != list(names):
         continue
     return members
 
 
-def main(folder: str) -> None:
-    others = {name: start(name, folder) for name in NAMES[1:]}
+def main(directory: str) -> None:
+    others = {name: start(name, directory) for name in NAMES[1:]}
     try:
-        with member("a", folder) as node:
-            node.wait_ready(PATIENCE)
+        with member("a", directory) as node:
+            node.wait_ready(TIMEOUT)
             party = node.party("workers", value={"role": "parent"})
-            told: queue.SimpleQueue[dict[str, Any]] = queue.SimpleQueue()
-            party.watch(told.put)
-            party.join(timeout=PATIENCE)
-            for name, value in wait_for("abc", told).items():
+            updates: queue.SimpleQueue[dict[str, Any]] = queue.SimpleQueue()
+            party.watch(updates.put)
+            party.join(timeout=TIMEOUT)
+            for name, value in wait_for("abc", updates).items():
                 print(f"{name} is here, a {value['role']}")
 
             others["b"].kill()
-            wait_for("ac", told)
+            wait_for("ac", updates)
             print("b was killed; when its session had ended, the others were told")
 
             others["b"].communicate()
-            others["b"] = start("b", folder)
-            wait_for("abc", told)
+            others["b"] = start("b", directory)
+            wait_for("abc", updates)
             print("b is back, by a new process")
 
             party.leave()
@@ -86,5 +86,5 @@ if __name__ == "__main__":
     if len(sys.argv) == 3:
         serve(sys.argv[1], sys.argv[2])
     else:
-        with tempfile.TemporaryDirectory(prefix="coord-") as folder:
-            main(folder)
+        with tempfile.TemporaryDirectory(prefix="coord-") as directory:
+            main(directory)

@@ -15,31 +15,31 @@ import coord
 NAMES = ("a", "b", "c")
 
 
-def member(name: str, folder: str) -> coord.Node:
+def member(name: str, directory: str) -> coord.Node:
     """Create the node for one member. Only `name` differs between the processes."""
     return coord.Node(
         name,
-        bind=f"ipc://{folder}/{name}.sock",
-        peers={peer: f"ipc://{folder}/{peer}.sock" for peer in NAMES},
-        data_dir=f"{folder}/{name}",
+        bind=f"ipc://{directory}/{name}.sock",
+        peers={peer: f"ipc://{directory}/{peer}.sock" for peer in NAMES},
+        data_dir=f"{directory}/{name}",
         group="example",
         options=coord.Options(priority=-1 if name == "a" else 0),
     )
 
 
-def serve(name: str, folder: str) -> None:
+def serve(name: str, directory: str) -> None:
     """Run member `b` or `c` until the parent closes this process's stdin or exits."""
-    with member(name, folder):
+    with member(name, directory):
         sys.stdin.read()
 
 
-def main(folder: str) -> None:
+def main(directory: str) -> None:
     # Each child detects the parent's exit when its stdin pipe closes.
     others = {
-        name: subprocess.Popen([sys.executable, __file__, name, folder], stdin=subprocess.PIPE) for name in NAMES[1:]
+        name: subprocess.Popen([sys.executable, __file__, name, directory], stdin=subprocess.PIPE) for name in NAMES[1:]
     }
     try:
-        with member("a", folder) as node:
+        with member("a", directory) as node:
             node.config.put("greeting", "hello", timeout=60)  # waits until another member has started
             leader = node.cluster.leader()
             assert leader is not None
@@ -63,5 +63,5 @@ if __name__ == "__main__":
     if len(sys.argv) == 3:
         serve(sys.argv[1], sys.argv[2])
     else:
-        with tempfile.TemporaryDirectory(prefix="coord-") as folder:
-            main(folder)
+        with tempfile.TemporaryDirectory(prefix="coord-") as directory:
+            main(directory)

@@ -31,10 +31,10 @@ def pay(here, connection, order):
         tx.require(hold)
 
 
-def main(folder, *, doomed=False):
-    connect = partial(sqlite3.connect, f"{folder}/orders.db")
+def main(directory, *, doomed=False):
+    connect = partial(sqlite3.connect, f"{directory}/orders.db")
     options = coord.Options(transaction_grace=2.0)
-    with coord.open(data_dir=f"{folder}/coord", options=options) as here, closing(connect()) as connection:
+    with coord.open(data_dir=f"{directory}/coord", options=options) as here, closing(connect()) as connection:
         if doomed:
             pay(here, connect(factory=Doomed), 2)
         connection.executescript("CREATE TABLE orders (id, state); INSERT INTO orders VALUES (1, 'open'), (2, 'open')")
@@ -42,7 +42,7 @@ def main(folder, *, doomed=False):
         pay(here, connection, 1)
         print("last paid:", here.config["orders/last-paid"])
 
-        subprocess.run([sys.executable, __file__, folder], check=False)
+        subprocess.run([sys.executable, __file__, directory], check=False)
         print("another worker died while it paid order 2")
         with here.lock("orders/2", timeout=60):  # granted once its transaction is recovered
             print("orders:", connection.execute("SELECT * FROM orders").fetchall())
@@ -52,5 +52,5 @@ def main(folder, *, doomed=False):
 if __name__ == "__main__":
     if len(sys.argv) > 1:
         main(sys.argv[1], doomed=True)
-    with tempfile.TemporaryDirectory() as folder:
-        main(folder)
+    with tempfile.TemporaryDirectory() as directory:
+        main(directory)

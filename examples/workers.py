@@ -13,7 +13,7 @@ import tempfile
 import coord
 
 WORKERS = 4
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 
 def serve(data_dir: str) -> None:
@@ -22,7 +22,7 @@ def serve(data_dir: str) -> None:
         lock = here.lock("nightly")
         for line in sys.stdin:
             if line == "request\n":
-                handled = here.config.update("requests", lambda count: count + 1, default=0, timeout=PATIENCE)
+                handled = here.config.update("requests", lambda count: count + 1, default=0, timeout=TIMEOUT)
                 print(handled, flush=True)
             elif line == "lock\n":
                 print(lock.acquire(blocking=False) is not None, flush=True)
@@ -66,12 +66,12 @@ def main(data_dir: str) -> None:
     finally:
         for worker in workers:
             # A worker exits when its stdin is closed.
-            worker.process.communicate(timeout=PATIENCE)
+            worker.process.communicate(timeout=TIMEOUT)
 
 
 if __name__ == "__main__":
     if len(sys.argv) == 2:
         serve(sys.argv[1])
     else:
-        with tempfile.TemporaryDirectory(prefix="coord-") as folder:
-            main(folder)
+        with tempfile.TemporaryDirectory(prefix="coord-") as directory:
+            main(directory)

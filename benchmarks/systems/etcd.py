@@ -80,11 +80,11 @@ def decode(message: bytes) -> Iterator[tuple[int, Any]]:
 
 
 class EtcdClient(Client):
-    def __init__(self, addresses: dict[str, str], at: str, patience: float) -> None:
+    def __init__(self, addresses: dict[str, str], at: str, timeout: float) -> None:
         import grpc
 
         self._address = addresses[at]
-        self._patience = patience
+        self._timeout = timeout
         # Reconnect quickly after a server restart. By default, gRPC waits a second before it retries.
         waits = ("initial_reconnect_backoff_ms", "min_reconnect_backoff_ms", "max_reconnect_backoff_ms")
         channel = grpc.insecure_channel(self._address, [(f"grpc.{name}", 100) for name in waits])
@@ -100,19 +100,19 @@ class EtcdClient(Client):
         self._members = channel.unary_unary("/etcdserverpb.Cluster/MemberList")
 
     def put(self, key: str, value: bytes) -> object:
-        return self._put(encode({1: key.encode(), 2: value}), timeout=self._patience)
+        return self._put(encode({1: key.encode(), 2: value}), timeout=self._timeout)
 
     def put_async(self, key: str, value: bytes) -> Callable[[], object]:
         answer: Callable[[], object] = self._put.future(
-            encode({1: key.encode(), 2: value}), timeout=self._patience
+            encode({1: key.encode(), 2: value}), timeout=self._timeout
         ).result
         return answer
 
     def read(self, key: str) -> object:
-        return self._range(encode({1: key.encode()}), timeout=self._patience)
+        return self._range(encode({1: key.encode()}), timeout=self._timeout)
 
     def read_local(self, key: str) -> object:
-        return self._range(encode({1: key.encode(), 7: 1}), timeout=self._patience)
+        return self._range(encode({1: key.encode(), 7: 1}), timeout=self._timeout)
 
     def lock(self, name: str) -> contextlib.AbstractContextManager[object]:
         lease = dict(decode(self._grant(encode({1: LEASE_SECONDS}), timeout=ASK_SECONDS)))[2]

@@ -20,7 +20,7 @@ class PySyncObjClient(MemberClient):
 
         super().__init__()
         self._names = {address: member for member, address in settings["addresses"].items()}
-        self._patience = settings["patience"]
+        self._timeout = settings["patience"]
         self._map = ReplDict()
         self._locks = ReplLockManager(autoUnlockTime=75)
         others = [address for member, address in settings["addresses"].items() if member != at]
@@ -28,7 +28,7 @@ class PySyncObjClient(MemberClient):
         self._object = pysyncobj.SyncObj(settings["addresses"][at], others, conf, [self._map, self._locks])
 
     def put(self, key: str, value: bytes) -> object:
-        return self._map.set(key, value, sync=True, timeout=self._patience)
+        return self._map.set(key, value, sync=True, timeout=self._timeout)
 
     def put_async(self, key: str, value: bytes) -> Callable[[], object]:
         answer: Future[None] = Future()
@@ -49,7 +49,7 @@ class PySyncObjClient(MemberClient):
         if name == "shared":
             # PySyncObj treats all threads of a process as one holder, and waiters have to poll.
             raise NotImplementedError
-        return _Lock(self._locks, name, self._patience)
+        return _Lock(self._locks, name, self._timeout)
 
     def leader(self) -> str | None:
         leader = self._object._getLeader()
@@ -58,19 +58,19 @@ class PySyncObjClient(MemberClient):
     def hand_over(self) -> None:
         handed_over = threading.Event()
         self._object.transferLeadership(callback=lambda *_: handed_over.set())
-        handed_over.wait(self._patience)
+        handed_over.wait(self._timeout)
 
 
 class _Lock:
-    def __init__(self, locks: Any, name: str, patience: float) -> None:
-        self._locks, self._name, self._patience = locks, name, patience
+    def __init__(self, locks: Any, name: str, timeout: float) -> None:
+        self._locks, self._name, self._timeout = locks, name, timeout
 
     def __enter__(self) -> None:
-        if not self._locks.tryAcquire(self._name, sync=True, timeout=self._patience):
+        if not self._locks.tryAcquire(self._name, sync=True, timeout=self._timeout):
             raise RuntimeError(f"PySyncObj lock {self._name!r} is held by another client.")
 
     def __exit__(self, *_: object) -> None:
-        self._locks.release(self._name, sync=True, timeout=self._patience)
+        self._locks.release(self._name, sync=True, timeout=self._timeout)
 
 
 def connect(settings: dict[str, Any], at: str) -> Client:

@@ -18,12 +18,12 @@ CONNECTIONS = 1000
 
 
 class RedisClient(Client):
-    def __init__(self, address: str, at: str, patience: float) -> None:
+    def __init__(self, address: str, at: str, timeout: float) -> None:
         import redis
 
         host, port = address.split(":")
         self._at = at
-        self._redis = redis.Redis(host, int(port), socket_timeout=patience, max_connections=CONNECTIONS)
+        self._redis = redis.Redis(host, int(port), socket_timeout=timeout, max_connections=CONNECTIONS)
         self._lost = redis.ConnectionError
         self._pipeline = self._redis.pipeline(transaction=False)
 

@@ -31,8 +31,8 @@ def four_letter_word(address: str, word: bytes) -> str:
 
 
 class ZooKeeperClient(Client):
-    def __init__(self, addresses: dict[str, str], at: str, patience: float) -> None:
-        self._addresses, self._at, self._patience = addresses, at, patience
+    def __init__(self, addresses: dict[str, str], at: str, timeout: float) -> None:
+        self._addresses, self._at, self._timeout = addresses, at, timeout
 
     @cached_property
     def _client(self) -> Any:
@@ -53,7 +53,7 @@ class ZooKeeperClient(Client):
 
         def wait() -> object:
             try:
-                return answer.get(timeout=self._patience)
+                return answer.get(timeout=self._timeout)
             except NoNodeError:
                 return self._client.create(f"/{key}", value)
 
@@ -62,10 +62,10 @@ class ZooKeeperClient(Client):
     def read(self, key: str) -> object:
         client = self._client
         client.sync_async(f"/{key}")
-        return client.get_async(f"/{key}").get(timeout=self._patience)
+        return client.get_async(f"/{key}").get(timeout=self._timeout)
 
     def read_local(self, key: str) -> object:
-        return self._client.get_async(f"/{key}").get(timeout=self._patience)
+        return self._client.get_async(f"/{key}").get(timeout=self._timeout)
 
     def lock(self, name: str) -> contextlib.AbstractContextManager[object]:
         lock: contextlib.AbstractContextManager[object] = self._client.Lock(f"/{name}")
@@ -97,8 +97,8 @@ class ZooKeeperClient(Client):
         return None
 
     def syncs(self) -> int:
-        figures = dict(line.split("\t") for line in four_letter_word(self._addresses[self._at], b"mntr").splitlines())
-        return int(float(figures["zk_cnt_fsynctime"]))
+        stats = dict(line.split("\t") for line in four_letter_word(self._addresses[self._at], b"mntr").splitlines())
+        return int(float(stats["zk_cnt_fsynctime"]))
 
 
 def connect(settings: dict[str, Any], at: str) -> Client:

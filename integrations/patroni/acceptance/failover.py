@@ -96,14 +96,14 @@ def main():
         parser.error("--kills must be at least 1")
     if "etcd" in given.beside and not shutil.which("etcd"):
         parser.error("etcd is not installed. On Debian, run: apt-get install etcd-server")
-    folder = Path(tempfile.mkdtemp(prefix="patroni-"))
-    shutil.copytree(Path(__file__).parent, folder, dirs_exist_ok=True)
-    sandbox.add_patroni(folder, given.checkout)
-    print(f"Logs are in {folder}. They are kept if the run fails.", flush=True)
+    directory = Path(tempfile.mkdtemp(prefix="patroni-"))
+    shutil.copytree(Path(__file__).parent, directory, dirs_exist_ok=True)
+    sandbox.add_patroni(directory, given.checkout)
+    print(f"Logs are in {directory}. They are kept if the run fails.", flush=True)
     program = f"import failover; failover.compare({['coord', *given.beside]}, {given.kills})"
-    status = sandbox.run(["-c", program], folder, timeout=600 + 180 * given.kills)
+    status = sandbox.run(["-c", program], directory, timeout=600 + 180 * given.kills)
     if status == 0:
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
     return status
 
 

@@ -21,14 +21,14 @@ if "-p" in sys.argv:
 """
 
 
-def prepare(folder, given):
-    shutil.copytree(given.checkout / "features", folder / "features")
+def prepare(directory, given):
+    shutil.copytree(given.checkout / "features", directory / "features")
     for file in [*given.checkout.glob("patroni*.py"), *given.checkout.glob("postgres*.yml")]:
-        shutil.copy(file, folder)
-    sandbox.add_patroni(folder, None if given.installed else given.checkout)
-    shutil.copy(Path(__file__).with_name("controller.py"), folder)
-    (folder / "coverage.py").write_text(NO_COVERAGE)
-    with open(folder / "features/environment.py", "a") as hooks:
+        shutil.copy(file, directory)
+    sandbox.add_patroni(directory, None if given.installed else given.checkout)
+    shutil.copy(Path(__file__).with_name("controller.py"), directory)
+    (directory / "coverage.py").write_text(NO_COVERAGE)
+    with open(directory / "features/environment.py", "a") as hooks:
         hooks.write("\nimport controller\nCoord = controller.install(AbstractDcsController, PatroniController)\n")
 
 
@@ -37,23 +37,23 @@ def run(feature, given):
     if feature in LEFT_OUT:
         print(f"| {feature} | left out: {LEFT_OUT[feature]} | |", flush=True)
         return True
-    folder, began = Path(tempfile.mkdtemp(prefix="patroni-")), time.monotonic()
-    prepare(folder, given)
+    directory, began = Path(tempfile.mkdtemp(prefix="patroni-")), time.monotonic()
+    prepare(directory, given)
     behave = ["-m", "behave", "-f", "json", "-o", "result.json", "-f", "plain", f"features/{feature}.feature"]
     variables = {"DCS": given.store, **({"BUILD_NUMBER": "1"} if given.patient else {})}
-    with open(folder / "behave.log", "w") as log:
-        status = sandbox.run(behave, folder, timeout=1800, variables=variables, output=log)
+    with open(directory / "behave.log", "w") as log:
+        status = sandbox.run(behave, directory, timeout=1800, variables=variables, output=log)
     try:
-        (result,) = json.loads((folder / "result.json").read_text())
+        (result,) = json.loads((directory / "result.json").read_text())
         counts = Counter(each["status"] for each in result["elements"] if each["type"] == "scenario")
     except (OSError, ValueError, KeyError):
         counts = Counter()
     passed = status == 0 and bool(counts)
     told = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())
     if passed:
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
     else:
-        told += f" FAILED: see {folder}/behave.log"
+        told += f" FAILED: see {directory}/behave.log"
     print(f"| {feature} | {told} | {time.monotonic() - began:.0f} |", flush=True)
     return passed
 

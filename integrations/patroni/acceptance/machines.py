@@ -39,9 +39,9 @@ def until(what, condition, pause=0.2):
 
 class Machine:
     def __init__(self, name):
-        self.name, self.folder = name, Path(name).absolute()
-        self.folder.mkdir()
-        self.file, self.log = self.folder / "patroni.yml", self.folder / "patroni.log"
+        self.name, self.directory = name, Path(name).absolute()
+        self.directory.mkdir()
+        self.file, self.log = self.directory / "patroni.yml", self.directory / "patroni.log"
         self.at = {use: f"127.0.0.1:{next(_ports)}" for use in ("rest", "postgres", "coord", "raft", "etcd", "peer")}
         self.adopters = []
 
@@ -51,7 +51,7 @@ class Machine:
             etcd = "etcd --listen-client-urls http://{etcd} --advertise-client-urls http://{etcd} --data-dir {0}/etcd"
             etcd += " --listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer} --name {0}"
             self._run(
-                [*etcd.format(self.name, **self.at).split(), "--initial-cluster", peers], self.folder / "etcd.log"
+                [*etcd.format(self.name, **self.at).split(), "--initial-cluster", peers], self.directory / "etcd.log"
             )
         self.file.write_text(json.dumps({**self._settings(), **self._section(store, machines)}))
         self.patroni = self._run([sys.executable, "-m", "patroni", self.file], self.log)
@@ -99,7 +99,7 @@ class Machine:
             return psutil.Process(int(adopter.stdout.readline()))
 
     def _section(self, store, machines):
-        own, everybody, data = self.at[store], [each.at[store] for each in machines], str(self.folder / store)
+        own, everybody, data = self.at[store], [each.at[store] for each in machines], str(self.directory / store)
         if store == "coord":
             return {"coord": {"bind": own, "seeds": everybody, "data_dir": data, "key": "patroni.key"}}
         if store == "raft":
@@ -116,8 +116,8 @@ class Machine:
             "postgresql": {
                 "listen": self.at["postgres"],
                 "connect_address": self.at["postgres"],
-                "data_dir": str(self.folder / "postgres"),
-                "pgpass": str(self.folder / "pgpass"),
+                "data_dir": str(self.directory / "postgres"),
+                "pgpass": str(self.directory / "pgpass"),
                 "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
                 "pg_hba": ["host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"],
                 "basebackup": [{"checkpoint": "fast"}],

@@ -16,8 +16,8 @@ def postgres_programs():
     return Path(found).resolve().parent
 
 
-def run(arguments, folder, *, timeout, variables=None, output=None):
-    """Run Python with `arguments` in `folder`, and return the exit status.
+def run(arguments, directory, *, timeout, variables=None, output=None):
+    """Run Python with `arguments` in `directory`, and return the exit status.
 
     PostgreSQL refuses to run as root. For root, the command runs as the user `nobody`, who becomes the directory's
     owner.
@@ -26,25 +26,31 @@ def run(arguments, folder, *, timeout, variables=None, output=None):
     user = []
     if os.geteuid() == 0:
         nobody = pwd.getpwnam("nobody")
-        subprocess.run(["chown", "-hR", f"{nobody.pw_uid}:{nobody.pw_gid}", folder], check=True)
+        subprocess.run(["chown", "-hR", f"{nobody.pw_uid}:{nobody.pw_gid}", directory], check=True)
         user = ["setpriv", f"--reuid={nobody.pw_uid}", f"--regid={nobody.pw_gid}", "--clear-groups"]
-        if subprocess.run([*user, "env", sys.executable, "-c", "import patroni_coord"], cwd=folder).returncode:
+        if subprocess.run([*user, "env", sys.executable, "-c", "import patroni_coord"], cwd=directory).returncode:
             sys.exit(
                 f"The user 'nobody' cannot import patroni_coord with {sys.executable}. Run this as a non-root user."
             )
     else:
         unshare += ["--map-current-user", "--keep-caps"]
     path = f"{postgres_programs()}:{Path(sys.executable).parent}:/usr/bin:/bin:/usr/sbin:/sbin:{os.environ['PATH']}"
-    environment = {"PATH": path, "HOME": str(folder), "TMPDIR": str(folder), "LANG": "C.UTF-8", **(variables or {})}
+    environment = {
+        "PATH": path,
+        "HOME": str(directory),
+        "TMPDIR": str(directory),
+        "LANG": "C.UTF-8",
+        **(variables or {}),
+    }
     # The shell stays as process 1, which reaps orphans.
     shell = ["sh", "-c", 'ip link set lo up && "$@"; exit $?', "sh"]
     command = [*unshare, *shell, *user, "timeout", "--foreground", str(timeout), sys.executable, "-u", *arguments]
-    return subprocess.run(command, cwd=folder, env=environment, stdout=output, stderr=output).returncode
+    return subprocess.run(command, cwd=directory, env=environment, stdout=output, stderr=output).returncode
 
 
-def add_patroni(folder, checkout):
-    """Copy Patroni into `folder` and add the coord module. Uses the installed Patroni if `checkout` is None."""
+def add_patroni(directory, checkout):
+    """Copy Patroni into `directory` and add the coord module. Uses the installed Patroni if `checkout` is None."""
     import patroni
 
-    shutil.copytree(checkout / "patroni" if checkout else Path(patroni.__file__).parent, folder / "patroni")
-    shutil.copy(Path(__file__).parents[1] / "src/patroni/dcs/coord.py", folder / "patroni/dcs")
+    shutil.copytree(checkout / "patroni" if checkout else Path(patroni.__file__).parent, directory / "patroni")
+    shutil.copy(Path(__file__).parents[1] / "src/patroni/dcs/coord.py", directory / "patroni/dcs")

@@ -1,4 +1,7 @@
-"""A sentinel for prometheus_client's global registry, so that `registry` can default to it without an import."""
+"""A sentinel that stands for prometheus_client's global registry.
+
+It lets `registry` default to the global registry without importing prometheus_client.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The files in a data directory through which the processes of a machine share their metrics.
+"""Shares metrics between the processes on a machine, using files in the data directory.
 
 Each process locks one `metrics-N` file and is its only writer. The file outlives the process, and the next process to
 lock it continues from its counts, so the number of files is the peak number of concurrent processes. `metrics-names`

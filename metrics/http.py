@@ -203,8 +203,11 @@ class _Metrics:
 
 @cache
 def _page() -> tuple[bytes, str]:
-    """Return the status page and its Content-Security-Policy. The policy allows only the page's own script, identified
-    by its hash, and requests to this server."""
+    """Return the status page and its Content-Security-Policy.
+
+    The policy identifies the page's script by its hash, and allows no other script. Requests may go only to this
+    server.
+    """
     page = Path(__file__).with_name("status.html").read_bytes()
     script = re.search(rb"<script>(.*?)</script>", page, re.DOTALL)
     assert script is not None

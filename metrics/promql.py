@@ -12,7 +12,10 @@ _MAX_SCRAPE_GAP = "1h"
 
 
 def per_node(expression: str, *labels: str) -> str:
-    """Return one series for each node and combination of `labels`, even if several targets export the node."""
+    """Return a query that deduplicates `expression`, because several targets may export the same node.
+
+    The result has one series for each combination of node and `labels`.
+    """
     return f"max by ({', '.join(('group', 'node', *labels))}) ({expression})"
 
 
@@ -22,7 +25,7 @@ def per_group(expression: str, *labels: str) -> str:
 
 
 def increase(counter: str, window: str, *labels: str) -> str:
-    """Return the increase of `counter` in `window`, for each node and combination of `labels`.
+    """Return a query for the increase of `counter` over `window`, grouped by node and `labels`.
 
     PromQL's increase() ignores the value with which a series first appears, so it misses a lock that is used once or a
     hook that raises before the first scrape. It is used here only if the counter was reset within the window.

@@ -1,4 +1,4 @@
-"""Metrics for a multi-process node, which consists of the workers that call `coord.open` and their member.
+"""Metrics for a multi-process node. Such a node consists of several `coord.open` workers and their shared member.
 
 Each process publishes its metrics to a file (`coord.metrics.files`), and a scrape in any process aggregates the files.
 All processes read the counters from the files, even their own, so that a counter never decreases when a load balancer
@@ -86,8 +86,7 @@ class Publisher:
                 self._thread.join(_THREAD_SECONDS)
 
     def current(self, stored: dict[str, Any]) -> dict[str, Any]:
-        """Return this process's metrics for a scrape that it serves itself. `stored` is the content of its metrics
-        file.
+        """Return this process's own metrics while it serves a scrape. `stored` is the content of its metrics file.
 
         The gauges are always current. The counters come from the file, unless the file cannot be written.
         """

@@ -105,8 +105,9 @@ class Transport(Protocol):
         ...
 
     def rebind(self) -> None:
-        """Recreate any listening socket whose file was deleted or replaced, or that was closed for lack of file
-        descriptors.
+        """Recreate listening sockets that have been lost.
+
+        A socket is lost if its file was deleted or replaced, or if it was closed because file descriptors ran out.
 
         Call this about once a second. It never blocks. A failure is logged, and the next call retries.
         """

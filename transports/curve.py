@@ -144,7 +144,7 @@ class Authenticator:
         return False
 
     def client_frames(self, arrived: list[Arrival]) -> list[Arrival]:
-        """Filter frames that arrived without authentication, and return only those whose sender is a client.
+        """Filter unauthenticated frames, and return only the frames sent by clients.
 
         All other frames are dropped and counted as forged.
         """

@@ -104,7 +104,7 @@ class Dialer(ZeroMQTransport):
         return self._poller.fileno()
 
     def park(self, timeout: float) -> float:
-        """Prepare to sleep in another poller, and return the maximum sleep time, which is at most `timeout` seconds.
+        """Prepare to sleep in another poller. Return how long the caller may sleep, up to `timeout` seconds.
 
         Call `poll(0)` when that time has passed, or as soon as `fileno` becomes readable.
         """

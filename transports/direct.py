@@ -1,4 +1,6 @@
-"""Direct connections: Unix sockets that carry the frames between processes of one user on one Linux host.
+"""Direct connections, which carry frames over Unix sockets.
+
+Both processes must run as the same user on the same Linux host.
 
 A frame sent through libzmq wakes three threads: the libzmq I/O thread at each end, and the reader. A direct connection
 wakes only the reader. It accompanies an unencrypted libzmq connection and closes with it, so libzmq still determines
@@ -277,8 +279,10 @@ def _dial(endpoint: str, *, named: bool) -> socket.socket | None:
 
 
 def _set_up(opened: socket.socket, connect_to: str = "", *, named: bool = False) -> bool:
-    """Configure the socket. If file descriptors are scarce or the peer runs as another user, close the socket and
-    return False."""
+    """Configure the socket, and return whether it can be used.
+
+    The socket is closed if file descriptors are scarce or if the peer runs as another user.
+    """
     is_fit = False
     try:
         if has_spare_descriptors(opened.fileno()):

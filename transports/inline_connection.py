@@ -1,4 +1,4 @@
-"""A second direct connection from a client to its member, for inline calls (requests sent from the caller's thread).
+"""A client's second direct connection to its member. It carries inline calls, which are sent from the caller's thread.
 
 A caller may be interrupted at any point, or paused in a signal handler. It therefore borrows the connection, and
 returns it only after a complete exchange. No thread waits for the connection. If it is not returned, it is closed and a

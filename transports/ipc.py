@@ -24,7 +24,7 @@ _BACKLOG = 128
 
 
 class SocketFile:
-    """The file of a listening Unix socket. It never removes a file that another program uses."""
+    """Manages the file of a listening Unix socket. A file that another program uses is never removed."""
 
     def __init__(self, path: str) -> None:
         self.path = path

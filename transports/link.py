@@ -205,8 +205,11 @@ class Link:
         self._read_dealer()
 
     def receive(self, limit: int) -> tuple[list[bytes], int, bool]:
-        """Return up to `limit` frames, the number of discarded multipart messages, and whether the socket was drained.
-        libzmq delivers the parts of a message together, so reading never stops within a message."""
+        """Receive up to `limit` frames.
+
+        Returns the frames, the number of multipart messages that were discarded, and whether the socket is now empty.
+        libzmq delivers the parts of a message together, so reading never stops within a message.
+        """
         frames: list[bytes] = []
         discarded = 0
         dealer = self._dealer

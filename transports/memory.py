@@ -215,11 +215,14 @@ class MemoryNetwork:
             return True
 
     def due(self, now: float) -> list[tuple[str, Delivery]]:
-        """Return the (target, frame or event) pairs that arrived by `now` since the last call, in order of arrival."""
+        """Remove and return all deliveries that are due at `now`, in order of arrival.
+
+        Each item is a (target, delivery) pair. A delivery is a frame or an event.
+        """
         return [(target, what) for _, target, what in self._take_due(now)]
 
     def _take_due(self, now: float) -> list[tuple[str, str, Delivery]]:
-        """Return the same deliveries as `due`, each preceded by its source. Events have an empty source."""
+        """Work like `due`, but return (source, target, delivery) tuples. The source of an event is ""."""
         arrived: list[tuple[str, str, Delivery]] = []
         with self.lock:
             self._now = max(self._now, now)
@@ -269,7 +272,9 @@ class MemoryNetwork:
             self._link(source, target).cut = True
 
     def partition(self, *groups: Iterable[str]) -> None:
-        """Replace all cuts with a partition into `groups`. A process that has joined but is in no group is isolated."""
+        """Partition the network into `groups`, replacing all earlier cuts. Any process not listed in a group is
+        isolated.
+        """
         with self.lock:
             side = {name: number for number, group in enumerate(groups) for name in group}
             names = sorted({*self._incarnations, *side})

@@ -1,4 +1,4 @@
-"""Wraps the ROUTER socket on which a member receives frames and sends replies, and protects it against floods.
+"""Wraps a member's ROUTER socket and protects it against floods. The socket receives frames and sends replies.
 
 One libzmq weakness remains. Tiny frames can arrive faster than they can be discarded, and each uses 64 bytes of memory.
 Any process that can connect can exploit this, so without keys, only loopback and ipc addresses may be bound by default.

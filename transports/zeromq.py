@@ -324,7 +324,10 @@ class ZeroMQTransport:
         return self._direct.dial(target.endpoint, self._route_of(peer))
 
     def _route_of(self, peer: str) -> bytes:
-        """Return the route for frames that `peer` sends back. The route is empty, because such frames get no reply."""
+        """Return the route for frames received on the outgoing connection to `peer`.
+
+        The route is empty, because these frames never get a reply.
+        """
         return b""
 
     def _resolve(self, address: Address) -> None:

@@ -71,7 +71,9 @@ def force_new_group(stopped: StoppedDirectory, found: Survey, group_number: int,
 
 
 def next_epoch(epoch: int) -> int:
-    """Return a new token epoch that exceeds both `epoch` and the epoch of any group created before the current minute.
+    """Return a new token epoch that is higher than `epoch`.
+
+    It is also higher than the epoch of any group that was created before the current minute.
 
     Raises CommandError if the epochs are exhausted, which only a wrong clock can cause.
     """

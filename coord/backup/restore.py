@@ -42,9 +42,9 @@ class RestoredGroup:
 
     @property
     def has_unique_ids(self) -> bool:
-        """Whether transaction ids stay unique even if several groups are restored in the same way.
+        """Whether transaction ids stay unique if the same restore is run more than once.
 
-        That is, with the same backup file, the same peers and the same attempt number.
+        Two restores are the same if they use the same backup file, peers and attempt number.
         """
         return self._has_id_prefix or len(self.meta.membership.members) == 1
 

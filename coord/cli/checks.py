@@ -255,7 +255,7 @@ def check_disk(setup: MemberSetup, seconds: float) -> tuple[Finding, float]:
 
 
 def check_lag(setup: MemberSetup, lag: float) -> Finding:
-    """Check the scheduling delay. `lag` is the longest time, in seconds, by which a thread woke up late."""
+    """Check the scheduling delay. `lag` is the longest delay that was measured, in seconds."""
     running = setup.reported is not None
     found = f"{'the member' if running else 'a test thread'} had a scheduling delay of up to {ms(lag)}"
     why = "Scheduling delays hold up heartbeats and responses, which causes elections and expired leases."
@@ -373,7 +373,7 @@ def check_addresses(setup: MemberSetup, hosts: Mapping[str, Sequence[str]]) -> F
 
 
 def check_advertised_address(setup: MemberSetup) -> Finding | None:
-    """Return a warning if the address that peers connect to differs from the member's listen address, or None."""
+    """Check that peers connect to the port or path on which the member listens. Returns a warning, or None."""
     dialled = setup.peers.get(setup.name or "")
     try:
         if setup.bind is None or not dialled or has_same_port_or_path(dialled, setup.bind):

@@ -1,4 +1,6 @@
-"""Runs a command under a lock or leadership. It is killed before the lease expires, even if this process dies.
+"""Runs a command while a lock or leadership is held.
+
+The command is killed before the lease expires, even if this process dies.
 
 The command runs in its own Unix session and process group. Our signals therefore reach all of its descendants, and
 signals from the terminal reach only this process. Two mechanisms work even after this process dies. A watchdog process

@@ -188,7 +188,10 @@ def _collect_setup(settings: NodeSettings, control: Address) -> MemberSetup:
 
 
 def _with_dns_defaults(setup: MemberSetup, settings: NodeSettings) -> MemberSetup:
-    """Return `setup` with any DNS seeds filled in, along with the addresses that the member would choose."""
+    """Return `setup` with its DNS settings filled in, if the member uses DNS seeds.
+
+    These settings are the seeds and the addresses that the member would choose.
+    """
     try:
         make(replace(settings, insecure=True), None)
     except ConfigurationError:

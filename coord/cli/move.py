@@ -86,7 +86,7 @@ class _Mover:
         self._source: str = status["cluster_id"]
 
     def move(self) -> str:
-        """Run the move, and return the etcd address that the closed group reports to its clients."""
+        """Run the move. Return the etcd address to which the old group now redirects its clients."""
         with closing(self._target()) as target:
             if self._seen.stage == OPEN:
                 self._close(target)
@@ -180,7 +180,10 @@ class _Mover:
             )
 
     def _step(self, after: str, to: str = "", claim: str = "") -> None:
-        """Advance the move to the stage `after`, unless another process has changed the stage since it was read."""
+        """Advance the move to the stage `after`.
+
+        Does nothing if another process has changed the stage in the meantime.
+        """
         self._seen = self._query(self._attempt, self._seen.stage, after, to, claim)
 
     def _query(self, *step: int | str) -> MoveProgress:

@@ -90,7 +90,9 @@ class EtcdTarget:
         return self.reset_claim(claim, source, attempt)
 
     def reset_claim(self, claim: NamespaceClaim, source: str, attempt: int) -> NamespaceClaim:
-        """Cancel earlier attempts and delete their copied keys, unless the namespace is open. Returns the new claim.
+        """Cancel earlier attempts, delete the keys that they copied, and return the new claim.
+
+        Nothing is changed if the namespace is already open.
 
         The claim is kept, because callers that were redirected here must not find an empty group that grants locks.
         """

@@ -138,7 +138,7 @@ class _JobRecordStore:
             return _read(client, path, linearizable)
 
     def commit(self, update: Update, sequencer: str | None) -> bool:
-        """Commit `update` only if the lock that `sequencer` identifies is still held. Returns False on a conflict.
+        """Commit `update` if the lock is still held. `sequencer` identifies the lock. Returns False on a conflict.
 
         With a member of an older release, each key is written separately, and the lock is not checked.
         """

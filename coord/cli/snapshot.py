@@ -441,7 +441,7 @@ def restore(args: argparse.Namespace) -> int:
 
 
 class RestoreHistory:
-    """The history of restores from a backup on this machine, which is stored in a file next to the backup.
+    """Records the restores of a backup on this machine. The history is stored in a file next to the backup.
 
     A later group needs a different group number and higher tokens than earlier groups, even within the same minute.
     """
@@ -487,7 +487,10 @@ class RestoreHistory:
         return attempt if joins else attempt + 1
 
     def least_epoch(self, attempt: int) -> int:
-        """Return the lowest token epoch that exceeds those of all earlier attempts, even if the clock was set back."""
+        """Return the minimum token epoch for `attempt`.
+
+        It is higher than the epoch of every earlier attempt, even if the clock was set back.
+        """
         return max((row["epoch"] + 1 for row in self._of_this_file() if row["attempt"] < attempt), default=0)
 
     def add(self, attempt: int, name: str, epoch: int, *, required: bool) -> None:

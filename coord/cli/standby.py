@@ -1,4 +1,4 @@
-"""Lets a `coord` command run a single-machine group's member while the application is stopped.
+"""Lets a `coord` command run the member while the application is stopped. This applies to single-machine groups.
 
 The command runs the member in the same way as a `coord.open` worker.
 

@@ -1,4 +1,4 @@
-"""Runs one command for as long as a node holds a lock or leadership on its behalf.
+"""Runs a command under a lock or leadership, which a node holds on the command's behalf.
 
 The supervisor does not rely on a timely warning from the node. The node reports a lease, during which no other client
 can be granted the lock. The supervisor then uses its own clock, so it works even if the node hangs, is paused or dies.
@@ -135,7 +135,9 @@ class _HoldState:
     problem: CommandError | None = None
 
     def take(self, kind: str, value: Any) -> str:
-        """Process a response from the node. Returns the holder's name if the command is still waiting, or else "".
+        """Process a response from the node.
+
+        If the request is still queued, return the name of the lock's current holder. Otherwise, return "".
 
         Raises ValueError or TypeError for a malformed response.
         """
@@ -166,7 +168,7 @@ class _HoldState:
 
 
 class Supervisor:
-    """Supervises a command that runs under a lock or leadership, which the caller must already have requested."""
+    """Supervises a command that runs under a lock or leadership. The caller must send the lock request first."""
 
     def __init__(
         self,

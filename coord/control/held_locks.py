@@ -1,4 +1,4 @@
-"""The node's side of `coord lock run` and `coord run-if-leader`: holds locks on behalf of these commands.
+"""Holds locks in a node on behalf of `coord lock run` and `coord run-if-leader`.
 
 The node promises each command a lease, during which no other client is granted the lock, even if the command dies. If
 the connection is lost, the command's program may still be running, so the node releases the lock only after the lease

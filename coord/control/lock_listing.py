@@ -1,4 +1,4 @@
-"""Lists the locks with their holders, and the sessions with their locks, as seen by one node."""
+"""Lists the locks and sessions known to one node, including each lock's holders and each session's locks."""
 
 from __future__ import annotations
 

@@ -109,7 +109,7 @@ class Control:
             self._loop.transport.watch(descriptor, partial(self._begin, listener, descriptor))
 
     def _begin(self, listener: Listener, descriptor: int) -> None:
-        """Start a thread that creates the server, now that the first command has connected."""
+        """Start a thread that creates the server. Called when the first command connects."""
         self._loop.transport.forget(descriptor)
         with self._lock:
             if self._ending:

@@ -1,4 +1,4 @@
-"""The operations that `coord` commands request from a member, or from a client of the group.
+"""The operations that `coord` commands can request. They run in a member or in a client of the group.
 
 A function's signature is its wire format, so parameters must keep their names and types. A server drops the connection
 if it does not know an operation. Before a command uses a new one, it must check `operations` in the `status` result,

@@ -1,4 +1,6 @@
-"""A read-only coordinator backed by a stopped member's data directory, on which read operations work unchanged.
+"""A read-only coordinator that serves data from a stopped member's data directory.
+
+The read operations work on it without modification.
 
 It has no background thread and no connection to a group. Calls that need either raise ClosedError.
 """

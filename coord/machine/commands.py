@@ -99,26 +99,37 @@ def open_session(session: int, owner: str, instance: int, ttl: int, replaces: in
 
 
 def expire_session(session: int, proposer_term: int) -> bytes:
-    """Expire `session`. The command is ignored if its log entry is not from `proposer_term`, because a deposed leader
-    must not expire sessions."""
+    """Expire `session`.
+
+    The command is ignored unless its log entry has the term `proposer_term`. This prevents a deposed leader from
+    expiring sessions.
+    """
     return pack((EXPIRE_SESSION, session, proposer_term))
 
 
 def tick() -> bytes:
-    """Expire the keys, held locks and lock-delays that have reached their expiry time. Other commands advance the clock
-    but do not expire anything."""
+    """Expire the keys, held locks and lock-delays that are due.
+
+    Other commands advance the clock, but do not expire anything.
+    """
     return pack((TICK,))
 
 
 def set_limits(limits: Limits, replaces: int) -> bytes:
-    """Replace the limits, provided that the current limits were set at log index `replaces` (0 if they were never set).
-    A late duplicate therefore has no effect."""
+    """Replace the limits, unless they have changed in the meantime.
+
+    `replaces` must be the log index at which the current limits were set, or 0 if they were never set. A late duplicate
+    of the command therefore has no effect.
+    """
     return pack((SET_LIMITS, replaces, limits.row()))
 
 
 def report_hash(owner: str, index: int, state_hash: int) -> bytes:
-    """Report the state hash of member `owner` at log index `index` to all members. This does not change the replicated
-    state; see `Machine.hash_reports`."""
+    """Announce a member's state hash to all members.
+
+    `owner` is the member, and `index` is the log index at which it computed the hash. The command does not change the
+    replicated state; see `Machine.hash_reports`.
+    """
     return pack((REPORT_HASH, owner, index, state_hash))
 
 
@@ -210,8 +221,9 @@ def move(
     to: str = "",
     claim: str = "",
 ) -> bytes:
-    """Advance the migration to etcd from stage `before` to stage `after`, within the given `attempt` (see
-    `coord.machine.move`).
+    """Advance the migration to etcd by one step. See `coord.machine.move`.
+
+    `before` is the expected current stage, and `after` is the new stage. `attempt` identifies the migration attempt.
 
     If the move is not at that stage, as with the default arguments, this only queries its progress. Since version 2.
     """
@@ -236,8 +248,9 @@ def commit(
     branches: Sequence[str],
     marker: str,
 ) -> bytes:
-    """Apply a config transaction (see `transaction`), and record the decision to commit the distributed transaction
-    `id`. `branches` lists its prepared branches.
+    """Record the decision to commit the distributed transaction `id`, and apply its config changes.
+
+    `compares` and `operations` are as in `transaction`. `branches` lists the transaction's prepared branches.
 
     `marker` names a branch whose database row decides the outcome. If it is set, the keys are only reserved until
     `resolve`.
@@ -351,7 +364,9 @@ def acquire(
 
 
 def renew_hold(session: int, sequence: int, low_water: int, name: str, request: int, ttl: int) -> bytes:
-    """Reset the TTL of the lock `name`, held by this session's `request`, to `ttl`.
+    """Restart the TTL of a held lock. `ttl` is the new duration.
+
+    `name` is the lock, and `request` identifies this session's granted request.
 
     The command is ignored if a renewal with a higher sequence number was already applied. Requires protocol version 2.
     """
@@ -361,7 +376,7 @@ def renew_hold(session: int, sequence: int, low_water: int, name: str, request: 
 def release(
     session: int, sequence: int, low_water: int, name: str, request: int, token: int, successor: str = ""
 ) -> bytes:
-    """Release the lock `name`, which this session's `request` holds with `token`.
+    """Release the lock `name`. `request` and `token` identify this session's granted request.
 
     If `successor` names an owner, that owner's first waiting request moves to the head of the queue before the lock is
     granted again.
@@ -375,12 +390,15 @@ def cancel(session: int, sequence: int, low_water: int, name: str, request: int)
 
 
 def set_value(session: int, sequence: int, low_water: int, name: str, request: int, token: int, value: bytes) -> bytes:
-    """Set the value that is published with the lock `name`, which this session's `request` holds with `token`."""
+    """Publish `value` with the lock `name`. `request` and `token` identify this session's granted request."""
     return pack((SET_VALUE, session, sequence, low_water, name, request, token, value))
 
 
 def downgrade(session: int, sequence: int, low_water: int, name: str, request: int, token: int) -> bytes:
-    """Downgrade the lock `name`, held by `request`, from exclusive to shared. The reply contains the new token."""
+    """Downgrade the exclusive lock `name` to a shared lock. The reply contains the new token.
+
+    `request` identifies this session's granted request.
+    """
     return pack((DOWNGRADE, session, sequence, low_water, name, request, token))
 
 

@@ -51,8 +51,7 @@ def revision_in(packed: bytes) -> int:
 
 
 def differs(packed: bytes, other: bytes | None) -> bool:
-    """Return whether the difference between two packed rows would produce a watch event. A TTL renewal alone does not
-    produce one."""
+    """Return whether two packed rows differ in a way that watches must report. TTL renewals are not reported."""
     return packed != other and (other is None or unpack(packed)[:5] != unpack(other)[:5])
 
 
@@ -83,8 +82,11 @@ def _undo_of(writes: Sequence[Write]) -> _Undo:
 
 
 class Frozen:
-    """A point-in-time view of the store. It does not copy the rows, but finds the old values of changed keys in the
-    list of changes. One thread may read it while the writer continues."""
+    """A point-in-time view of the store.
+
+    The view does not copy the rows. If a key has changed, the view looks up its old value in the list of changes. One
+    thread may read the view while the writer continues.
+    """
 
     __slots__ = ("_before", "_blocks", "_count", "_rows", "_seen", "revision")
 
@@ -173,8 +175,10 @@ def _pack(row: Row | None) -> bytes | None:
 
 
 def _without(writes: Sequence[Write], blocks: Blocks) -> Blocks:
-    """Return the index blocks with the effects of `writes` undone. `blocks` may reflect all, some or none of those
-    writes."""
+    """Undo `writes` in the index blocks, and return the resulting blocks.
+
+    It does not matter how many of the writes have already been applied to `blocks`.
+    """
     index = KeyIndex.of(blocks)
     for key, before, _ in writes:
         there = index.first(key) == key
@@ -275,7 +279,10 @@ class ConfigStore:
         return frozen.revision, {key: unpack(packed) for piece in frozen.pieces() for key, packed in piece}
 
     def range(self, prefix: str = "") -> tuple[int, list[tuple[str, KeyRecord]]]:
-        """Return the revision and the sorted keys with `prefix`, each with its record at that revision."""
+        """Return the current revision and a sorted list of (key, record) pairs for the keys that start with `prefix`.
+
+        All records are read at that revision.
+        """
         frozen, new = self.freeze(), tuple.__new__
         return frozen.revision, [
             (key, new(KeyRecord, unpack(packed))) for piece in frozen.pieces(prefix) for key, packed in piece
@@ -446,8 +453,8 @@ class ConfigStore:
         return list(islice(((key, row) for key, row in rows if row is not None), count))
 
     def after(self, key: str, prefix: str, least: int) -> tuple[list[str], int]:
-        """Return the next page of keys with `prefix`, starting after `key`, and the number of keys that follow the
-        page.
+        """Return a page of keys that start with `prefix`, and the number of remaining keys. The page begins after
+        `key`.
 
         `least` is the minimum page size. Only the last page can be smaller.
         """

@@ -1,4 +1,4 @@
-"""Applies the commands that control when locks can be granted, by setting the epoch or by changing the lock gate."""
+"""Applies the commands that set the epoch or change the lock gate. Both control when locks can be granted."""
 
 from __future__ import annotations
 

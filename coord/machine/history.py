@@ -58,7 +58,9 @@ class ChangeHistory:
             self._dropped_bytes += dropped
 
     def turnover(self, revision: int) -> float:
-        """Return a running total of how much has been written to the history, relative to its limits.
+        """Return the history's turnover, which grows with every write.
+
+        The turnover is `revision / revision limit + total bytes written / byte limit`.
 
         Callers use this to advance watches before their position is evicted: a change stays in the history until this
         value has grown by at least 1. `revision` is the newest revision. Returns 0 if the history is disabled.
@@ -105,8 +107,10 @@ class Difference:
     """
 
     def __init__(self, before: Frozen, after: ConfigStore) -> None:
-        """Prepare to compare `before`, a view of the live store, with the store `after` that will replace it. `after`
-        must not change."""
+        """Prepare to compare two stores.
+
+        `before` is a view of the live store. `after` is its replacement, and must not change.
+        """
         self._before, self._after = before, after.freeze()
         #: `_ordered` has the keys of puts, sorted by revision and key. `_late` has the sorted keys of all changes that
         #: get the newest revision. Both use tuples, which the garbage collector does not need to traverse.
@@ -135,7 +139,7 @@ class Difference:
             self._ordered += _pieces(_in_order(buckets.pop(bucket), self._sort_key, bits, yield_gil))
 
     def settle(self, current: ConfigStore) -> None:
-        """Update the comparison with the changes that were made to `current` while it was running.
+        """Bring the comparison up to date. The live store, `current`, may have changed while `compare` was running.
 
         Call this just before replacing `current`, and before calling `take`.
         """
@@ -233,8 +237,7 @@ class InitialEvents:
 
 
 class _Puts:
-    """An iterator that yields a put event for each (key, packed row) pair. It skips the rows that are superseded by an
-    entry in `later`.
+    """An iterator that turns (key, packed row) pairs into put events. A row is skipped if `later` supersedes it.
 
     Several threads may consume it, so `pairs` must not run Python code. A thread could be preempted there, and an
     `itertools` iterator loses its remaining items if another thread enters it at that point."""

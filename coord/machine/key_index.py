@@ -114,8 +114,8 @@ class KeyIndex:
         return list(chain.from_iterable(pieces(self._blocks, prefix)))
 
     def after(self, key: str, prefix: str, least: int) -> tuple[list[str], int]:
-        """Return the next page of keys with `prefix`, starting after `key`, and the number of keys that follow the
-        page.
+        """Return a page of keys that start with `prefix`, and the number of remaining keys. The page begins after
+        `key`.
 
         `least` is the minimum page size. Only the last page can be smaller.
         """
@@ -140,8 +140,10 @@ class KeyIndex:
         return None
 
     def blocks(self) -> Blocks:
-        """Return a copy of the list of blocks, which later changes do not affect. Any thread may call this, but the
-        result may include part of a multi-key change that is in progress."""
+        """Return a copy of the block list. Later changes do not affect the copy.
+
+        Any thread may call this method. If a multi-key change is in progress, the copy may include only part of it.
+        """
         return self._blocks.copy()
 
     def __iter__(self) -> Iterator[str]:

@@ -249,8 +249,10 @@ class LockTable:
         return {} if lock is None else dict(sorted(lock.delays.items()))
 
     def pins(self, name: str) -> list[tuple[str, int, bool]]:
-        """Return a (transaction, slot, shared) tuple for each slot of the lock `name` that an unfinished transaction
-        has pinned."""
+        """Return the pinned slots of the lock `name`, as (transaction, slot, shared) tuples.
+
+        Slots are pinned by unfinished transactions.
+        """
         lock = self._locks.get(name)
         return [] if lock is None else sorted(lock.pins)
 
@@ -404,8 +406,10 @@ class LockTable:
         self._events.append((CHANGED, lock.name, hold.session, hold.request))
 
     def move_to_head(self, lock: LockRecord, owner: str) -> None:
-        """Move the first waiting request of `owner` to the head of the queue, if there is such a request. `owner` may
-        also be a client's name without its suffix."""
+        """Move `owner`'s first waiting request to the head of the queue. Do nothing if `owner` is not waiting.
+
+        For a client, `owner` may omit the "~" suffix.
+        """
         for place, waiting in enumerate(lock.queue):
             if owner in (waiting.owner, waiting.owner.partition("~")[0]):
                 lock.queue.insert(0, lock.queue.pop(place))
@@ -478,8 +482,11 @@ class LockTable:
         self._touched[lock.name] = lock
 
     def tick(self, index: int, now: int, most: int) -> None:
-        """Remove the expired lock-delays of up to `most` locks, and grant those locks to their waiters. Also open the
-        lock gate if its wait is over."""
+        """Remove expired lock-delays, and grant the affected locks to their waiters. At most `most` locks are
+        processed.
+
+        This also opens the lock gate if its waiting period is over.
+        """
         if 0 < self.gate.opens_at <= now:
             self.gate = self.gate._replace(opens_at=0)
             self.pump_all(index, now)

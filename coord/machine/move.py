@@ -1,4 +1,4 @@
-"""Tracks a migration to etcd, and decides which commands a group still accepts once it is closed for the migration.
+"""Tracks a migration to etcd. The migration closes the group, and this module decides which commands remain allowed.
 
 A closed group accepts no new locks, waiters or two-phase commits. After the existing ones have finished, no key that
 must be moved can change, so movers can copy the data at any time, even concurrently.
@@ -80,7 +80,7 @@ def reply(state: CommitContext, move: Move, index: int, roster_epoch: int) -> Re
 
 
 def is_refused(state: CommitContext, command: Command) -> bool:
-    """Return whether a group that is closed for a migration to etcd rejects this session command."""
+    """Return whether this session command must be rejected while the group is closed for a migration to etcd."""
     kind = command[0]
     if kind == commands.COMMIT:
         # A caller that retries a decided transaction must get the decision.

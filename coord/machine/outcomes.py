@@ -67,8 +67,10 @@ class CommitHistory:
         return block is not None and bool(int.from_bytes(block.bits, "little") >> bit & 1)
 
     def may_have_forgotten(self, opened: int, number: int, is_live: bool) -> bool:
-        """Return whether this transaction's commit, if there was one, may have been evicted from the history. The
-        answer does not depend on any clock."""
+        """Return whether the history may have evicted a commit of this transaction.
+
+        The result does not depend on any clock.
+        """
         if is_live:
             return number <= self.live_floors.get(opened, 0)
         if opened in self.ended_floors:
@@ -76,8 +78,9 @@ class CommitHistory:
         return opened <= self.untracked
 
     def covers(self, age: int, now: int) -> bool:
-        """Return whether the history reaches back far enough to include the commit of a branch that was prepared `age`
-        nanoseconds ago.
+        """Return whether the history is long enough to show whether a branch committed.
+
+        `age` is the time since the branch was prepared, in nanoseconds.
 
         Cluster time stops without a leader, which only makes the window appear shorter. The age comes from a database's
         clock, or from two after a failover, so half of the window is left as a margin.

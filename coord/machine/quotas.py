@@ -72,7 +72,9 @@ def lock_refusal(state: QuotaContext, session: SessionRecord, command: Command) 
 
 
 def _ttl_refusal(state: QuotaContext, name: str, ttl: int) -> Reply | None:
-    """Return an error reply if, in an elastic group, `ttl` exceeds the `session_ttl` of every member.
+    """Return an error reply if `ttl` is too long, or else None.
+
+    Only elastic groups have a limit. There, `ttl` is too long if it exceeds every member's `session_ttl`.
 
     If only the leader's value counted, a rollout could never raise the TTL, because the new members would never become
     ready.
@@ -136,8 +138,10 @@ def _job_refusal(state: QuotaContext, added: JobUsage) -> Reply | None:
 
 
 def with_ending_key(state: QuotaContext, session: SessionRecord, deletes: list[Write]) -> list[Write]:
-    """Return `deletes` with one more delete, in sorted order, if a config key was written to request the end of
-    `session`. The extra delete removes that key.
+    """Return `deletes` plus a delete for the session's ending key, if that key exists.
+
+    The ending key is a config key that is written to request the end of `session`. Its delete is inserted in sorted
+    order.
 
     That key is exempt from the limits. If it were kept, it would use up the next space that is freed.
     """
@@ -149,7 +153,7 @@ def with_ending_key(state: QuotaContext, session: SessionRecord, deletes: list[W
 
 
 def _ends_live_session(state: QuotaContext, write: Write) -> bool:
-    """Return whether `write` sets the config key that requests the end of a live session.
+    """Return whether `write` is a request to end a live session. Such a request sets a special config key.
 
     These keys are small, and there is at most one per session.
     """

@@ -40,8 +40,10 @@ class Roster(NamedTuple):
         return is_majority(numbers, self.acceptors) and (not self.incoming or is_majority(numbers, self.incoming))
 
     def towards(self, members: Sequence[MemberId], voters: Sequence[MemberId], rescanned: bool = False) -> Roster:
-        """Return the next roster in the transition to the given `members`, with `voters` as the acceptors. Return
-        `self` if no step is needed now."""
+        """Return the next roster on the way to a new membership, or `self` if no step is needed now.
+
+        `members` is the new membership, and `voters` are the members that will be acceptors.
+        """
         seats, last = {(seat.name, seat.incarnation): seat for seat in self.seats}, self.last_number
         for member_id in (*voters, *members):
             if member_id not in seats:

@@ -484,8 +484,10 @@ class Machine:
         return writes
 
     def apply_operations(self, index: int, session: SessionRecord | None, operations: Sequence[Command]) -> None:
-        """Apply the `operations` of a committed transaction, without checking limits. `session` is None if the session
-        has ended, in which case its ephemeral puts become deletes."""
+        """Apply the `operations` of a committed transaction, without checking limits.
+
+        Pass None for `session` if the session has ended. Ephemeral puts are then applied as deletes.
+        """
         writes: list[Write] = []
         for kind, key, *put in operations:
             before = self.store.row(key)

@@ -99,7 +99,7 @@ class MachineState:
 
     @property
     def is_plain(self) -> bool:
-        """Whether snapshot format 2 can represent this state, not counting the lock gate."""
+        """Whether this state can be stored in snapshot format 2. This check ignores the lock gate."""
         return not (self.transactions or self.roster.epoch or self.locks.ttls.records) and self.move == NO_MOVE
 
     @property

@@ -193,8 +193,10 @@ def _keep(state: CommitContext, index: int, record: Decision) -> Reply:
 
 
 def _forget(state: CommitContext, ids: Sequence[str]) -> None:
-    """Remove the records of the transactions in `ids` that have finished and that their transaction coordinator is no
-    longer working on."""
+    """Remove the records of the finished transactions in `ids`.
+
+    A record is kept if the transaction coordinator may still be working on the transaction.
+    """
     table = state.transactions
     for id in ids:
         if not table.records[id].unfinished and not is_open(state, id):

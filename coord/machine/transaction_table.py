@@ -1,5 +1,6 @@
-"""The replicated state for two-phase commit: a record for each active transaction, and the keys that pending
-transactions have reserved.
+"""The replicated state for two-phase commit.
+
+It has a record for each active transaction, and tracks the keys reserved by pending transactions.
 
 A transaction's ID is `GROUP-OPENED-NUMBER`: the group's number, the log index that opened the transaction coordinator's
 session, and a number within that session. Starting a transaction needs no log entry. It is *open*, and may still
@@ -60,8 +61,10 @@ class Decision(NamedTuple):
 
 
 def numbers_in(id: str) -> tuple[int, int]:
-    """Return the two numbers in a validated transaction ID: the log index at which its session was opened, and the
-    transaction's number within that session."""
+    """Parse a validated transaction ID into two numbers.
+
+    The first is the log index at which the session was opened. The second is the transaction's number in that session.
+    """
     _, opened, number = id.split("-")
     return int(opened), int(number)
 
@@ -72,8 +75,11 @@ def bytes_of(changes: Iterable[Command]) -> int:
 
 
 class TransactionTable:
-    """The table of transaction records. While a pending transaction (an intent) has reserved a key for writing, no
-    other intent can write or compare that key."""
+    """The table of transaction records.
+
+    A pending transaction is called an intent. An intent reserves the keys that it will write, and no other intent can
+    write or compare those keys.
+    """
 
     def __init__(self) -> None:
         self.records: dict[str, Decision] = {}

@@ -37,8 +37,10 @@ _BUILTIN_ADVICE = "cannot be stored. Use None, bool, int, float, str, bytes, lis
 
 
 def encode_value(value: Value, path: str = "value") -> bytes:
-    """Encode `value` for a command. If it cannot be stored, raise UnstorableValue with a message that refers to it as
-    `path`."""
+    """Encode `value` for a command. Raises UnstorableValue if the value cannot be stored.
+
+    `path` is the name used for the value in the error message.
+    """
     if type(value) is str or type(value) is bytes:  # the common case, with no nested values to check
         try:
             return pack(value)
@@ -79,8 +81,10 @@ def pack(item: object) -> bytes:
 
 
 def _find_problem(value: object, depth: int) -> tuple[str, list[str]] | None:
-    """Return the reason why `value` cannot be stored and the path to the offending item (innermost first). Return None
-    if the value is valid."""
+    """Check whether `value` can be stored, and return None if it can.
+
+    Otherwise, return the reason and the path to the invalid item. The path lists the innermost step first.
+    """
     kind = type(value)
     if value is None or kind is bool or kind is bytes:
         return None

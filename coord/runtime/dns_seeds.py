@@ -33,7 +33,10 @@ _EXAMPLE = "dns+tcp://orders:7400"
 
 
 class DnsSeeds(NamedTuple):
-    """A host name with an address record for each process of a group, and the port on which they all listen."""
+    """A DNS name and a port.
+
+    The name resolves to the addresses of a group's processes, which all listen on that port.
+    """
 
     host: str
     port: int

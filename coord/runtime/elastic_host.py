@@ -76,7 +76,10 @@ class ElasticHost(Host):
             super().stop(max(0.0, deadline - clock()))
 
     def _await_departure(self, deadline: float, linger_until: float) -> None:
-        """Block until this process runs the member, the member has left the group, or another process takes it over."""
+        """Wait until the member is running in this process or has left the group.
+
+        The wait also ends if another process takes over the member.
+        """
         while clock() < deadline:
             in_use = presence.is_in_use(self._path)
             if self.member is not None:

@@ -77,7 +77,7 @@ _LOAD_SECONDS = 15.0
 
 
 class HostMember(MemberBackend):
-    """The member that the processes of a host share, as seen by the process that runs it."""
+    """A member that serves all processes on its host. This object exists only in the process that runs the member."""
 
     def __init__(self, attach: str, config: MemberConfig, *, publish: bool = False) -> None:
         """Create the member without starting it.
@@ -264,14 +264,14 @@ class Host:
 
     @property
     def expects_member(self) -> bool:
-        """Whether this process expects one of the host's processes to start the member soon."""
+        """Whether a process on this host is expected to start the member soon."""
         return self.problem is None
 
     def begin_stop(self) -> None:
         """Record that this process is about to stop its client and then call `stop`."""
 
     def hand_over(self, timeout: float) -> None:
-        """Transfer leadership to another member if this process runs the group's leader."""
+        """Transfer leadership to another member, if the member in this process is the leader."""
         member = self.member
         if not isinstance(member, HostMember) or timeout <= 0:
             return  # a member in a helper process transfers leadership when it stops
@@ -515,8 +515,10 @@ class Host:
 
 
 class HostSelector(MemberSelector):
-    """Selects the member for a `coord.open` client. It prefers this machine's member, and uses another member of the
-    group only while that member is unavailable."""
+    """Selects the member for a `coord.open` client.
+
+    The client prefers the local member. It uses a remote member only while the local member is unavailable.
+    """
 
     failback_delays = BACKOFF_MIN, BACKOFF_MAX
 

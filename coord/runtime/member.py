@@ -378,7 +378,8 @@ class MemberBackend:
         owners.watch(deaths, loop.background, path, session)
 
     def _is_alone(self, directory: DataDirectory | None) -> bool:
-        """Return True only if it is certain that no work still relies on locks from this member's previous process.
+        """Return whether all work under the locks of this member's previous process has stopped. If in doubt, return
+        False.
 
         Holding the directory lock proves that the earlier process is dead, if the directory was last used since this
         machine booted. However, a leader's work may continue after its node was stopped, and programs of `coord lock
@@ -404,8 +405,10 @@ class MemberBackend:
 
 
 def take_commands_at(node: Coordinator, address: Address) -> None:
-    """Make a `Node` listen for `coord` commands at `address` instead of in its data directory. Call it before `start`,
-    which fails if the node cannot listen there."""
+    """Set the address at which a `Node` listens for `coord` commands. The default is a socket in its data directory.
+
+    Call this before `start`. If the node cannot listen at `address`, `start` fails.
+    """
     backend = backend_of(node)
     assert isinstance(backend, MemberBackend)
     backend._control_address = address

@@ -296,7 +296,7 @@ def warn_about_even_size(name: str, members: int) -> None:
 
 
 def _check_dialled(name: str, bind: str, dialled: str) -> None:
-    """Warn if the other members dial a different port or socket path from the one that this member listens on."""
+    """Warn if the dialled address and the listen address have different ports or socket paths."""
     if not has_same_port_or_path(dialled, bind):
         _log.warning(
             "%s: this member listens on %s, but peers lists it at %s. Correct one of the addresses, or pass "

@@ -1,4 +1,4 @@
-"""Tracks which processes use a data directory, so that the member leaves its group only when the last process stops.
+"""Tracks which processes use a data directory. The member leaves its group only when the last of them stops.
 
 Each process holds a shared lock on one file until it begins to stop, and checks for other holders only after that. So
 if several processes stop together, at least one finds none. The kernel releases the lock of a process that is killed.

@@ -1,4 +1,4 @@
-"""The backend of `coord.open`: a client of the member that the processes of one host share."""
+"""The backend of `coord.open`. Each process is a client, and all processes on a host share one member."""
 
 from __future__ import annotations
 

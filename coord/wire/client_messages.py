@@ -120,8 +120,10 @@ class Hello:
 
 @dataclass(slots=True)
 class Bye:
-    """Asks the member to discard its state for a client that is stopping or has switched to another member. This does
-    not end the client's session."""
+    """Asks the member to discard its state for this client.
+
+    A client sends this message when it stops or switches to another member. The client's session does not end.
+    """
 
 
 @dataclass(slots=True)
@@ -399,7 +401,7 @@ class AttachResponse:
 
 @dataclass(slots=True)
 class LockUpdate:
-    """Reports the status of the session's lock requests that changed between the log indexes `after` and `index`.
+    """Reports status changes of the session's lock requests. It covers the log between the indexes `after` and `index`.
 
     `after` is the log index of the previous LockUpdate or AttachResponse. A client that missed that message should send
     Attach again. A client that has seen a newer index ignores this message.
@@ -477,7 +479,9 @@ class QueryResponse:
 
 @dataclass(slots=True)
 class WatchUpdate:
-    """The changes under a watch's prefix between two positions, in revision order. `rows` may be empty.
+    """Reports changes to the watched keys, in revision order.
+
+    The message covers the range between the positions `after` and `upto`. `rows` may be empty.
 
     A client accepts the message only if `after` is its current position. With `reset`, the rows are the existing keys
     instead of changes. The first message of a reset has the key "" in `after` and restarts the watch. A client accepts

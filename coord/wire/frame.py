@@ -122,7 +122,7 @@ def fingerprint(group: str, names: Collection[str]) -> int:
 
 
 def group_hash(group: str) -> int:
-    """Return a 64-bit hash of the group's name, which is all that a process knows about a group before joining."""
+    """Return a 64-bit hash of the group's name. Before a process joins, it knows the group only by name."""
     digest = hashlib.blake2b(group.encode(), digest_size=8, person=b"coord name").digest()
     return int.from_bytes(digest, "little")
 

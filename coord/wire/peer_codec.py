@@ -384,7 +384,7 @@ def decode(frame: bytes, receiver: Identity) -> PeerEnvelope:
 
 
 class CachedDecoder:
-    """A fast decoder for frames whose header matches a frame that `decode` has already accepted."""
+    """A fast decoder for frames with a known header. It is created from a frame that `decode` has accepted."""
 
     __slots__ = ("_end", "_kind", "_term", "_template", "sender")
 

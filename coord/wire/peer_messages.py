@@ -37,7 +37,10 @@ class KeepaliveResponse:
 
 @dataclass(slots=True)
 class IndexedKeepaliveResponse(KeepaliveResponse):
-    """A `KeepaliveResponse` that also bounds the staleness of the receiver's state. Requires protocol version 3."""
+    """A `KeepaliveResponse` with a log index, from which the receiver can determine how stale its state may be.
+
+    Requires protocol version 3.
+    """
 
     #: Every entry that was committed when the Keepalive was sent has at most this log index.
     index: int
@@ -45,8 +48,10 @@ class IndexedKeepaliveResponse(KeepaliveResponse):
 
 @dataclass(slots=True)
 class Introduction:
-    """Announces the sender's address to a member whose log may not list the sender yet. A member with an empty log also
-    learns from this message which group has admitted it."""
+    """Announces the sender's address, in case the receiver's log does not list the sender yet.
+
+    If the receiver's log is empty, this message also identifies the group that has admitted the receiver.
+    """
 
     #: Always 0, because the message does not belong to a term.
     term: int
@@ -59,7 +64,7 @@ class Introduction:
 
 @dataclass(slots=True)
 class Seek:
-    """Asks the member at a seed's address whether a group exists, and whether it will admit the sender."""
+    """Asks a seed whether a group exists, and whether that group will admit the sender."""
 
     #: Always 0, here and in both responses, because these messages do not belong to a term.
     term: int

@@ -78,8 +78,10 @@ def summarize_schedules(
 
 
 def _is_first_attempt(job: JobSummary, due: float) -> bool:
-    """Return whether `job` is running its first attempt for the run scheduled at `due`. The first attempt of a later
-    run also counts, provided that the job has had no failures since its last success."""
+    """Return whether `job` is currently on its first attempt at the run scheduled for `due`.
+
+    The first attempt at a later run also counts, unless the job has failed since its last success.
+    """
     if job.state != RUNNING or job.tries > 1:
         return False
     key = period_key(due)

@@ -1,4 +1,6 @@
-"""Defines the config keys and lock names of shard sets, and parses those keys for workers, metrics and commands.
+"""Defines and parses the config keys of shard sets, and defines their lock names.
+
+Workers, metrics and commands all use this module.
 
     coord/shards/NAME/plan              {"layout": count or prefix, "excess": number of keys beyond the limit}
     coord/shards/NAME/items/CHUNK       [[item, worker], ...]; every write of a chunk also writes `plan`

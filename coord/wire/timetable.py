@@ -105,7 +105,7 @@ def period_key(due: float) -> str:
 
 
 def _multiple(interval: float, t: float, ahead: int) -> float:
-    """Round `t` down to a multiple of `interval`, then add the number of intervals given by `ahead`."""
+    """Round `t` down to a multiple of `interval`, and add `ahead * interval`."""
     # Whole milliseconds, so that an instant is the same float in every timetable.
     step, count = round(interval * 1000), round(t / interval)
     if count * step / 1000 > t:

@@ -44,8 +44,10 @@ def active(feature: str, cluster_version: int) -> bool:
 
 
 def objection(cluster_version: int, max_version: int, oldest: int = OLDEST) -> str:
-    """Return the reason why a release that supports versions `oldest` to `max_version` cannot join the group, or "" if
-    it can."""
+    """Return the reason why a release cannot join the group, or "" if it can.
+
+    `oldest` and `max_version` are the lowest and highest protocol versions that the release supports.
+    """
     if max_version < cluster_version:
         return (
             f"the group uses protocol version {cluster_version}, but this member supports only up to {max_version}. "

@@ -263,7 +263,7 @@ def missing_writes(written: dict[str, dict[str, int]], states: dict[str, dict[st
 
 
 def _longest_pause(times: list[float], at: float) -> float:
-    """Return the longest gap between consecutive writes, ignoring gaps that had ended by the time given in `at`."""
+    """Return the longest gap between consecutive writes. Only gaps that end after the time `at` are considered."""
     return max((later - earlier for earlier, later in pairwise(times) if later > at), default=0.0)
 
 

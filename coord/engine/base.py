@@ -1,4 +1,4 @@
-"""The base class of the member, client and etcd engines, which queues, expires and answers proposals.
+"""The base class of the member, client and etcd engines. It queues, expires and answers proposals.
 
 Each engine handles its own messages and timers: `coord.member.replica`, `coord.remote.engine`, `coord.etcd.engine`.
 """
@@ -60,8 +60,7 @@ class EngineBase(ABC):
         return len(self.numbering)
 
     def enqueue(self, proposals: Sequence[Proposal]) -> None:
-        """Queue the proposals that callers have submitted, so that they are sent before those callers' later
-        requests."""
+        """Queue the callers' proposals. Each proposal is sent before any later request from the same caller."""
         for proposal in proposals:
             if proposal.session != self.numbering.session:
                 self.numbering.encode_again(proposal)
@@ -134,7 +133,7 @@ class EngineBase(ABC):
                 self._answers.append((proposal.done, answer))
 
     def _answer_and_send(self, send: Callable[[], None]) -> None:
-        """Deliver results to callers. If their callbacks submit more commands, send these in the same iteration."""
+        """Deliver results to callers. If a callback submits more commands, send them in the same loop iteration."""
         self._submitted = False
         self._answer()
         while self._submitted and self.failure is None:

@@ -1,4 +1,4 @@
-"""The interfaces through which the session and the lock requests access their member or client."""
+"""Interfaces that give the session and its lock requests access to the member or client."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The interface of the member or client that runs on the background thread. `coord.engine.loop` drives it."""
+"""Defines `Engine`, the interface of a member or client. `coord.engine.loop` drives it on the background thread."""
 
 from __future__ import annotations
 
@@ -56,8 +56,7 @@ class Engine(Context, Protocol):
         ...
 
     def enqueue(self, proposals: Sequence[Proposal]) -> None:
-        """Queue the proposals that callers have submitted, so that they are sent before those callers' later
-        requests."""
+        """Queue the callers' proposals. Each proposal is sent before any later request from the same caller."""
         ...
 
     def disk_progressed(self) -> bool:

@@ -12,7 +12,7 @@ _log = Log("coord.session")
 
 
 class GateNotice:
-    """Tracks how long a new or recovered group will delay lock grants, based on its replies to lock requests."""
+    """Tracks how long a new or recovered group will delay lock grants. Replies to lock requests report this delay."""
 
     def __init__(self) -> None:
         #: When the gate is expected to open, by this process's clock.

@@ -1,4 +1,4 @@
-"""The owner's view of a session lease, which determines how long the owner may rely on its locks.
+"""Tracks a session lease on the owner's side. The lease determines how long the owner may rely on its locks.
 
 The owner counts from when it *sent* the last acknowledged renewal. The leader counts from when it *received* that
 renewal, and a new leader restarts the count. The lease therefore expires at the owner first, however slow the network
@@ -80,7 +80,7 @@ class Lease:
         return JEOPARDY if age < self._length else SUSPENDED
 
     def changes_at(self, now: float) -> float:
-        """Return the time of the lease's next state change or lapse, assuming that no renewal is acknowledged.
+        """Return when the lease will next change state or lapse. This assumes that no further renewal is acknowledged.
 
         Return infinity if the lease will not change again.
         """
@@ -121,7 +121,7 @@ class HoldLease:
     __slots__ = ("_acknowledged", "_count", "_drift", "unanswered", "until")
 
     def __init__(self, ttl: float, now: float, options: Options) -> None:
-        """Create the lease for an acquire command that will be sent at `now` or later. `ttl` may be infinite."""
+        """Create the lease for an acquire command. The command must not be sent before `now`. `ttl` may be infinite."""
         self._drift, self._count = options.clock_drift, 0
         self._acknowledged = self._next(ttl, now)
         self.unanswered: list[Renewal] = []
@@ -135,7 +135,7 @@ class HoldLease:
         return self.until - now >= _FRESH * self.ttl
 
     def send(self, ttl: float, now: float) -> Renewal:
-        """Record and return a renewal that will be sent at `now` or later."""
+        """Record a new renewal and return it. The renewal must not be sent before `now`."""
         renewal = self._next(ttl, now)
         self.unanswered.append(renewal)
         self.until = min(self.until, renewal.until)

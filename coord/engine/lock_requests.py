@@ -192,7 +192,7 @@ class LockRequests:
         return sum(request.state == HELD and request.notified for request in list(self._named.values()))
 
     def snapshot(self, now: float) -> tuple[list[tuple[str, float, bool]], list[str]]:
-        """Return a list of the held locks and a list of the names of the locks that callers are waiting for.
+        """Return two lists: the held locks, and the names of the locks that callers are waiting for.
 
         Each held lock is a tuple of its name, the time when it was granted, and whether its lease is valid.
 

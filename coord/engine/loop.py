@@ -289,8 +289,11 @@ class Loop:
         self._wake()
 
     def call(self, function: Callable[[], Any], timeout: float) -> Any:
-        """Run `function` on the loop's thread and return its result, or raise its exception. Raises Unavailable if the
-        thread does not respond within `timeout`, or `RESPONSE_SECONDS` if that is longer."""
+        """Run `function` on the loop thread and return its result, or raise its exception.
+
+        Raises Unavailable if the thread does not respond in time. The limit is `timeout` or `RESPONSE_SECONDS`,
+        whichever is longer.
+        """
         self.check()
         if threading.current_thread() is self._thread:
             return function()
@@ -386,14 +389,14 @@ class Loop:
         return asyncio is not None and asyncio._get_running_loop() is not None
 
     def wait_stopped(self, timeout: float | None = None) -> bool:
-        """Block until the thread has ended or `stop` has abandoned it.
+        """Block until the loop thread has ended, or until `stop` has given up waiting for it.
 
         A `timeout` of None waits forever. Afterwards, `check` raises an error that gives the reason for the stop.
         """
         return self._stopped.wait(timeout)
 
     def background(self, task: Callable[[], Callable[[], None]]) -> None:
-        """Run `task` on a new thread, then run the function that it returns on the loop thread.
+        """Run `task` on a new thread. The task returns a callback, which then runs on the loop thread.
 
         Call this from the loop thread. An exception in the task stops the member. If no thread can be started, the
         start is retried until it succeeds.
@@ -482,8 +485,10 @@ class Loop:
         self._iterate()
 
     def _iterate(self) -> float | None:
-        """Run one engine iteration. Return how many seconds the loop may sleep, or None if the next iteration should
-        start immediately, without polling."""
+        """Run one engine iteration, and return how many seconds the loop may sleep.
+
+        Return None if the next iteration should start immediately, without polling.
+        """
         engine, started = self._engine, clock()
         assert engine is not None
         self.lag = 0.0

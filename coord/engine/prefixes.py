@@ -1,5 +1,4 @@
-"""Finds the watches or caches whose prefix matches a key. The cost of a lookup does not depend on how many are
-registered."""
+"""Finds the watches or caches whose prefix matches a key. Registering more of them does not slow down a lookup."""
 
 from __future__ import annotations
 

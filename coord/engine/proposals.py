@@ -220,7 +220,7 @@ class Numbering:
         return proposal.sequence == self._low_water + 1
 
     def end_oldest(self, proposal: Proposal) -> None:
-        """End the oldest open proposal, which must not have been passed to the loop thread.
+        """End the oldest open proposal. Call this only if that proposal was never passed to the loop thread.
 
         This is safe on the caller's thread, because no other thread can raise the low-water mark while the proposal is
         open. If `needs_advance` is true afterwards, schedule `advance`.
@@ -230,8 +230,10 @@ class Numbering:
 
     @property
     def needs_advance(self) -> bool:
-        """Whether `advance` has work to do: either the low-water mark can be raised, or callers are waiting for space
-        in the queue."""
+        """Whether `advance` has work to do.
+
+        This is True if the low-water mark can be raised, or if callers are waiting for space in the queue.
+        """
         return self._low_water + 1 in self._ended or bool(self._blocked_callers)
 
     def advance(self) -> None:
@@ -318,8 +320,10 @@ class Outbox:
         self._waiting.append(proposal)
 
     def encoded_bytes(self) -> int:
-        """Return the total size in bytes of the encoded entries that the leader has not accepted yet, whether they are
-        queued or already sent."""
+        """Return the total size of the outbox's encoded entries, in bytes.
+
+        This counts both queued entries and sent entries that the leader has not accepted yet.
+        """
         return sum(len(item) for item in (*self._waiting, *self._sent) if isinstance(item, bytes))
 
     def prune(self) -> None:

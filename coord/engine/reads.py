@@ -1,4 +1,4 @@
-"""Tracks this member's linearizable reads until the local state is up to date (Raft paper, section 8).
+"""Holds this member's linearizable reads until the local state is up to date (Raft paper, section 8).
 
 All reads that arrive in one loop iteration share one ReadIndex request, which `coord.raft.read_index` answers.
 """

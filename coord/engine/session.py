@@ -96,19 +96,21 @@ class OwnSession:
 
     @property
     def is_valid(self) -> bool:
-        """Whether the session is open, and was last reported to the watchers as VALID."""
+        """Whether the session is open and its last reported state is VALID."""
         return self.is_open and self._reported_state == VALID
 
     # -- opening
 
     def wait_until(self, time: float) -> None:
-        """Do not open a session before `time`, because programs may rely on the previous session's locks until then."""
+        """Delay opening a session until `time`. Until then, programs may still rely on the previous session's locks."""
         if time > self._context.now:
             self._not_before = self._retry_open_at = time
 
     def opening(self) -> list[bytes]:
-        """Return a list with the command that opens the session, or an empty list if no session should be opened now.
-        The command must be sent before all others."""
+        """Return the command that opens the session, as a one-item list. It must be sent before any other command.
+
+        The list is empty if no session should be opened now.
+        """
         if self.is_open or self.leaving or self._context.now < self._not_before:
             return []
         if self._requested_at is None:
@@ -264,8 +266,9 @@ class OwnSession:
         context.restart_outbox()
 
     def jumped(self) -> None:
-        """Update the session after a snapshot was installed. The log entries that the snapshot replaced may have
-        included this process's proposals.
+        """Update the session after a snapshot was installed.
+
+        The snapshot skips log entries, and some of them may have been this process's proposals.
 
         If the session is still open, it stores their replies, which were collected before this call. If the session has
         ended, the replies are lost.
@@ -280,7 +283,10 @@ class OwnSession:
                 context.restart_outbox()
 
     def lose_sent(self) -> None:
-        """Fail the commands sent in the ended session with OutcomeUnknown, because their replies are lost."""
+        """Fail every sent but unanswered command with OutcomeUnknown.
+
+        The session has ended, so the replies are lost.
+        """
         for proposal in self._context.numbering.unanswered():
             if proposal.sent:
                 self.lose(proposal)

@@ -45,7 +45,10 @@ class ConfigReader(Protocol):
         ...
 
     def range(self, prefix: str = "") -> tuple[int, list[tuple[str, KeyRecord]]]:
-        """Return a revision and a sorted, consistent snapshot of the keys with `prefix` at that revision."""
+        """Return (revision, items) for the keys that start with `prefix`.
+
+        The items are sorted, and form a consistent snapshot at that revision.
+        """
         ...
 
     def keys(self, prefix: str = "") -> list[str]:
@@ -129,8 +132,10 @@ class GroupView(Protocol):
     def config_as_of(
         self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
     ) -> ConfigReader:
-        """Return a reader that provides the consistency level that the caller of `ConfigMap.get` requested. The
-        arguments must already be validated."""
+        """Return a reader with the consistency level requested in a `ConfigMap.get` call.
+
+        The arguments must already be validated.
+        """
         ...
 
     def is_ready(self) -> bool:
@@ -150,7 +155,7 @@ class GroupView(Protocol):
         ...
 
     def local_member(self) -> str | None:
-        """Return the name of the member that serves this process if it is on the same machine, else None."""
+        """Return the name of the member that serves this process. Return None unless that member is on this machine."""
         ...
 
     def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
@@ -200,8 +205,10 @@ class GroupView(Protocol):
         ...
 
     def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
-        """Return the slots of the lock `name` that unfinished transactions have pinned, as (transaction, slot, shared)
-        tuples."""
+        """Return a (transaction, slot, shared) tuple for each pinned slot of the lock `name`.
+
+        Slots are pinned by unfinished transactions.
+        """
         ...
 
     def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
@@ -266,7 +273,7 @@ class HoldName(NamedTuple):
 
 
 def timeout_error(unsent: bool, seconds: float, why: str, leader: str | None) -> CoordError:
-    """Return the timeout error for `GroupView.no_answer`, for cases in which a retry may succeed."""
+    """Build the error that `GroupView.no_answer` returns when a retry may succeed."""
     # Transactions drop the advice after the first "; ", because it does not apply to them.
     if unsent:
         return Unavailable(

@@ -158,8 +158,10 @@ class Watch:
         self._wake_readers()
 
     def would_miss(self, before: int) -> bool:
-        """Return whether this watch would miss changes if a snapshot replaced the state, which is currently at revision
-        `before`."""
+        """Return whether installing a snapshot would make this watch miss changes.
+
+        `before` is the revision before the snapshot is installed.
+        """
         return not self._conflate or before + 1 < self.first_revision
 
     def put(self, changes: Iterable[Any], *, bounded: bool = True) -> None:
@@ -216,8 +218,11 @@ class Watch:
         return self._notify is not None
 
     def take(self) -> Event | None:
-        """Return the next event for a callback. If there is none, return None and call `notify` when one arrives. Once
-        all events have been taken, raise the error that ended the watch, if any."""
+        """Return the next event to pass to a callback.
+
+        If no event is available, return None. `notify` is then called when an event arrives. If an error ended the
+        watch, raise that error after all events have been taken.
+        """
         change = self._next()
         if change is None:
             # Later changes trigger a new notification. Check again for a change that arrived just before this point.
@@ -323,7 +328,9 @@ class Watches:
                 watch.put(some)
 
     def jumped(self, before: int, after: int) -> None:
-        """End the watches that would miss changes because a snapshot skipped from revision `before` to `after`.
+        """End the watches that would miss changes after a snapshot is installed.
+
+        The snapshot moves the state directly from revision `before` to revision `after`.
 
         Watches receive only the difference between the two states. That is not enough for a watch that needs every
         change. It is also not enough for a watch that starts after `before`, whose reader may know keys that this

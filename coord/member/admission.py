@@ -114,7 +114,10 @@ def _admit(replica: AdmissionContext, sender: Identity, seek: Seek) -> tuple[See
 
 
 def _addresses(replica: AdmissionContext) -> str:
-    """Return a space-separated list of as many member addresses as fit in a response. Voters are listed first."""
+    """Return the members' addresses, separated by spaces.
+
+    Voters are listed first. Addresses that do not fit in a response are omitted.
+    """
     members, text = replica.core.membership.members, ""
     for name in sorted(members, key=lambda name: not members[name].voter):
         longer = f"{text} {replica.joining.address_of(name, members[name])}".strip()

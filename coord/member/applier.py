@@ -85,7 +85,10 @@ class Applier:
         self._published = -1
 
     def handlers(self) -> dict[type[Command], Callable[[Any], None]]:
-        """Return the handlers for the Raft core's commands that read or update the applied state."""
+        """Return the handlers for commands from the Raft core.
+
+        Only commands that read or update the applied state are included.
+        """
         return {
             Apply: self.on_apply,
             InstallSnapshot: self.on_install,
@@ -110,8 +113,9 @@ class Applier:
             self._freshness.recovered_data = True
 
     def _replay(self, batches: Sequence[Batch]) -> int:
-        """Apply the oldest batches without recording their changes, which would not fit in the change history anyway.
-        Return the number of batches applied.
+        """Apply the oldest batches without recording their changes, and return how many batches were applied.
+
+        Their changes are too old to fit in the change history.
 
         This is faster than applying them normally, but is safe only at startup, before there are any observers."""
         end, later = len(batches), 0

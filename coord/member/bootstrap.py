@@ -1,5 +1,7 @@
-"""Bootstraps a group from a static list of seeds. Once enough seeds with no data have been found (the `expect`
-setting), they agree on the initial members.
+"""Bootstraps a group from a static list of seeds.
+
+The bootstrap waits until at least `expect` seeds report that they have no data. Those seeds then agree on the initial
+members.
 
 `coord.member.discovery` queries the seeds and passes their responses to this module. The agreement protocol is in
 `coord.raft.bootstrap`.
@@ -92,8 +94,7 @@ class Bootstrap:
         return {address: seed for address, seed in found if seed and is_fresh(self._replica, seed.received_at)}
 
     def unlisted_members(self) -> list[str]:
-        """Return the addresses outside the seed list that should also be queried, because a group may have started
-        there."""
+        """Return extra addresses to query. They are not in the seed list, but a group may have started there."""
         return []
 
     def why(self) -> str:
@@ -112,8 +113,11 @@ class Bootstrap:
         self.advance()
 
     def on_member(self, sender: Identity) -> None:
-        """Handle a message from a member of an existing group. If this process has accepted that group's initial
-        membership, the message proves that the membership is final."""
+        """Handle a message from a member of an existing group.
+
+        This process may already have accepted that group's initial membership. If so, the message proves that the
+        membership is final.
+        """
         if not self._replica.identity.group_number:
             self._check_chosen(sender, self.record)
 

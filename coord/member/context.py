@@ -18,7 +18,7 @@ from coord.wire.peer_messages import AnyMessage
 
 
 class MemberStatus(Protocol):
-    """The queries in `coord.member.status` that other components use."""
+    """The status queries available to a member's components. `coord.member.status` implements them."""
 
     def quorum_ok(self) -> bool:
         """Return whether this member knows of a leader. On the leader, also require recent contact with a majority."""

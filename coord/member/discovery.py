@@ -1,5 +1,7 @@
-"""Joins or bootstraps a group. A member that has no leader queries its seeds, which are the addresses of possible
-members whose names are not known in advance.
+"""Joins or bootstraps a group.
+
+A member without a leader queries its seeds. A seed is the address of a possible member. The member's name does not need
+to be known in advance.
 
 If a seed belongs to a group, this member asks that group's leader to add it, and no longer takes part in a bootstrap.
 If enough seeds have no data and this member is one of them, they bootstrap a group. Otherwise the member keeps polling.
@@ -87,8 +89,11 @@ class Discovery:
         return self._probe_at if is_probing else math.inf
 
     def _has_moved(self) -> bool:
-        """Return whether this member's address differs from the one in the log. The log must be updated, or a process
-        at the old address could be mistaken for this member's successor."""
+        """Return whether this member's address differs from the address recorded in the log.
+
+        If so, the log must be updated. Otherwise, a process at the old address could be mistaken for this member's
+        replacement.
+        """
         core = self._replica.core
         record = core.membership.members.get(core.name)
         return record is not None and record.incarnation == core.incarnation and record.address != self._address
@@ -144,8 +149,10 @@ class Discovery:
             self._bootstrap.on_record(sender, message.record)
 
     def on_rejected_frame(self, frame: bytes) -> None:
-        """Inspect a frame that was not addressed to this member. The frame may show that a group is trying to reach
-        the member that previously used this address."""
+        """Inspect a frame that was not addressed to this member.
+
+        Another member may have used this address before, and its group may still be trying to reach it.
+        """
         replica = self._replica
         self.split_brain.probe_faster()
         if not self._has_seeds or replica.core.belonged:

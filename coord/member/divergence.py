@@ -1,5 +1,8 @@
-"""Detects diverged replicas by comparing state hashes at the log indexes where all members take snapshots. A member
-stops if its hash differs from the majority's (pitfall 52)."""
+"""Detects diverged replicas by comparing state hashes.
+
+All members take snapshots at the same log indexes, so the hashes are compared there. A member stops if its hash differs
+from the majority's (pitfall 52).
+"""
 
 from __future__ import annotations
 
@@ -47,8 +50,11 @@ class DivergenceCheck:
 
 
 def difference(name: str, voters: Sequence[str], reports: Mapping[int, Mapping[str, int]]) -> str:
-    """Describe how the state of `name` differs from a majority of `voters`, according to the hashes in `reports`.
-    Return "" if it does not differ."""
+    """Describe the mismatch between the state hash of member `name` and the majority's hash, or return "" if there is
+    none.
+
+    `reports` holds the reported hashes. Only `voters` count towards the majority.
+    """
     for index, hashes in reports.items():
         own = hashes.get(name)
         for value in set(hashes.values()):

@@ -1,5 +1,7 @@
-"""Chooses a new group's epoch (the prefix of its fencing tokens), and the delay before an elastic group grants
-locks."""
+"""Chooses a new group's epoch, which is the prefix of its fencing tokens.
+
+For an elastic group, this module also chooses how long to delay the first lock grant.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +45,9 @@ def initial_epoch(volatile: bool = False) -> int:
 
 
 def gate_command(machine: Machine, now: float, session_ttl: float, *, recovered: bool = False) -> bytes:
-    """Return the command that sets the epoch of a new or recovered elastic group and delays its first lock grant.
+    """Return the command that initializes a new or recovered elastic group.
+
+    The command sets the group's epoch and delays its first lock grant.
 
     `now` is Unix time. The group waits until the leases of its predecessor have ended, and until the epoch's minute has
     been over for `CLOCK_SKEW`, so that any group that starts after a grant has a higher epoch.

@@ -92,8 +92,10 @@ class Freshness(Age):
         return self._renewals_have_index()
 
     def _renewals_confirm(self) -> bool:
-        """Return whether a session renewal is enough to confirm that the local state is up to date. This requires that
-        renewal responses include a log index, and that the previous round trip succeeded."""
+        """Return whether a session renewal can confirm that the local state is up to date.
+
+        It can if renewal responses include a log index and the previous round trip succeeded.
+        """
         return self._renewals_have_index() and self.fresh_at >= self._refreshed_at
 
     def _on_read(self, started_at: float, error: Any) -> None:

@@ -32,8 +32,10 @@ class FullDiskContext(Protocol):
 
 
 class FullDisk:
-    """Logs when the disk fills up and when it recovers. Also retries writing the member's identity after that write
-    has failed because the disk was full."""
+    """Logs when the disk fills up and when it has space again.
+
+    If a full disk prevented saving the member's identity, this class also retries that write.
+    """
 
     def __init__(self, replica: FullDiskContext, keep_group_number: Callable[[int, int], None]) -> None:
         self._replica = replica

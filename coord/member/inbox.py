@@ -93,8 +93,10 @@ class Inbox:
         self._known.clear()
 
     def receive(self, frames: Sequence[Arrival]) -> bool:
-        """Handle the received frames. Return True if they were all routine, meaning that each came from a client or had
-        a header that was already validated and cached."""
+        """Handle the received frames, and return whether they were all routine.
+
+        A frame is routine if it comes from a client, or if its header is already validated and cached.
+        """
         routine = True
         for route, frame in frames:
             reader = self._known.get(header_key(frame))

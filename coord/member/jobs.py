@@ -27,7 +27,7 @@ _began = attrgetter("began")
 
 
 class _JobRuns(NamedTuple):
-    """The records of one job within one block of the key index, reduced to the data that the job's summary needs."""
+    """The data needed to summarize one job. It covers only the records in one block of the key index."""
 
     last: JobSummary
     last_success: float

@@ -123,8 +123,10 @@ class Joining:
         return {name: address for name, address in found.items() if address and name != self._replica.identity.name}
 
     def forget_oldest_former(self) -> None:
-        """Stop connecting to the former members that were the first to leave the group. `former_since` is the time when
-        they left."""
+        """Stop connecting to the oldest former members.
+
+        These are the members that left the group at time `former_since`.
+        """
         core = self._replica.core
         for name in [name for name, since in self._left_at.items() if since == self.former_since]:
             del self._left_at[name]
@@ -198,8 +200,11 @@ class Joining:
 
     @property
     def _lost(self) -> bool:
-        """Whether this member has no leader and is not about to bootstrap a group. A bootstrap needs no introductions,
-        because the other initial members receive this member's messages anyway."""
+        """Whether this member has no leader and is not about to bootstrap a group.
+
+        Such a member must introduce itself to its peers. This is unnecessary during a bootstrap, because the other
+        initial members receive its messages anyway.
+        """
         core = self._replica.core
         if core.leader is not None:
             return False

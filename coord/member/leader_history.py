@@ -37,7 +37,10 @@ class LeaderHistory:
         self.known: tuple[LeaderTerm, ...] = ()
 
     def applied(self, batch: Batch) -> None:
-        """Record the new leader if `batch`, which contains no commands, is the first batch of its term."""
+        """Record a new leader if `batch` is the first batch of its term.
+
+        Call this for batches that contain no commands.
+        """
         last = self.known[-1] if self.known else None
         if last is not None and last.term >= batch.term:
             return

@@ -186,7 +186,7 @@ class LeaderTasks:
         self.deferred_renewals.append(Confirmation(done))
 
     def with_heartbeat(self) -> None:
-        """Confirm leadership for the deferred renewals, using the heartbeat that this loop iteration sends."""
+        """Confirm leadership for the deferred renewals. The check reuses the heartbeat sent in this loop iteration."""
         if self.deferred_renewals:
             waiting, self.deferred_renewals = self.deferred_renewals, []
             self._confirm(waiting)

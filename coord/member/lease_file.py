@@ -1,4 +1,4 @@
-"""Records the leases that a member has granted to local programs, so that their locks stay reserved until expiry.
+"""Records the leases that a member has granted to local programs. Their locks stay reserved until the leases expire.
 
 The programs rely on their leases even if the member is killed. A file in the data directory therefore records the
 leases for the member's next process and for other members on the same machine, so that none of them releases the locks

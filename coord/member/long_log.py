@@ -1,4 +1,4 @@
-"""Starts a member from a log that is too long to fit in memory, by first replacing its older part with a snapshot.
+"""Starts a member whose log is too long to fit in memory. The older entries are first replaced with a snapshot.
 
 Such a log is left by a member whose snapshots failed, or that took them by entry count only.
 """

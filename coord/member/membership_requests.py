@@ -193,8 +193,10 @@ class MembershipRequests:
                 return
 
     def end(self, error: CoordError) -> None:
-        """Fail all pending requests with `error`, because this member is stopping. If the member is stopping because it
-        was removed, the request that removed it succeeds instead."""
+        """Fail all pending requests with `error`, because this member is stopping.
+
+        There is one exception. If this member has been removed, the request to remove it succeeds.
+        """
         core = self._replica.core
         requests, self._pending = self._pending, []
         for request in requests:

@@ -1,4 +1,4 @@
-"""Handles transport events about other members, and decides when to check whether the leader's process is paused.
+"""Handles transport events about other members. Also schedules the checks that detect a paused leader process.
 
 A follower that loses contact with its leader normally waits for an election timeout, because the leader's machine may
 only be busy, and an election would cost more than the wait. A paused process (SIGSTOP, a frozen container, a suspended

@@ -27,7 +27,7 @@ class QueriedMember(MemberContext, Protocol):
 
 
 class QueriedState(Protocol):
-    """The replicated state of a member, which may be stopped."""
+    """Gives access to a member's replicated state. The member does not have to be running."""
 
     @property
     def machine(self) -> Machine: ...
@@ -142,8 +142,10 @@ def election_leader(replica: MemberContext, name: str) -> LeaderRow | None:
 
 
 def is_held(replica: MemberContext, name: object, session: int, request: int, token: object, shared: object) -> bool:
-    """Return whether this request of `session` holds the lock `name`, with this token and in this mode. Any thread may
-    call this."""
+    """Return whether the given request holds the lock `name`.
+
+    The grant must also match `token` and `shared`. Any thread may call this.
+    """
     hold = replica.machine.locks.hold(session, request)
     return hold is not None and (hold.name, hold.token, hold.shared) == (name, token, shared)
 

@@ -1,4 +1,4 @@
-"""Sends rejection reasons to unrecognized peers, and records the reasons why other members reject this member.
+"""Notifies unrecognized peers of why they were rejected. Also records why other members have rejected this member.
 
 A reason is sent back over the sender's own connection, because the real member may be at the address registered for
 that name. The receiver shows the reason to callers that timed out waiting for a leader, and does not bootstrap a second
@@ -67,7 +67,10 @@ class Refusals:
     # Rejections that this member sends.
 
     def record_unknown_peer(self, sender: Identity) -> None:
-        """Record that the sender of the current frame is not recognized as the member that it claims to be."""
+        """Record the sender of the current frame as an unknown peer.
+
+        It is not recognized under the name that it uses.
+        """
         if len(self._unknown_peers) >= _UNKNOWN_PEERS_MAX:
             self._unknown_peers.clear()
         self._unknown_peers[sender.name] = sender.incarnation, self.route
@@ -97,7 +100,7 @@ class Refusals:
         return (unknown_peer is not None and replica.reply(unknown_peer[1], frame)) or replica.send_frame(name, frame)
 
     def answer(self, unknown_peer: Identity | None) -> None:
-        """Send a rejection to an unknown peer that mistakes this member for part of its own group.
+        """Send a rejection to an unknown peer. The peer wrongly assumes that this member belongs to its group.
 
         Each peer gets at most one rejection per heartbeat. Nothing is sent until this member belongs to a group.
 
@@ -155,8 +158,10 @@ class Refusals:
         self.yields_to_successor(sender)
 
     def yields_to_successor(self, sender: Identity) -> bool:
-        """Stop campaigning if `coord recover` has moved the sender from this member's group to a new group. This keeps
-        old members that restart together from reviving the old group. Return whether campaigning has stopped.
+        """Stop campaigning if the sender has moved to a recovered group. Return whether campaigning has stopped.
+
+        This applies if the sender belonged to this member's group until `coord recover` moved it. Without this check,
+        old members could revive the old group by restarting together.
 
         A group that has had a leader since this member started is not lost, and does not yield."""
         replica = self._replica

@@ -12,7 +12,7 @@ from coord.wire import version as protocol
 
 @dataclass(slots=True, eq=False, repr=False)
 class Replayed:
-    """The state after a log entry, and the membership at that entry."""
+    """The replicated state and the membership as of one log entry."""
 
     machine: Machine
     index: int = 0

@@ -298,8 +298,10 @@ class Replica(EngineBase):
         return max(self.machine.time, core.cluster_time() if core.role == LEADER else core.clock_base)
 
     def close(self, timeout: float = 0.0) -> None:
-        """Close the storage after the last loop iteration. Spend up to `timeout` seconds on a snapshot that speeds up
-        the next start."""
+        """Close the storage after the last loop iteration.
+
+        This may first spend up to `timeout` seconds writing a snapshot, to make the next startup faster.
+        """
         self.snapshots.close(0.0 if self.service.clients else timeout)
 
     def transfer(self, to: str | None) -> str:

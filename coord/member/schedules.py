@@ -1,4 +1,4 @@
-"""The schedules in a member's copy of the config map. They are read on demand, so writes cost nothing extra."""
+"""Reads schedules from a member's copy of the config map. They are read on demand, so they add no cost to writes."""
 
 from __future__ import annotations
 

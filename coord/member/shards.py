@@ -1,4 +1,4 @@
-"""The shard sets in a member's copy of the state. They are read on request, so writes cost nothing extra."""
+"""Reads shard sets from a member's copy of the state. They are read on demand, so they add no cost to writes."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ _LAST_ENTRIES, _LAST_BYTES_PER_ENTRY, _LAST_BYTES, _LAST_SECONDS = 2000, 400, 8 
 
 @dataclass(slots=True, eq=False, repr=False)
 class _PulledSnapshot:
-    """A downloaded and decoded snapshot, with its differences from the state that it will replace."""
+    """A downloaded and decoded snapshot. It also records how the snapshot differs from the local state."""
 
     meta: SnapshotMeta
     state: MachineState
@@ -233,8 +233,10 @@ class Snapshots:
             self._take(core, core.applied, term)
 
     def close(self, timeout: float) -> None:
-        """Close the storage after the last loop iteration. Write a final snapshot first if it would save more time at
-        the next startup than it costs now, and if it can be written within `timeout` seconds.
+        """Close the storage after the last loop iteration, possibly after writing a final snapshot.
+
+        The snapshot is written only if the startup time saved would exceed the time spent writing it. The write must
+        also fit within `timeout` seconds.
 
         The drawback is that the next start has no change history from which watches could resume, because the history
         is rebuilt by applying the log. So this is done only for logs longer than the history, and not for members with

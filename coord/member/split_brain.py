@@ -193,8 +193,10 @@ class SplitBrainDetector:
         self._membership = None
 
     def _current_outsiders(self) -> dict[str, str]:
-        """Return the listed addresses that are not members, keyed by transport peer name. The result is cached, because
-        every loop iteration needs it."""
+        """Return the listed addresses that do not belong to a member, keyed by transport peer name.
+
+        The result is cached, because every loop iteration needs it.
+        """
         replica = self._replica
         if self._seed_list.addresses is not self._addresses:
             self._addresses, self._membership = self._seed_list.addresses, None
@@ -243,8 +245,11 @@ class SplitBrainDetector:
         replica.send_frame(peer, encode(replica.identity, "", seek, version=features["seeds"]))
 
     def _ends_check(self) -> bool:
-        """Return whether the startup check can end, either because it has timed out or because every probed address
-        has responded without revealing another group."""
+        """Return whether the startup check can end.
+
+        The check ends when it times out. It ends earlier if every probed address has responded and no other group was
+        found.
+        """
         replica = self._replica
         if self._checking_until is None:
             return False
@@ -255,8 +260,10 @@ class SplitBrainDetector:
         )
 
     def _prevailing(self, sender: Identity) -> list[str]:
-        """Return the names of the conflicting members in the sender's group if the conflict requires this member to
-        stop. Otherwise, return an empty list."""
+        """Check whether this member must stop because of a conflict with the sender's group.
+
+        If so, return the names of that group's conflicting members. Otherwise, return an empty list.
+        """
         replica = self._replica
         since = replica.now - replica.options.election_timeout[1]
         rivals = {

@@ -29,7 +29,7 @@ class TemporaryDemotion:
         self.update()
 
     def update(self) -> None:
-        """Request this member's demotion or promotion if the committed membership makes it necessary."""
+        """Request this member's demotion or promotion if needed. The decision is based on the committed membership."""
         core = self._replica.core
         kind, needed = (DEMOTE, self._may_leave) if self._leaving else (PROMOTE, self._is_away)
         if self.busy or core.halted or not needed(core.history.at(core.commit)[1]):

@@ -1,4 +1,4 @@
-"""Limits the protocol version that a member advertises to the newest version that all workers on its host support.
+"""Limits a member's advertised protocol version. Every worker on the member's host must support that version.
 
 Any worker may have to run the member next, and a worker of an older release cannot do so once the cluster protocol
 version is above its own. The leader raises that version only when every member advertises a newer one.
@@ -33,7 +33,7 @@ _RETURN_SECONDS = 5.0
 
 
 class WorkerVersions:
-    """Sets the protocol version that a member advertises when several workers on a host share that member."""
+    """Sets the advertised protocol version for a member that is shared by several workers on one host."""
 
     def __init__(self, replica: Replica, directory: str, is_worker: Callable[[bytes], bool], lowest: int) -> None:
         """`is_worker` returns whether a client's route belongs to a worker. `lowest` is the version that the member's

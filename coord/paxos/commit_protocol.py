@@ -86,7 +86,10 @@ class CommitProtocol:
         return self._outcomes.get(id, (None,))[0] if record is None else record.state.phase
 
     def unfinished(self) -> list[CommitRecord]:
-        """Return the transactions that may be keeping rows locked on this member. Any thread may call this."""
+        """Return the unfinished transactions, which may still hold row locks on this member.
+
+        Any thread may call this.
+        """
         return [one for one in list(self.records.values()) if one.pending or not one.state.is_decided]
 
     # -- on disk

@@ -146,8 +146,10 @@ class Paxos:
         self.pages.restart()
 
     def rescanned(self, epoch: int) -> bool:
-        """Return whether this member has rewritten every key for the acceptor change with roster version `epoch`. Start
-        rewriting the keys if necessary."""
+        """Return whether this member has finished rewriting every key for a change of acceptors.
+
+        `epoch` is the roster version of that change. This call starts the rewrite if necessary.
+        """
         if self._rescan is None or self._rescan.epoch != self.context.roster.epoch:
             self._rescan = Rescan(self.context, self.pages, self.proposer)
         return self._rescan.is_done and self._rescan.epoch == epoch

@@ -125,7 +125,7 @@ class Rescan:
 
 
 class Collector:
-    """Garbage-collects this acceptor's oldest tombstones while it has more than `keep`."""
+    """Garbage-collects this acceptor's oldest tombstones until at most `keep` remain."""
 
     def __init__(self, context: PaxosContext, acceptor: Acceptor, proposer: Proposer, keep: int) -> None:
         self._context, self._acceptor, self._proposer = context, acceptor, proposer

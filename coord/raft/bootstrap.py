@@ -1,4 +1,4 @@
-"""Single-decree Paxos, used by seed nodes that have no data yet to agree on their group's initial membership.
+"""Single-decree Paxos for choosing a group's initial membership. It runs on seeds that have no data yet.
 
 Raft cannot make this decision, because it needs a membership to start with. Each seed has a bootstrap record
 (`BootstrapRecord`), which it persists before publishing, and it polls the records of the other seeds. The record stands
@@ -68,8 +68,10 @@ def attempt(own: BootstrapRecord, incarnation: int) -> BootstrapRecord:
 
 
 def follow(own: BootstrapRecord, other: BootstrapRecord) -> BootstrapRecord:
-    """Merge another seed's promise and accepted value into the record `own`, as far as Paxos allows, and return the
-    result."""
+    """Return the record `own`, updated with another seed's promise and accepted value.
+
+    The Paxos rules determine which of these are adopted.
+    """
     if other.accepted >= own.promised:
         return other
     return own._replace(promised=max(own.promised, other.promised))

@@ -246,7 +246,10 @@ class Core(RaftState):
         self.max_versions[name] = version
 
     def record_cluster_time(self, sender: str, term: int, time: int) -> None:
-        """Record the cluster time that `sender` reported in `term`, if `sender` is this follower's current leader."""
+        """Record the cluster time reported by `sender`.
+
+        Ignore it unless `sender` is the current leader and `term` is current.
+        """
         if (sender, term) == (self.leader, self.term) and self.leading is None:
             self.clock_base = max(self.clock_base, time)
 
@@ -276,7 +279,8 @@ class Core(RaftState):
         snapshot_transfer.install(self, meta)
 
     def snapshot_unreadable(self, now: float, name: str, index: int) -> None:
-        """Record that this member cannot read the snapshot at `index`, which member `name` is downloading.
+        """Record that this member cannot read its snapshot at `index`. Member `name` is trying to download that
+        snapshot.
 
         `name` must download a different snapshot or use another source.
         """

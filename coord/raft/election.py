@@ -308,7 +308,9 @@ def _prefers_itself(core: RaftState, message: VoteRequest) -> bool:
 
 
 def is_ahead(core: RaftState, message: Message) -> bool:
-    """Return whether the sender may have been added to the group by log entries that this member has not received yet.
+    """Return whether the sender may be a new member that this member does not know about yet.
+
+    This happens if the log entries that added the sender have not arrived here.
 
     A leader always qualifies. A candidate may qualify, and may need this member's vote. A candidate with an empty log
     does not, because it may have lost its disk. Neither does a removed candidate while there is a leader.

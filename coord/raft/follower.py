@@ -147,7 +147,9 @@ def follow_commit(core: RaftState, committed: int, verified: int) -> None:
 
 
 def _fits(core: RaftState, batches: list[Batch], previous: int) -> bool:
-    """Return whether a correct leader could have sent these batches, given that both logs match at index `previous`.
+    """Return whether a correct leader could have sent these batches.
+
+    The leader's log is known to match the local log at index `previous`.
 
     Members share whole batches, and a leader never retracts entries that it has sent in its term.
     """
@@ -166,7 +168,10 @@ def _fits(core: RaftState, batches: list[Batch], previous: int) -> bool:
 
 
 def _well_formed(batches: list[Batch], previous: int, term: int, leader_term: int) -> bool:
-    """Return whether the batches directly follow (previous, term) and are valid for a leader of `leader_term`."""
+    """Return whether the batches directly follow the entry at (previous, term).
+
+    Each batch must also be valid for a leader whose term is `leader_term`.
+    """
     for batch in batches:
         if batch.first != previous + 1 or not term <= batch.term <= leader_term:
             return False

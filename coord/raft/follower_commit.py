@@ -1,5 +1,6 @@
-"""Lets a follower commit entries without waiting for the leader's commit index, if the follower and the leader form a
-quorum.
+"""Lets a follower commit entries without waiting for the leader's commit index.
+
+This is possible only if the follower and the leader together form a quorum.
 
 After its own sync, the leader sends `LeaderPersisted` to each follower that forwarded one of the entries. A follower
 that has them on disk too then knows of a quorum, and replies to its caller after two network hops instead of four.

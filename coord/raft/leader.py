@@ -100,8 +100,10 @@ def _transfer_after_pause(core: RaftState, leading: LeaderState, late: float) ->
 
 
 def replicate_all(core: RaftState, leading: LeaderState) -> None:
-    """Send each follower the entries that it is missing. Also send a heartbeat if the follower would not otherwise
-    receive the latest heartbeat round or commit index."""
+    """Send each follower its missing entries.
+
+    A follower also needs the latest heartbeat round and commit index. If no append carries them, send a heartbeat.
+    """
     if leading.reads.gathering:
         leading.reads.assign_round(leading.rounds.begin(core.now), core.commit_bound)
     if core.quorums == ((core.name,),):
@@ -129,8 +131,10 @@ def replicate_all(core: RaftState, leading: LeaderState) -> None:
 
 
 def _may_wait(core: RaftState, leading: LeaderState, name: str, progress: Progress) -> bool:
-    """Return whether the leader can keep delaying this follower's entries. It can until the delay expires or something
-    else must be sent to the follower."""
+    """Return whether the leader can keep delaying this follower's entries.
+
+    The delay ends when it times out, or when the leader has something else to send to the follower.
+    """
     return (
         progress.next <= progress.deferred_to
         and core.now < progress.deferred_until

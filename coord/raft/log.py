@@ -114,8 +114,9 @@ class RaftLog:
         return sum(len(batch.data) for batch in self._batches[position:])
 
     def newest_not_above(self, index: int, term: int) -> tuple[int, int]:
-        """Return the (index, term) of the last entry whose index is at most `index` and whose term is at most `term`.
-        Return the base of the log if there is no such entry.
+        """Return the (index, term) of the last entry that exceeds neither `index` nor `term`.
+
+        If there is no such entry, return the base of the log.
 
         This lets the leader and follower skip a whole conflicting suffix in one step (Raft 5.3, pitfall 19). Only batch
         boundaries are considered, because logs that share an entry share its whole batch.

@@ -1,4 +1,4 @@
-"""Validates membership changes and implements the steps that the leader takes to complete them (dissertation 4).
+"""Validates membership changes, and carries them out step by step on the leader (dissertation 4).
 
 Only one change runs at a time. A change that keeps the same voting seats (adding a learner, or substituting a
 placeholder for a lost voter) takes one entry. Any other change uses joint consensus: an entry with both sets of voters
@@ -257,8 +257,10 @@ def record_address(core: RaftState, now: float, name: str, incarnation: int, add
 
 
 def drop_departed(core: RaftState, leading: LeaderState) -> None:
-    """Stop replicating to removed members once they have been notified of their removal, or the notification has timed
-    out."""
+    """Stop replicating to each removed member once it has been notified of its removal.
+
+    Also stop if the notification times out.
+    """
     index = core.history.latest_index
     for name, progress in list(leading.progress.items()):
         if name not in core.membership.members:
@@ -314,7 +316,10 @@ def _answers(core: RaftState, name: str, since: float) -> bool:
 
 
 def _can_decide(core: RaftState, membership: Membership, since: float) -> bool:
-    """Return whether the voters that responded to messages sent after `since` form a quorum of `membership`."""
+    """Return whether a quorum of `membership` is responsive.
+
+    A voter counts as responsive if it has answered a message sent after `since`.
+    """
     return all(
         sum(_answers(core, name, since) for name in voters) >= majority(len(voters)) for voters in membership.quorums
     )

@@ -365,7 +365,10 @@ class InstallSnapshot:
 
 @dataclass(slots=True)
 class ProposalsTaken:
-    """Reports that the leader has accepted this member's proposals in `stream` with numbers below `expected`."""
+    """Reports that the leader has accepted this member's proposals.
+
+    It covers all numbers below `expected` in `stream`.
+    """
 
     stream: int
     expected: int

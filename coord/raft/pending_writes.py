@@ -11,7 +11,10 @@ from coord.raft.messages import HardState, Persist, Send, SnapshotMeta
 
 @dataclass(slots=True, kw_only=True)
 class PendingWrites:
-    """The changes for the next `Persist` command, and the earlier commands that the driver has not confirmed yet."""
+    """Collects the changes for the next `Persist` command.
+
+    Also tracks earlier `Persist` commands until the driver confirms them.
+    """
 
     #: A snapshot that replaces the whole log.
     reset: SnapshotMeta | None = None

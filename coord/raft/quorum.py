@@ -39,7 +39,7 @@ def vote_result(voters: Collection[str], granted: Set[str], refused: Set[str]) -
 
 
 def held_by_all(quorums: Quorums, value: Callable[[str], Ordered]) -> Ordered:
-    """Return the largest v such that a majority of each set in `quorums` has a value of at least v."""
+    """Return the highest value that a majority has reached in every voter set of `quorums`."""
     if len(quorums) == 1:
         return held_by_quorum(quorums[0], value)
     return min(held_by_quorum(voters, value) for voters in quorums)

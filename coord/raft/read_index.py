@@ -81,8 +81,9 @@ class PendingReads:
         self._gathering = []
 
     def confirmed(self, round_number: int, commit: int) -> list[tuple[int, list[Reader]]]:
-        """Remove and return the reads that are confirmed now that a quorum has acknowledged `round_number`, as (index,
-        readers) pairs.
+        """Remove the confirmed reads, and return them as (index, readers) pairs.
+
+        `round_number` is the heartbeat round that a quorum has acknowledged.
 
         Reads with an index above `commit` stay pending. Another leader could drop those entries, and the reader would
         then wait forever.

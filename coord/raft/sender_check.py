@@ -54,14 +54,17 @@ def known(core: RaftState, sender: str, incarnation: int, message: Message) -> b
 
 
 def _removed_as(core: RaftState, name: str) -> int:
-    """Return the incarnation of the removed member `name` if the leader has not notified it yet. Otherwise, return
-    ANY."""
+    """Return the incarnation of the removed member `name`, or ANY.
+
+    The leader keeps this incarnation only until it has notified the member of its removal.
+    """
     return core.leading.removed_members.get(name, ANY) if core.leading is not None else ANY
 
 
 def _is_replaced_follower(core: RaftState, sender: str, message: Message) -> bool:
-    """Return whether `message` is a response to this leader from a member that has been replaced. This happens if the
-    old member is still running at the address of its replacement.
+    """Return whether `message` is a response from a replaced member to this leader.
+
+    Such responses arrive if the old member is still running at its replacement's address.
 
     The old member receives the messages for its replacement, and would keep following the leader forever if its
     responses were ignored.
@@ -92,8 +95,9 @@ def _expected(core: RaftState, sender: str, incarnation: int, message: Message) 
 
 
 def is_awaited(core: RaftState, leading: LeaderState, sender: str, incarnation: int, message: Message) -> bool:
-    """Return whether the sender has proved that it is the member that was just added or replaced under the name
-    `sender`.
+    """Return whether the sender has proved that it is the new member named `sender`.
+
+    The leader has just added that member, either under a new name or as a replacement.
 
     The leader's decision is final once it is in the log. Old data directories may still use the name without knowing
     that they were replaced, so the sender must respond to a message sent since the change and have an empty log.

@@ -271,8 +271,10 @@ def _send_empty_chunk(core: RaftState, name: str, index: int, offset: int) -> No
 
 
 def _query_stored_size(core: RaftState, pull: Pull) -> None:
-    """Find out how many bytes of this snapshot are already stored from an earlier download. This asks the driver to
-    store an empty chunk, which makes it report the size."""
+    """Find out how many bytes of this snapshot an earlier download has already stored.
+
+    To do so, ask the driver to store an empty chunk. The driver responds with the stored size.
+    """
     pull.storing = True
     core.command(StoreSnapshot(pull.meta, 0, b""))
 

@@ -1,4 +1,4 @@
-"""A member's Raft state, with methods that change its role and its log and that queue commands for the driver.
+"""A member's Raft state. Its methods change the member's role, modify the log, and queue commands for the driver.
 
 The rule modules (`election`, `leader` and so on) operate on this state and call each other. This module never calls
 them.
@@ -321,8 +321,11 @@ class RaftState:
             self.writes.deferred_sends.append(Send(to, message))
 
     def _may_send(self, message: Message) -> bool:
-        """Return whether this member may send the message. A damaged member may have lost a newer term, so its
-        responses must not let an older leader commit, confirm reads or remain the leader."""
+        """Return whether this member may send the message.
+
+        A member with damaged storage may have lost its record of a newer term. It therefore must not respond to appends
+        or heartbeats. A response could let an outdated leader commit entries, confirm reads or remain the leader.
+        """
         return not self.damage or not isinstance(message, AppendResponse | HeartbeatResponse)
 
     def command(self, command: Command) -> None:
@@ -337,7 +340,7 @@ class RaftState:
 
     @property
     def _unsaved(self) -> bool:
-        """Whether the term or vote has changed since the last `Persist` that recorded them."""
+        """Whether the term or vote has changed since it was last included in a `Persist` command."""
         return self.term != self.writes.saved.term or self.vote != self.writes.saved.vote
 
     def in_doubt(self) -> bool:
@@ -514,8 +517,9 @@ def on_membership_changed(core: RaftState, before: Membership) -> None:
 
 
 def _is_replaced(old: MemberRecord, record: MemberRecord) -> bool:
-    """Return whether `record` describes a replacement of the member in `old`, given that neither record has an
-    incarnation.
+    """Return whether the member in `old` has been replaced by the member in `record`.
+
+    This function assumes that neither record has an incarnation.
 
     An initial member that is being removed is still the same member.
     """

@@ -44,8 +44,7 @@ class Pull:
 
 @dataclass(slots=True, eq=False, repr=False)
 class ChunkThrottle:
-    """The number of snapshot chunks sent in this loop iteration, and the requests that are queued for the next
-    iteration."""
+    """Counts the snapshot chunks sent in this loop iteration, and queues further requests for the next iteration."""
 
     iteration_at: float = float("-inf")
     chunks: int = 0

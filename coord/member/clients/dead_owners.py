@@ -1,4 +1,4 @@
-"""Ends the sessions of processes that are known to be dead, so that other clients do not have to wait for the TTL.
+"""Ends a session as soon as its process is known to be dead. Other clients then need not wait for the session's TTL.
 
 Like any other session close, this goes through the log. The locks are granted to the next waiters immediately, because
 a dead process can no longer act. Its requests to other systems may still be in flight, which is what fencing tokens
@@ -128,7 +128,7 @@ class DeadOwners:
             self._deaths.watch(process)
 
     def _end_earlier_sessions(self, process: ProcessIdentity) -> None:
-        """End the sessions that the process had before it called exec, or before its container was restarted."""
+        """End the process's earlier sessions, which are left over from before an exec call or a container restart."""
         if self._directory is None or _boot_of(process) != self._boot:
             return
         for owner in self._attached.of(process):
@@ -138,8 +138,11 @@ class DeadOwners:
                 self.add(owner)
 
     def forget(self, client: AttachedClient) -> None:
-        """Record that the client has disconnected. The client's process is monitored until the session ends, because an
-        exiting process may disconnect before releasing its locks."""
+        """Record that the client has disconnected.
+
+        An exiting process may disconnect before it releases its locks. The process is therefore monitored until its
+        session ends.
+        """
         if client.process is not None:
             self._disconnected[client.name] = client.process
             self._release_disconnected()
@@ -153,7 +156,7 @@ class DeadOwners:
                 self._release_process(process)
 
     def _release_process(self, process: ProcessIdentity) -> None:
-        """Stop monitoring the process unless a session owner or another member still runs in it."""
+        """Stop monitoring the process, unless it still runs a session owner or another member."""
         assert self._deaths is not None, "watch() has not been called"
         if not self._attached.of(process) and all(process != other.process for other in self._neighbours.values()):
             self._deaths.unwatch(process)
@@ -192,7 +195,10 @@ class DeadOwners:
         self._deaths.watch(process)
 
     def _on_member_death(self, name: str, member: _Neighbour) -> None:
-        """Read a dead member's data directory, then do the cleanup that the member would do if it restarted."""
+        """Read a dead member's data directory and clean up on its behalf.
+
+        The member would do the same cleanup itself if it restarted.
+        """
         assert self._background is not None, "watch() has not been called"
         # Read on a background thread, because a disk problem may be what killed the other member.
         self._background(lambda: partial(self._take_over, name, member, _read_dead_member(member)))

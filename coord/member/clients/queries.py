@@ -1,4 +1,4 @@
-"""Answers clients' queries from the member's local state, once that state is as recent as the query requires.
+"""Answers clients' queries from the member's local state. Each query waits until that state is recent enough.
 
 Linearizable queries share one read request to the leader with the reads of the member's own callers.
 """

@@ -39,8 +39,10 @@ def is_allowed(call: RegisterCall) -> bool:
 
 
 def readable_by(version: int, callback: AnswerCallback) -> AnswerCallback:
-    """Return a version of `callback` that is compatible with the client's protocol version. For clients that do not
-    support decision TTLs, it strips the TTL from the value."""
+    """Adapt `callback` to the client's protocol version.
+
+    If the client does not support decision TTLs, the returned callback strips the TTL from the value.
+    """
     if active("decision ttl", version):
         return callback
 

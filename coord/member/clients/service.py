@@ -239,7 +239,10 @@ class Service:
             self.reply(client.route, frame)
 
     def _request_hello(self, route: bytes, sender: Identity) -> None:
-        """Ask an unknown client to send a `Hello`. Either it has not sent one on this connection, or it was dropped."""
+        """Ask an unknown client to send a `Hello`.
+
+        Either the client has not sent one on this connection, or the client was dropped.
+        """
         self._hello_requests += 1
         if self._hello_requests <= _HELLO_REQUESTS_MAX:
             self.shed[HELLO] += 1
@@ -346,8 +349,10 @@ class Service:
         return found
 
     def outbox_restarted(self) -> None:
-        """Ask the clients to resend their entries, which were dropped when the outbox restarted. The outbox restarts
-        when the leader or this member's session changes."""
+        """Ask the clients to resend their entries, because restarting the outbox dropped them.
+
+        The outbox restarts when there is a new leader, or when this member has a new session.
+        """
         for client in self.clients.values():
             self.reports.flush_taken(client)
             self._reject_inline_call(client)

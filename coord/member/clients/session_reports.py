@@ -104,7 +104,10 @@ class SessionReports:
         )
 
     def answer_attach(self, client: AttachedClient) -> None:
-        """Send the full state of the client's session, once this member has caught up with the client's log index."""
+        """Send the client the full state of its session.
+
+        Do nothing until this member has applied the log index given in the client's attach request.
+        """
         machine, message = self._replica.machine, client.attach
         if message is None or machine.applied_index < message.applied_index:
             return

@@ -1,4 +1,4 @@
-"""Notifies clients of changes to the keys that they watch, and of leader changes in the elections that they observe.
+"""Notifies clients when a watched key changes, or when an observed election has a change of leader.
 
 A member stores only the position of each watch. It reads the next changes from the state and its history when the
 client has room for them, so a slow client costs nothing. Such a client falls behind, and once its position has left the
@@ -354,7 +354,10 @@ class SubscriptionService:
         return fed
 
     def _resume(self, watch: _KeyWatch) -> None:
-        """Move the watch's scan position (`scanned`) past the published changes that did not match its prefix."""
+        """Advance `watch.scanned` past the changes already published.
+
+        None of the skipped changes match the watch's prefix.
+        """
         if watch.is_current:
             watch.is_current = False
             watch.scanned = (max(watch.scanned[0], self._published), "", False)
@@ -425,8 +428,11 @@ class SubscriptionService:
         return _message_of(wanted, max(revision, machine.store.revision))
 
     def _full_page(self, prefix: str, revision: int, after: str) -> _WatchMessage:
-        """Return the next page of the keys with `prefix` as of `revision`. If `after` is "" or that revision is no
-        longer in the history, return the first page at the current revision."""
+        """Return the next page of keys that start with `prefix`, as of `revision`.
+
+        If `after` is "" or `revision` is no longer in the history, start over. In that case, return the first page at
+        the current revision.
+        """
         found = page(self._replica, prefix, after, revision, values=True) if after else None
         is_reset = found is None
         if found is None:

@@ -34,8 +34,10 @@ def welcome(replica: ServiceContext, group_hash: int, state: str) -> Welcome:
 
 
 def members_of(replica: ServiceContext) -> list[tuple[str, str, bool]]:
-    """Return (name, address, voter) for each member. Addresses that are too long for clients to accept are left
-    empty."""
+    """Return (name, address, voter) for each member.
+
+    An address is left empty if it exceeds the clients' length limit.
+    """
     found, members = replica.peers(), replica.core.membership.members
     addresses = {name: found.get(name, record.address) for name, record in members.items()}
     fitting = {name for name, address in addresses.items() if len(address.encode()) <= ADDRESS_BYTES_MAX}

@@ -23,7 +23,7 @@ _STILL_LISTED = 10
 
 
 class Departures:
-    """Tracks the graceful shutdowns that this member has been notified of, including its own."""
+    """Tracks which members are known to be shutting down gracefully. This may include the local member."""
 
     def __init__(self, replica: MemberContext) -> None:
         self._replica = replica
@@ -82,7 +82,10 @@ class Departures:
         return message.stage != before
 
     def recent(self) -> dict[str, float]:
-        """Return the time of the last `Leave` message from each stopping or recently stopped member, by address."""
+        """Return when each member's last `Leave` message arrived, keyed by address.
+
+        Only members that are stopping or have recently stopped are included.
+        """
         since = self._replica.now - _STILL_LISTED * self._replica.options.election_timeout[1]
         return {address: received_at for address, received_at in self._addresses.items() if received_at >= since}
 

@@ -111,8 +111,10 @@ class ElasticDiscovery(Discovery):
         return {address_number(address): address for address in addresses}
 
     def _fill_window(self, known: set[str]) -> list[str]:
-        """Return a rotating sample of the listed addresses that are not in `known`. Each address stays in the sample
-        long enough to connect and respond."""
+        """Return a rotating sample of the seed addresses, excluding those in `known`.
+
+        Each address stays in the sample long enough for its process to be contacted and to respond.
+        """
         replica = self._replica
         if replica.now >= self._rotate_at:
             self._window, self._rotate_at = [], replica.now + replica.options.election_timeout[1]

@@ -1,4 +1,4 @@
-"""Owns the components that a member of an elastic group (`voters=`) needs, and connects them to the `Replica`."""
+"""Owns a member's components for elastic groups (`voters=`), and connects them to the `Replica`."""
 
 from __future__ import annotations
 
@@ -57,7 +57,10 @@ class ElasticManager:
         self._names, self._removed = set[str](), set[str]()
 
     def deadline(self) -> float:
-        """Return the time at which `when_due` should next be called, ignoring work that runs with each heartbeat."""
+        """Return when `when_due` should next be called.
+
+        This deadline does not cover the work done at every heartbeat.
+        """
         is_prompted = self._policy_at == -math.inf and self._replica.core.leading is not None
         return min(
             self._replica.now if is_prompted else math.inf, self._departures.deadline(), self.recovery.deadline()

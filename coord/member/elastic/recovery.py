@@ -177,8 +177,10 @@ class Recovery:
         return f"{newest.sender.name} has the newest log but has not recovered the group yet"
 
     def _successor(self, others: Sequence[Response], complete: bool) -> Response | None:
-        """Return a probe response which shows that the group has continued without this member, or None. If there is
-        such a response, this member must rejoin the group."""
+        """Check whether the group has continued without this member. If it has, this member must rejoin.
+
+        Return the probe response that shows this, or None.
+        """
         own = self._replica.identity
         related = [one for one in others if one.report.state != RecoveryState.UNRELATED]
         serving = [one for one in related if one.report.state == RecoveryState.SERVING]
@@ -200,8 +202,10 @@ class Recovery:
         return "" if state == RecoveryState.READY else f"{who} has not been without a leader for long enough"
 
     def _supported(self, others: Sequence[Response]) -> Response | None:
-        """Return the response of the survivor that this member has promised to follow. Return None if that survivor has
-        abandoned its recovery or is gone."""
+        """Return the probe response from the survivor that this member promised to follow.
+
+        Return None if that survivor is gone or has abandoned its recovery.
+        """
         promise = self._promise
         for one in others:
             if one.sender.incarnation == promise.candidate and one.report.serial <= promise.candidate_serial:
@@ -209,7 +213,10 @@ class Recovery:
         return None
 
     def _lead(self, others: Sequence[Response]) -> str:
-        """Lead the recovery, because this member has the newest log. Return what the recovery is then waiting for."""
+        """Lead the recovery, and return a description of what it is waiting for.
+
+        The member with the newest log leads the recovery.
+        """
         own = self._replica.identity
         if self._has_quorum(others):
             return "a majority of the voters is running and may still elect a leader"

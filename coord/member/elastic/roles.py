@@ -23,7 +23,10 @@ VOTER_SILENCE, LEARNER_SILENCE = 2, 10
 
 
 class Leaving(IntEnum):
-    """The stage of a member's graceful shutdown, which determines how much longer it can wait for a replacement."""
+    """The stage of a member's graceful shutdown.
+
+    The stage determines how much longer the member can wait for a replacement.
+    """
 
     NO = 0
     #: It waits for a successor that is still joining, catching up or missing from DNS.
@@ -110,7 +113,10 @@ def lacks_voters(members: Sequence[MemberAssessment], target: int) -> bool:
 
 
 def _remove_replaced(voters: list[MemberAssessment], leader: str, target: int) -> RoleStep | None:
-    """Return a step that removes an unresponsive or stopping voter whose replacement has already been promoted."""
+    """Return a step that removes an unresponsive or stopping voter.
+
+    The voter's replacement must already be promoted.
+    """
     for voter in voters:
         if voter.is_silent and len(voters) > min(target, voter.voters_then) and _has_quorum_without(voters, voter):
             return RoleStep(REMOVE, voter.name, "the voter is unresponsive and has been replaced")

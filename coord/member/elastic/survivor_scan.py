@@ -1,4 +1,6 @@
-"""Finds out which processes are still running after a group has lost its leader, and how recent their logs are.
+"""Finds the processes that are still running after a group has lost its leader.
+
+The scan also reports how recent each process's log is.
 
 An address is *expected* to respond as long as it is listed in DNS or keeps responding, and for a while afterwards. One
 stale or partial DNS answer therefore cannot hide a running member. The members' addresses are probed even if DNS omits
@@ -98,7 +100,7 @@ class SurvivorScan:
         return [one for one in self._responses.values() if not self._is_own(one.address)]
 
     def incomplete_reason(self) -> str:
-        """Return the reason why `responses` may be missing a running process, or "" if the list is complete."""
+        """Return why the scan may have missed a running process, or "" if `responses` is complete."""
         if problem := self._dns_problem():
             return problem
         if not any(map(self._is_own, self._answer.addresses)):

@@ -58,8 +58,11 @@ class EtcdBackend(ClientBackend):
         self._caller.writes_serially = True
 
     def status(self) -> Status:
-        """Return a status that contains etcd's term, and etcd's revision in place of the log indexes. The status lists
-        no leader and no members. Raises Unavailable if etcd has no quorum."""
+        """Return the group's status. Raises Unavailable if etcd has no quorum.
+
+        The term is etcd's term, and the log indexes are set to etcd's revision. The status lists no leader and no
+        members.
+        """
         loop, view = self._caller.running_loop(), cast(EtcdView, self._caller.view)
         with view.reading(None) as deadline:
             answer = view.probe(deadline)

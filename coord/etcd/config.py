@@ -212,8 +212,10 @@ def _is_satisfied(compare: Command, found: list[kv.Pair]) -> bool:
 
 
 def _pair(found: list[kv.Pair]) -> kv.Pair:
-    """Return the key-value pair that was found. For a missing key, return a pair whose fields are all zero, which is
-    how etcd's comparisons treat such a key."""
+    """Return the key-value pair in `found`, or an all-zero pair if the key is missing.
+
+    etcd's comparisons also treat the fields of a missing key as zero.
+    """
     return found[0] if found else kv.Pair(b"", b"", 0, 0, 0, 0)
 
 

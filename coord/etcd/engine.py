@@ -302,7 +302,7 @@ class EtcdEngine(EngineBase):
             self._answers.append((proposal.done, reply))
 
     def _apply_updates(self, result: Any) -> None:
-        """Apply the changes that the writer thread's last task made to the session and its lock requests."""
+        """Update the state of the session and its lock requests after the writer thread has finished a task."""
         self.now = self._loop.clock()
         if isinstance(result, SessionEnded | OutcomeUnknown):
             self._abandon_session()
@@ -332,7 +332,9 @@ class EtcdEngine(EngineBase):
     # -- periodic work
 
     def _start_keepalive(self) -> None:
-        """Start a request that renews the session, or that only checks the session if no renewal is due.
+        """Start a keepalive request.
+
+        The request renews the session if a renewal is due, and otherwise only checks the session.
 
         A request is always sent, because that is the only way to detect a hung server and move the watches to another
         server.

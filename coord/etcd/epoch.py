@@ -25,7 +25,9 @@ class Epoch(NamedTuple):
 
 
 def raise_epoch(gateway: Gateway, layout: Layout, at_least: int, deadline: float) -> Epoch:
-    """Return the group's epoch, first increasing it if it is below `at_least` or was written in another etcd cluster.
+    """Return the group's epoch, after increasing it if necessary.
+
+    The epoch is increased if it is below `at_least`, or if it was written in another etcd cluster.
 
     Idempotent, so it is safe to retry after Unavailable.
     """

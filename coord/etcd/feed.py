@@ -107,7 +107,7 @@ class WatchFeed:
     # -- silent connections
 
     def is_silent(self, since: float) -> bool:
-        """Return whether the connection was opened before the time `since` and has received no message from then on.
+        """Return whether the connection has been open and silent since the time `since`.
 
         Always returns False unless `skips_compacted` is set.
         """
@@ -116,8 +116,11 @@ class WatchFeed:
         )
 
     def missed_changes_query(self) -> Json:
-        """Return a range request that counts the keys, and fetches at most one key that has changed since the last
-        message."""
+        """Return a range request that detects missed changes.
+
+        The request counts the watched keys. If any keys have changed since the last message, it also fetches one of
+        them.
+        """
         return {**self._span, "keys_only": True, "limit": 1, "min_mod_revision": str(self._revision + 1)}
 
     def reconnect_if_behind(self, answer: Json) -> None:

@@ -1,5 +1,6 @@
-"""Manages a client's etcd watches (feeds), and checks that idle connections are not missing changes. Runs on the loop
-thread.
+"""Manages a client's etcd watches (feeds). Runs on the loop thread.
+
+This module also checks idle connections for missed changes.
 
 A proxy can keep a dead connection open. Replacing every silent watch would make etcd reread its history since that
 watch's last message, so a read first checks whether the keys have changed.

@@ -291,8 +291,10 @@ class Gateway:
     def _exchange_logged_in(
         self, path: str, request: Json, deadline: float, timeout: float, before_send: Callable[[], None] | None
     ) -> Json:
-        """Log in if necessary, then send a request to the current server and wait up to `timeout` seconds for the
-        response."""
+        """Send a request to the current server, logging in first if necessary.
+
+        Waits up to `timeout` seconds for the response.
+        """
         server, token = self._server, None
         try:
             if path == "lease/keepalive" and self._login.token is None:

@@ -1,4 +1,4 @@
-"""Builds JSON requests for etcd's key and lease APIs, and sends those requests that are idempotent.
+"""Builds JSON requests for etcd's key and lease APIs. Also sends the idempotent requests.
 
 In this module, a *span* is a range of keys.
 """

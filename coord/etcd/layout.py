@@ -84,8 +84,11 @@ def to_etcd(encoded: bytes) -> bytes:
 
 
 def from_etcd(stored: bytes) -> bytes:
-    """Convert a stored value back from the format of `to_etcd`. If another program wrote the value in a different
-    format, it is decoded as a str if possible, and as bytes otherwise."""
+    """Convert a value from its etcd format. This is the inverse of `to_etcd`.
+
+    Another program may have written the value in a different format. Such a value is decoded as a str if possible, and
+    as bytes otherwise.
+    """
     with suppress(ValueError, RecursionError):
         if stored.startswith(_PACKED):
             return encode_value(decode_value(b64decode(stored[len(_PACKED) :], validate=True)))

@@ -1,5 +1,6 @@
-"""Reads only the keys that determine whether a request can acquire a lock, so that the client's work does not grow with
-the length of the queue.
+"""Reads just enough of a lock's keys to decide whether a request can acquire the lock.
+
+As a result, the client's work does not grow with the length of the queue.
 
 etcd sorts a range by value or by creation, and returns only the first keys. Sorting by value sorts by `LockClaim.rank`.
 """
@@ -57,7 +58,7 @@ def read_for(read: Read, prefix: bytes, claim: LockClaim, created: int, extra: S
 
 
 def _includes_all_ahead(rank: str, earlier_cut: str | None, later_cut: str | None) -> bool:
-    """Return whether the keys that were read include every waiter that is ahead of a request with the given `rank`.
+    """Return whether the read covered every waiter ahead of a request with this `rank`.
 
     A waiter without a rank can be anywhere in the queue. A waiter with the same rank is ahead if it arrived earlier.
     """

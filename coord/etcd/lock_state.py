@@ -56,8 +56,10 @@ class LockClaim(NamedTuple):
 
     @property
     def rank(self) -> str:
-        """A sort key that puts higher priorities first. It is "" for a request that the holder named as its successor,
-        so that such a request sorts before all others."""
+        """A sort key that puts higher priorities first.
+
+        If the holder named this request as its successor, the key is "", which sorts before all other keys.
+        """
         return "" if self.named else f"{PRIORITY_MAX - self.priority:04d}"
 
     def key(self, prefix: bytes, kind: bytes) -> bytes:
@@ -149,7 +151,7 @@ class LockState:
         return waiters if len(waiters) == enough else [*waiters, *slots.values()]
 
     def watched(self, claim: LockClaim) -> dict[bytes, list[Pair]]:
-        """Return the keys that the waiting request `claim` must watch, because a change to them may unblock it.
+        """Return the keys to watch for the waiting request `claim`. A change to any of them may unblock the request.
 
         The keys are grouped by the prefix to watch. The result is empty if `claim` can take the lock now.
         """

@@ -194,8 +194,11 @@ class SessionLocks:
         return bool(created)
 
     def _watched(self, name: str, state: LockState, claim: LockClaim) -> Mapping[bytes, Sequence[kv.Pair]]:
-        """Return the keys that the waiter must watch, grouped by prefix. All items of a shard set share one prefix,
-        because a worker may wait for a thousand items and each watched prefix needs its own connection."""
+        """Return the keys that the waiter must watch, grouped by prefix.
+
+        Each watched prefix needs its own connection, and a worker may wait for a thousand items of a shard set. All
+        items of a shard set therefore share one prefix.
+        """
         watched, (shards, slash, _) = state.watched(claim), name.partition("/")
         if not (watched and slash and shards.startswith(shard_layout.LOCK)):
             return watched

@@ -50,8 +50,11 @@ class Login:
         sleep: Callable[[float], None],
         longest_backoff: float,
     ) -> None:
-        """Create the login state. `authenticate` takes the password and the number of earlier attempts in this series,
-        and returns a token or raises LoginPending."""
+        """Create the login state.
+
+        `authenticate` makes one login attempt. It takes the password and the number of attempts so far in the current
+        series of retries. It returns a token or raises LoginPending.
+        """
         self._address, self._authenticate = address, authenticate
         self._sleep, self._longest_backoff = sleep, longest_backoff
         #: None if a login is needed. Empty if there is no user, or if etcd has authentication disabled.
@@ -147,8 +150,10 @@ class Login:
         return token
 
     def _may_be_rotating(self, rejected: str) -> bool:
-        """Record a rejected password. Return True if a password rotation may be in progress, in which case the client
-        keeps retrying."""
+        """Record a rejected password, and return whether a password rotation may be in progress.
+
+        The client keeps retrying while this returns True.
+        """
         now = clock()
         self._give_up_at = min(self._give_up_at, now + ROTATION_SECONDS)
         if self._address.password_file is None or not self._has_worked or now >= self._give_up_at:

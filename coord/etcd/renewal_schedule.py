@@ -64,8 +64,10 @@ class RenewalSchedule:
 
 
 def uses_lease(proposal: Proposal) -> bool:
-    """Return whether the command may attach a key to the session's lease, by requesting a lock or by writing an
-    ephemeral key."""
+    """Return whether the command may attach a key to the session's lease.
+
+    Lock requests and writes of ephemeral keys may do so.
+    """
     if proposal.kind == commands.PUT:
         return any(proposal.arguments[2:3])
     if proposal.kind == commands.TRANSACTION:

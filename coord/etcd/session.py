@@ -1,4 +1,4 @@
-"""An etcd session, which consists of a lease and a session key that deduplicates and orders writes.
+"""An etcd session, which consists of a lease and a session key. The key is used to deduplicate and order writes.
 
 Every write compares the version of the session key, and stores its own sequence number in that key. As a result, at
 most one copy of a retried write is applied, and never after a later write or after the session has ended. If a
@@ -76,8 +76,11 @@ class EtcdSession:
         self.epoch = raise_epoch(self.gateway, self.layout, self.epoch.number, NO_DEADLINE)
 
     def renew(self, deadline: float) -> bool:
-        """Renew the session, and return whether it is alive. If so, it is valid for `session_ttl` from the start of
-        this call. Raises Unavailable if its state is unknown."""
+        """Renew the session, and return whether it is alive.
+
+        A renewed session is valid for `session_ttl`, measured from the start of this call. Raises Unavailable if the
+        session's state is unknown.
+        """
         return kv.keep_alive(self.gateway, [self.id, *self._delays.copy().values()], self._key, deadline) is not None
 
     def drop_delay_leases(self) -> None:

@@ -39,8 +39,10 @@ class LineDecoder:
         self._remaining: float = 0
 
     def decode(self, data: bytes) -> list[bytearray]:
-        """Return the lines that `data` completes. Empty `data` means the end of the connection. Raises ValueError if
-        the response is malformed or too large."""
+        """Consume `data`, and return any lines that are now complete.
+
+        Pass empty `data` when the connection has ended. Raises ValueError if the response is malformed or too large.
+        """
         self._input += data
         body = self._take_body() if self._has_head or self._take_head() else b""
         self.ended = self.ended or not data

@@ -1,5 +1,6 @@
-"""Watches the keys that a session's waiting lock requests depend on, and tracks which requests the writer thread must
-process next.
+"""Watches etcd keys on behalf of a session's waiting lock requests.
+
+This module also tracks which requests the writer thread must process next.
 
 All of this module runs on the loop thread.
 """
@@ -38,8 +39,11 @@ class _PrefixWatch:
         )
 
     def is_behind(self, request: int) -> bool:
-        """Return whether this watch is lagging: it has started, but the writer thread has read a newer revision of one
-        of the keys that `request` depends on."""
+        """Return whether this watch lags behind the writer thread.
+
+        The watch lags if `request` depends on a key that the writer thread has read at a newer revision. Returns False
+        if the watch has not started.
+        """
         return any(0 < self.revision < pair.revision for pair in self.expected[request])
 
 

@@ -116,8 +116,11 @@ class Workers:
 
 
 class Lane:
-    """A queue for one kind of task. It starts the tasks in order on the worker threads, and runs at most `width` of
-    them at a time. A busy lane does not delay other lanes."""
+    """A queue for one kind of task.
+
+    Tasks start in order on the worker threads, and at most `width` tasks run at a time. A busy lane does not delay
+    other lanes.
+    """
 
     def __init__(self, workers: Workers, width: int = 1) -> None:
         self._workers, self._free = workers, width

@@ -97,7 +97,9 @@ class Caches:
             cache.age = Age()
 
     def copy_of(self, text: str, revision: int) -> KeyMirror | None:
-        """Return a readable cache that covers the prefix `text` and includes `revision`, or None.
+        """Return a readable cache for the prefix `text`, or None.
+
+        The cache must be up to date with at least `revision`.
 
         After reading from the cache, the caller must pass its `changed_at` to `saw`.
         """
@@ -113,7 +115,7 @@ class Caches:
         return None
 
     def fresh_at(self) -> float:
-        """Return the time up to which all caches are known to be current.
+        """Return the latest time at which all caches are known to have been current.
 
         Every cache includes all writes that were committed before that time.
         """
@@ -129,7 +131,10 @@ class Caches:
                     self._post(partial(self._catch_up, cache, revision))
 
     def doubt(self) -> None:
-        """Record that a caller has received a response with an unknown revision, which may be newer than the caches."""
+        """Record that a caller has received a response with an unknown revision.
+
+        The response may be newer than the caches.
+        """
         if not self._has_started:
             return  # a copy that starts later includes the answer
         self._answered_at.raise_to(self._remote.seen.value)

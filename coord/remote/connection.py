@@ -137,8 +137,7 @@ class MemberConnection:
         self._member_revision = self._pinged_revision = 0
 
     def age(self, now: float) -> float:
-        """Return an upper bound, in seconds, on how stale the response would be if a query were sent now.
-        Thread-safe."""
+        """Return the maximum staleness of a query sent now, in seconds. Thread-safe."""
         return max(0.0, now - self._fresh_at)
 
     def confirm(self, revision: int, time: float) -> None:
@@ -185,7 +184,7 @@ class MemberConnection:
         return self._member_age > _TIMEOUTS_BEHIND * self._owner.options.election_timeout[1] * NANOSECONDS
 
     def _ping(self, now: float) -> None:
-        """Ping the attached member to find out how stale its state is."""
+        """Ping the attached member to measure the staleness of its state."""
         self._ping_at = now + self._owner.options.keepalive
         self._missed_pings += 1
         if self._spares_ping:

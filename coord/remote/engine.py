@@ -149,7 +149,10 @@ class Remote(EngineBase):
         proposals: Sequence[Proposal] = (),
         reads: Sequence[Read] = (),
     ) -> float:
-        """Process all input received by `now`. Return the deadline for the next loop iteration."""
+        """Run one loop iteration at the time `now`, and process the given input.
+
+        Return the deadline for the next iteration.
+        """
         self.now = now
         self.counters.iterations += 1
         if now > self._due + LATE_HEARTBEATS * self.options.heartbeat:

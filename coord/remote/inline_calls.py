@@ -1,4 +1,6 @@
-"""Inline calls, in which the caller's thread sends a write or query to the attached member and reads the answer.
+"""Inline calls, which bypass the loop thread.
+
+The caller's thread sends a write or query to the attached member, and reads the response itself.
 
 This saves two thread switches, each of which waits for the GIL if another thread is CPU-bound. The caller does not run
 a loop iteration, because an exception such as Ctrl-C could leave it half done. The caller mostly reads the client's

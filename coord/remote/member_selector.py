@@ -158,7 +158,7 @@ class MemberSelector:
         self.failed(address, message.reason, now)
 
     def may_change_group(self, address: str, number: int) -> bool:
-        """Return whether the client may switch to another group of the same name, found at `address`.
+        """Return whether the client may switch to the group at `address`. That is a different group with the same name.
 
         `number` is the other group's number. A client with a DNS name switches to the group that the name resolves to,
         but only after all members of the previous group have failed to respond.
@@ -166,8 +166,10 @@ class MemberSelector:
         return address in self._listed and self.attached_address is None and self.round_failed
 
     def why_not_ready(self) -> str:
-        """Return the reason why this process is not ready even though it is attached to a member, or "" if it is
-        ready."""
+        """Return why this process is not ready, or "" if it is ready.
+
+        A process may be attached to a member without being ready.
+        """
         return ""
 
     def _wait(self, now: float) -> None:
@@ -239,7 +241,7 @@ class MemberSelector:
         return due if self._round is not None and not self._round else min(due, self._next_at)
 
     def report(self) -> str:
-        """Return each address with the reason why it failed, for use in error messages."""
+        """List the addresses and why each one failed, for use in error messages."""
         parts = [f"{address}: {self.why.get(address, 'not tried yet')}" for address in self.addresses()]
         if self._dns is not None and len(parts) > _REPORTED_MAX:
             parts[_REPORTED_MAX:] = [f"and {len(parts) - _REPORTED_MAX} more"]

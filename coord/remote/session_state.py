@@ -57,7 +57,7 @@ class ClientLocks:
         self._held, self._waiting, self._gone = {}, set(), set()
 
     def become(self, rows: Sequence[LockRow], open_sequences: Iterable[int]) -> None:
-        """Replace the record of which locks this client holds or is waiting for with the contents of `rows`.
+        """Rebuild this client's held locks and waiting requests from `rows`.
 
         `open_sequences` contains the sequence numbers of the commands that have no reply yet.
         """
@@ -116,7 +116,10 @@ class SessionState:
         self.newest = max(self.newest, index)
 
     def replace_locks(self, rows: Sequence[LockRow], index: int, open_sequences: Iterable[int]) -> bool:
-        """Apply a full list of held and awaited locks. Return False and ignore it if a newer update has arrived."""
+        """Replace the client's held locks and waiting requests with `rows`.
+
+        If a newer update has already arrived, this changes nothing and returns False.
+        """
         if index < self.newest:
             return False
         self.updates_index = self.complete = self.newest = index

@@ -376,7 +376,10 @@ class Subscriptions:
         return self._observed.pop(number, None) is not None
 
     def resend(self, each: KeySubscription | Observed) -> None:
-        """Send the subscription again. The member answers immediately, even if only other keys have changed."""
+        """Send the subscription again.
+
+        The member answers immediately, even if none of the subscribed keys have changed.
+        """
         each.sent_at, self._unanswered[each.number] = None, each
 
     # -- messages from the attached member
@@ -449,7 +452,10 @@ class Subscriptions:
         defer(observed.on_change, leader_info_of(message.holder))
 
     def shed(self, message: Busy, now: float) -> None:
-        """Handle a subscription that the member rejected, because it is forbidden or exceeds the client's limit."""
+        """Handle the member's rejection of a subscription.
+
+        For example, the subscription may be forbidden, or the client may have reached its limit on watches.
+        """
         each = self._streams.get(message.number) or self._observed.get(message.number)
         if each is None:
             return

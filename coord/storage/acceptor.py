@@ -50,7 +50,7 @@ def save(files: Files, directory: str, number: int, pieces: Iterable[bytes]) -> 
 def load(
     files: Files, directory: str, writes: Sequence[tuple[int, bytes | Extent]]
 ) -> tuple[int, int, list[bytes | Extent]]:
-    """Load the acceptor's snapshot, followed by the log `writes` that are newer than the snapshot.
+    """Load the acceptor's snapshot, then append any newer writes. `writes` contains the writes found in the log.
 
     Returns the number of the last write in the snapshot, the number of the last write overall, and the pieces of both.
     Raises ValueError if data is damaged or missing.

@@ -73,8 +73,9 @@ class Storage(Protocol):
         ...
 
     def on_progress(self, callback: Callable[[], None]) -> None:
-        """Register a callback that runs whenever the values of `durable` or `failure` may have changed in the
-        background, that is, outside a call to `sync`.
+        """Register a callback for background progress, which is progress made outside a call to `sync`.
+
+        The callback runs whenever such progress may have changed `durable` or `failure`.
 
         The callback may run on any thread.
         """
@@ -127,7 +128,7 @@ class Storage(Protocol):
         ...
 
     def save_acceptor(self, number: int, pieces: Iterable[bytes]) -> None:
-        """Store `pieces` as a snapshot of the acceptor's writes up to `number`.
+        """Store `pieces` as the acceptor's snapshot. The snapshot covers all writes up to write `number`.
 
         Blocks on disk I/O, and may be called from any thread. Raises OSError if the write fails.
         """

@@ -145,7 +145,9 @@ class DataDirectory:
         return self.identity.group_number
 
     def set_group_number(self, number: int, fingerprint: int | None = None) -> None:
-        """Durably store the group's number and, if given, the fingerprint of the group that admitted this member.
+        """Store the group's number durably.
+
+        If `fingerprint` is given, it is stored too. It identifies the group that admitted this member.
 
         Blocks on disk I/O. If it raises OSError, `identity` is unchanged.
         """
@@ -156,11 +158,14 @@ class DataDirectory:
         self._rewrite(replace(self.identity, has_log=True))
 
     def reformat(self, incarnation: int, fingerprint: int) -> None:
-        """Reassign the directory, which must contain no data, to a new member of the same name. May raise OSError."""
+        """Reassign the directory to a new member with the same name.
+
+        The directory must contain no data. May raise OSError.
+        """
         self._rewrite(StoredIdentity(self.identity.group, self.identity.name, incarnation, fingerprint))
 
     def record_boot(self, boot: bytes) -> bool:
-        """Record the current boot ID (see `boot_id`), and return whether the directory was last used in the same boot.
+        """Record the current boot ID (see `boot_id`). Return whether the directory was last used during this boot.
 
         If it was, holding the lock proves that the previous process is dead. The lock proves nothing if the directory
         was moved or copied from another machine. Blocks on disk I/O and may raise OSError.

@@ -254,7 +254,7 @@ def _write_all(descriptor: int, offset: int, buffers: Sequence[bytes | memoryvie
 
 
 def _padding(descriptor: int, start: int, end: int) -> bytes:
-    """Return the zeros to write after data that is appended from offset `start` to `end`.
+    """Return the zero padding for an append. The appended data occupies the offsets from `start` to `end`.
 
     If the data reaches into a new chunk, the rest of that chunk is padded with zeros.
 

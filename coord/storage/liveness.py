@@ -1,4 +1,4 @@
-"""Liveness locks: file locks that a process holds in a data directory, so that others can detect when it has died.
+"""Liveness locks, which let other processes detect that a process has died. They are file locks in a data directory.
 
 The directory's own lock is not enough, because a process can release the directory and still finish work that it
 started. A process ID is not enough either: exec keeps the ID, and a restarted container numbers its processes
@@ -96,7 +96,9 @@ def exists(directory: str, name: str) -> bool:
 
 
 def versions_below(directory: str, limit: int) -> set[int]:
-    """Return the highest protocol version that each running worker supports. Only versions below `limit` are included.
+    """Return the protocol versions of the running workers, omitting versions at or above `limit`.
+
+    A worker's version is the highest version that it supports.
 
     Raises OSError if the directory cannot be read.
     """

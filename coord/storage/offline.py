@@ -85,7 +85,7 @@ def make_directory(
 
 
 class _UnfinishedDirectory(DataDirectory):
-    """A locked directory whose identity is not on disk yet, so that no member can start on its incomplete data."""
+    """A locked directory that has no identity file yet. This prevents a member from starting on the incomplete data."""
 
     def commit_identity(self) -> None:
         directories.write_identity(self.files, self.path, self.identity)

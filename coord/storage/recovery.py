@@ -381,7 +381,7 @@ def _classify_damage(
     limit: int | None,
     reason: str,
 ) -> None:
-    """Classify the invalid record `sequence` as the end of the log, a torn tail, or corruption."""
+    """Determine why record `sequence` is invalid: the log has ended, its tail is torn, or it is corrupt."""
     durable = reading.durable if limit is None else limit - 1
     for later in find_records(data, offset, seed):
         durable = max(durable, later.durable)

@@ -1,4 +1,4 @@
-"""Manages a marker file, which records that a host has discovered an elastic group without being a member of it.
+"""Manages the "seen group" marker file. A host writes this file when it discovers an elastic group but is not a member.
 
 Such a host must not help to bootstrap another group. The file preserves this information when the member moves to
 another process on the host, and when a removed member restarts without its data.

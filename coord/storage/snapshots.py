@@ -96,8 +96,11 @@ def encode_meta(meta: SnapshotMeta) -> bytes:
 
 
 def decode_meta(encoded: bytes, name: str = "a snapshot") -> SnapshotMeta:
-    """Decode the output of `encode_meta`. Raises DamagedSnapshot if it is invalid, and an IdentityError that mentions
-    `name` if its format version is unsupported."""
+    """Decode the output of `encode_meta`.
+
+    Raises DamagedSnapshot if the data is invalid, and IdentityError if its format version is unsupported. `name`
+    identifies the snapshot in the IdentityError's message.
+    """
     try:
         version, *row = msgpack.unpackb(encoded)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
@@ -128,8 +131,11 @@ _READERS: dict[int, Callable[[list[Any]], SnapshotMeta]] = {FORMAT_VERSION: _rea
 
 
 def read_meta(files: Files, path: str) -> SnapshotMeta:
-    """Read a snapshot's metadata without verifying its content. Raises DamagedSnapshot if the metadata is invalid, and
-    IdentityError if it is intact but has an unsupported format version."""
+    """Read a snapshot's metadata, without verifying the snapshot's content.
+
+    Raises DamagedSnapshot if the metadata is invalid. Raises IdentityError if the metadata is intact but its format
+    version is unsupported.
+    """
     total = files.size(path)
     if total < _HEADER.size + _TRAILER.size:
         raise DamagedSnapshot(f"the snapshot file ends after {total} bytes")

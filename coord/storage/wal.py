@@ -44,7 +44,9 @@ _SEED_MASK = 0xFFFFFFFF
 
 
 class Reserve:
-    """Preallocated disk space that is released when the disk fills up, so that a snapshot or one more segment fits.
+    """Preallocated disk space for use when the disk fills up.
+
+    Releasing it makes room for a snapshot or one more segment.
 
     Thread-safe: the log and a snapshot may both need it.
     """
@@ -239,7 +241,7 @@ class WriteAheadLog:
         self._buffered_from = self._offset
 
     def mark(self) -> None:
-        """Append a marker record which states that all earlier records are durable. The marker itself is not synced.
+        """Append a marker record to indicate that all earlier records are durable. The marker itself is not synced.
 
         The marker lets recovery detect later corruption of those records.
         """
@@ -335,7 +337,7 @@ class WriteAheadLog:
             self._offset += len(piece)
 
     def _forget_indexes(self) -> None:
-        """Record that the log was reset, so that the existing segments no longer contain any of its entries."""
+        """Record that the log was reset. The entries in the existing segments are no longer part of the log."""
         for segment in self._segments:
             segment.last_index = 0
 

@@ -1,4 +1,4 @@
-"""The names of the anomalies that a history can contain, and the report in which a checker lists them."""
+"""Defines the names of history anomalies, and the report that a checker returns."""
 
 from __future__ import annotations
 

@@ -96,7 +96,10 @@ def describe_membership(membership: Membership) -> str:
 
 
 def _describe_status(member: MemberRecord) -> str:
-    """Describe a member's status (voter, learner or leaving), and whether the group has had contact with it yet."""
+    """Describe a member's status (voter, learner or leaving).
+
+    A member that the group has never seen is marked as such.
+    """
     if member.voter:
         text = ""
     else:

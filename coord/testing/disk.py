@@ -184,8 +184,10 @@ class SimDisk(MemoryDisk):
         return survivor
 
     def rot(self, rng: random.Random) -> str:
-        """Flip one bit in the newest snapshot or in the part of the log that is marked durable. Corruption beyond that
-        part would look like a torn write. Return the location, or "" if there is no such data."""
+        """Flip one bit in the newest snapshot or in the log. Return its location, or "" if there is no data to corrupt.
+
+        Only log data that is marked durable is eligible, because corruption in later data would look like a torn write.
+        """
         names = [name for name in self._names.get(DATA, {}) if not name.endswith((".tmp", ".broken"))]
         logs = sorted(name for name in names if name.startswith(SEGMENT_PREFIX))
         places = [(name, self._names[DATA][name].size) for name in logs[:-1]]

@@ -184,7 +184,10 @@ class Group:
         return [self._nodes[name] for name in self.names if self._runs(name)]
 
     def leader(self, timeout: float = DEFAULT_TIMEOUT) -> Node:
-        """Wait for a leader that can serve requests and that all reachable members follow, and return its node."""
+        """Wait for a leader, and return its node.
+
+        The leader must be able to serve requests, and all reachable members must follow it.
+        """
         self.wait_until(self._find_leader, timeout, "a leader")
         # It may have lost its leadership again by now; then the last leader found is as good an answer as any.
         return self._nodes[self._found]
@@ -442,7 +445,9 @@ class Group:
         ]
 
     def _find_leader(self) -> bool:
-        """Return whether the group has a leader that can reach a majority and is followed by every member it can reach.
+        """Return whether the group has an agreed leader.
+
+        The leader must be able to reach a majority, and every member that it can reach must follow it.
 
         As a side effect, this stores the leader's name.
         """
@@ -479,8 +484,10 @@ class Group:
         return hashes.pop()
 
     def _wait_applied(self, replica: Replica, index: int, timeout: float) -> bool:
-        """Wait until the leader and every member that it can reach have applied `index`, or until the leader steps
-        down. Return whether the leader itself has applied `index`."""
+        """Wait until `index` has been applied by the leader and by all members that it can reach.
+
+        The wait also ends if the leader steps down. Returns whether the leader itself has applied `index`.
+        """
         name = replica.identity.name
 
         def known() -> bool:

@@ -1,4 +1,4 @@
-"""Records clients' requests and responses with their times, for checkers to verify after a test.
+"""Records clients' requests and responses with timestamps, so that checkers can verify them after a test.
 
 A history is kept in memory, and can be dumped and reloaded. It can also be streamed to a file, which preserves the
 operations that were in flight when a process was killed. Files from several processes on one machine can be loaded as

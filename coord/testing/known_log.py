@@ -243,8 +243,10 @@ class KnownLog:
     def _report_foreign(
         self, key: str, revision: int, value: Hashable, reader: Operation | None, author: Operation | None
     ) -> None:
-        """Report that `key` had `value` at `revision`, although no write explains that value. `author` is the operation
-        that wrote something else at that revision, if any."""
+        """Report that no write explains why `key` had `value` at `revision`.
+
+        If an operation wrote a different value at that revision, `author` is that operation.
+        """
         wrote = [op for op in self._operations if key in op.puts and identity(op.puts[key]) == value]
         shown = _show(value)
         reported = [reader] if reader is not None else []
@@ -262,7 +264,10 @@ class KnownLog:
             self._report.add(NEVER_WRITTEN, f"{key} = {shown} was read at {revision} but never written", reported)
 
     def _check_value(self, operation: Operation, value: Hashable) -> None:
-        """Check that a value read without a revision comes from a write that was invoked before the read returned."""
+        """Check a read that returned `value` without a revision.
+
+        A write of that value must have been invoked before the read returned.
+        """
         wrote = [op for op in self._writers(operation.key, value) if op.outcome in (OK, UNKNOWN)]
         if any(op.invoked <= operation.returned for op in wrote):
             return
@@ -280,7 +285,7 @@ class KnownLog:
         return self._by_value.get((key, value), [])
 
     def _place_required(self) -> None:
-        """Infer unknown revisions of writes from the conditions of later writes that succeeded.
+        """Infer the unknown revisions of writes, using the conditions of later successful writes.
 
         If a successful write required a key to be at some revision, then that key was written at that revision.
         """

@@ -106,7 +106,7 @@ def check_locks(operations: Iterable[Operation], *, steps_max: int = STEPS_MAX) 
 def check(
     operations: Iterable[Operation], model: Model, *, partition: tuple[str, ...] = (), steps_max: int = STEPS_MAX
 ) -> Judgement:
-    """Check all these operations against one model. `steps_max` limits the search."""
+    """Check `operations` against a single model. The search takes at most `steps_max` steps."""
     items = _items(list(operations))
     verdict, steps, end = _search(items, model, steps_max)
     judgement = Judgement(verdict, partition, steps=steps, checked=len(items))
@@ -286,7 +286,10 @@ class _ObservedValues:
 
 
 def _search(items: list[_Item], model: Model, steps_max: int) -> tuple[str, int, float]:
-    """Return the verdict, the number of steps, and the return time of the operation at which the search got stuck."""
+    """Search for a valid order, and return (verdict, number of steps, time).
+
+    If the search got stuck at an operation, the time is when that operation returned.
+    """
     search = _Search(items, model)
     verdict = search.run(steps_max)
     return verdict, search.steps, search.stuck_at
@@ -466,8 +469,10 @@ class _Budget:
 
 
 def _is_removable(item: _Item) -> bool:
-    """Return whether the item is a candidate for removal from a counterexample. A write can be removed only if no
-    remaining operation observes it, which the caller must check."""
+    """Return whether the item is a candidate for removal from a counterexample.
+
+    Before removing a write, the caller must also check that no remaining operation observes the write.
+    """
     return _is_read_only(item.operation) or item.operation.kind in WRITES
 
 

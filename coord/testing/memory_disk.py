@@ -309,7 +309,7 @@ class MemoryDisk:
         return self._survivor(kept)
 
     def crash_states(self) -> Iterator[MemoryDisk]:
-        """Yield the post-crash disk states that the exhaustive crash tests check.
+        """Yield a selection of post-crash disk states, for use in the exhaustive crash tests.
 
         These are each prefix of the unsynced changes, all changes with one omitted, each prefix followed by a torn
         write or by a write without its first sector, only the directory changes, and only the data changes.

@@ -152,8 +152,10 @@ class ConfigModel:
 
 
 def _learn(state: State, slot: int, revision: int) -> State | None:
-    """Return a new state in which the entry in `slot` has the given `revision`, or None if that is impossible. A
-    revision of 0 means unknown, and leaves the state unchanged."""
+    """Return a copy of `state` with the entry in `slot` set to `revision`.
+
+    Returns None if the entry cannot have that revision. A revision of 0 means unknown, and leaves the state unchanged.
+    """
     position, entries = state
     _, known = entries[slot]
     if revision == 0 or known == revision:
@@ -178,9 +180,10 @@ def _value_found(operation: Operation) -> Hashable:
 
 
 class LockModel:
-    """Models one exclusive lock. Tokens strictly increase, `try_acquire` fails only if the lock is held, and only the
-    holder can release the lock. Once a process's `EXPIRE` operation has started, that process may lose the lock at any
-    time.
+    """Models one exclusive lock.
+
+    Tokens strictly increase. `try_acquire` fails only if the lock is held. Only the holder can release the lock. A
+    process may lose the lock at any time after its `EXPIRE` operation has started.
 
     The state is (lowest possible next token, current token, holding process). The current token is -1 while the lock is
     free, and 0 if no response contained it. The order in which waiters get the lock is not checked.

@@ -1,5 +1,6 @@
-"""Implements `check_participant`, which injects a fault before and after each call to a participant, and checks that
-transactions stay atomic.
+"""Implements `check_participant`, which checks that transactions stay atomic under faults.
+
+A fault is injected before and after each call to the participant.
 
 The check uses the real resource, and a group that runs in virtual time.
 """
@@ -99,8 +100,10 @@ def check_participant(
 
 @contextmanager
 def _event_loop() -> Iterator[Await]:
-    """Start an event loop on another thread. Yield a function that runs an awaitable on that loop and returns its
-    result. The function returns any other value unchanged."""
+    """Start an event loop on another thread, and yield a function for running awaitables on that loop.
+
+    The function returns the awaitable's result. If its argument is not awaitable, it returns the argument unchanged.
+    """
     with closing(asyncio.new_event_loop()) as loop:
         thread = threading.Thread(target=loop.run_forever, name="coord-check-participant", daemon=True)
         thread.start()
@@ -175,7 +178,7 @@ class _ParticipantChecker:
         return first.guarantee
 
     def check_without_faults(self, group: Group) -> None:
-        """Check that one connection is reusable after each way of ending a transaction."""
+        """Check that a connection can be reused after a transaction, however the transaction ended."""
         with self.connected() as connection:
             for end in ("rollback", "plain commit", "failed requirement", "commit"):
                 key = secrets.token_hex(8)

@@ -1,4 +1,4 @@
-"""The pytest plugin: fixtures that give a test its own group, whose state is shown in the report if the test fails.
+"""The pytest plugin. Its fixtures give each test its own group. If a test fails, the report shows the group's state.
 
 pytest finds the plugin automatically when `coord` is installed. In a checkout, pass `-p coord.testing.plugin`.
 The plugin must not slow down tests that do not use it, so the fixtures import the group lazily.
@@ -89,8 +89,10 @@ def _marked(request: pytest.FixtureRequest) -> dict[str, Any]:
 
 
 def _seed(request: pytest.FixtureRequest) -> int:
-    """Return `--coord-seed`, or else a seed derived from the test's name that is the same in every run and
-    directory."""
+    """Return the value of `--coord-seed` if it is set. Otherwise, derive a seed from the test's name.
+
+    The derived seed is the same in every run, regardless of the working directory.
+    """
     chosen: int | None = request.config.getoption("--coord-seed")
     if chosen is not None:
         return chosen

@@ -1,4 +1,4 @@
-"""One process of a simulated member, which runs the real `Replica` one loop iteration at a time on its own clock.
+"""One process of a simulated member. It has its own clock, and runs the real `Replica` one loop iteration at a time.
 
 The process can crash before any command of the Raft core and before any file operation.
 """
@@ -50,7 +50,10 @@ class Watcher:
         """Called after the process has handled a message."""
 
     def before_command(self, process: SimProcess, command: Command) -> None:
-        """Called before the process executes a command of its Raft core, once all earlier input has been handled."""
+        """Called before the process executes a command from its Raft core.
+
+        All earlier input has been handled by then.
+        """
 
     def sending(self, process: SimProcess, to: str, message: AnyMessage) -> None:
         """Called when the process sends a message."""
@@ -324,7 +327,7 @@ class SimProcess:
         self.inbox.append((source.encode(), frame))
 
     def queue_peer_event(self, kind: str, place: str, why: str = "") -> None:
-        """Queue a peer event about the process at `place`."""
+        """Queue a peer event about the process on the simulated machine `place`."""
         place_at = self.simulation.place_at
         self.events += [
             PeerEvent(kind, name, why) for name, address in self.peers.items() if place_at(address) == place

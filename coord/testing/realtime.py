@@ -109,8 +109,10 @@ class Disk:
 
 
 class GroupTransport(MemoryTransport):
-    """A transport that can pause the member's thread. It does so by blocking in a method that the thread calls in every
-    loop iteration."""
+    """A transport that can pause the member's thread.
+
+    The thread calls the transport in every loop iteration. To pause the thread, the transport blocks in that call.
+    """
 
     def __init__(self, network: MemoryNetwork, name: str, on_iteration: Callable[[], None]) -> None:
         super().__init__(network, name, clock)
@@ -215,8 +217,10 @@ class RealTimeRuntime:
         self._end(name, ClosedError(f"member {name!r} was killed by the test"))
 
     def _end(self, name: str, error: ClosedError) -> None:
-        """Kill the member. Anything that its thread does afterwards is invisible to the other members, and is not
-        visible after a restart."""
+        """Kill the member.
+
+        Its thread may keep running, but can no longer affect other members or the state after a restart.
+        """
         member = self._members[name]
         loop, transport = caller_of(member.coordinator).running_loop(), member.network
         assert transport is not None

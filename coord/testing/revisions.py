@@ -71,7 +71,7 @@ def check_revisions(
 
 
 def _place_found(log: KnownLog, operation: Operation, found: Found, floor: int) -> tuple[int, int]:
-    """Locate a read in the log, given the key state `found` that it returned. Return a pair of revisions.
+    """Find a read's position in the log. `found` is the key state that the read returned. Return a pair of revisions.
 
     The first is the revision at which that state was written. The second is the revision of the key's next change if
     the read should have observed that change, and 0 otherwise.
@@ -84,7 +84,7 @@ def _place_found(log: KnownLog, operation: Operation, found: Found, floor: int) 
 
 
 def _place_absent(log: KnownLog, operation: Operation, floor: int) -> tuple[int, int]:
-    """Locate a read in the log, given that it reported its key as missing. Return a pair of revisions.
+    """Find the log position of a read that found its key missing. Return a pair of revisions.
 
     The first is the revision of the state that the read observed, searching from `floor`. The second is the revision of
     a change that the read should have observed, or 0 if there is no such change.
@@ -112,10 +112,10 @@ def _place(log: KnownLog, operation: Operation, floor: int) -> tuple[int, int]:
 
 
 class _Floor:
-    """Tracks the minimum log position that an operation must observe, given the time at which it starts.
+    """Tracks the minimum log position that an operation must observe.
 
-    This is the highest position among the operations that returned before that time, and `witness` is the operation
-    that has this position. The times passed to `advance` must not decrease.
+    The minimum is the highest position among the operations that returned before this operation started. `witness` is
+    the operation at that position. The times passed to `advance` must not decrease.
     """
 
     __slots__ = ("_places", "_position", "_returned", "place", "witness")
@@ -275,7 +275,7 @@ def _check_conditions(log: KnownLog, report: Report) -> None:
 
 
 def _check_conflicts(operations: list[Operation], report: Report) -> None:
-    """Check that each conflict returned a state that differs from the state that the operation required."""
+    """Check that each conflict was genuine. The key's reported state must differ from the required state."""
     for operation in operations:
         if operation.outcome != CONFLICT or not operation.key:
             continue

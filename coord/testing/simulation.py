@@ -135,7 +135,10 @@ class Simulation:
         return True
 
     def jump(self, name: str, seconds: float) -> None:
-        """Advance the clock of `name` abruptly, as happens when a machine resumes from an unnoticed suspend."""
+        """Make the clock of the machine `name` jump ahead by `seconds`.
+
+        This simulates an undetected suspend and resume.
+        """
         self.trace_event(name, f"its clock jumps {seconds:.2f} seconds ahead")
         self.clocks[name].offset += seconds
         process = self.live_process(name)

@@ -58,8 +58,10 @@ class VirtualWaiter(Waiter):
 
 
 class VirtualFuture(LoopFuture):
-    """A future whose `result` and `exception` advance virtual time. Functions that wait for several futures raise an
-    error, because they would block the only thread."""
+    """A future that advances virtual time while `result` or `exception` waits.
+
+    Waiting for several futures together raises an error, because that would block the only thread.
+    """
 
     def __init__(self, dispatcher: Dispatcher, runtime: VirtualTimeRuntime) -> None:
         super().__init__(dispatcher)
@@ -90,8 +92,11 @@ class VirtualEvent(threading.Event):
 
 
 class _RejectingWaiters(list[Any]):
-    """Replaces a future's list of waiters, and raises an error when `concurrent.futures.wait` or `as_completed` tries
-    to add a waiter before blocking the thread."""
+    """Replaces a future's list of waiters, and raises an error if a waiter is added.
+
+    `concurrent.futures.wait` and `as_completed` add a waiter before they block, so they fail instead of blocking the
+    thread.
+    """
 
     def append(self, waiter: Any) -> NoReturn:
         raise RuntimeError(

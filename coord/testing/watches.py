@@ -39,8 +39,10 @@ def check_watch(
 def check_resumed(
     changes: Iterable[Change], watches: Sequence[Watched], *, began_at: int | None = None, until: int | None = None
 ) -> Report:
-    """Check a series of watches in which each watch resumes its predecessor. Each watch is checked individually, and
-    the series is checked for gaps between watches."""
+    """Check a series of watches, where each watch resumes the previous one.
+
+    This checks each watch individually, and also checks for gaps between watches.
+    """
     changes = list(changes)
     report = Report()
     reported = 0
@@ -109,8 +111,10 @@ def _check_events(watched: Watched, log: _ChangeLog, report: Report) -> bool:
 
 
 def _check_gaps(watched: Watched, log: _ChangeLog, report: Report, began_at: int | None, until: int | None) -> None:
-    """Check that the watch omitted no changes. A change may be omitted only if it was overwritten before the watch
-    started or, for a conflating watch, before it could be reported.
+    """Check that the watch reported every change that it had to report.
+
+    A watch may omit a change that was overwritten before the watch started. A conflating watch may also omit a change
+    that was overwritten while waiting to be reported.
 
     Every change, reported or omitted, narrows the range in which the watch can have started to [`least`, `most`). If
     that range is empty, an omitted change is a gap.
@@ -146,13 +150,13 @@ def _check_gaps(watched: Watched, log: _ChangeLog, report: Report, began_at: int
 
 
 def _start_upper_bound(step: _LoggedChange, initial: bool) -> float:
-    """Given that a watch reported this change, return an exclusive upper bound on the revision at which it started."""
+    """Return an exclusive upper bound on a watch's start revision, given that the watch reported the change `step`."""
     # A watch first reports the existing keys as puts, so it may have started after this change.
     return step.replaced_at if initial and not step.change.deleted else step.change.revision
 
 
 def _start_lower_bound(step: _LoggedChange, watched: Watched, initial: bool, until: int | None) -> float:
-    """Given that a watch did not report this change, return a lower bound on the revision at which it started."""
+    """Return a lower bound on a watch's start revision, given that the watch omitted the change `step`."""
     change, replaced_at = step.change, step.replaced_at
     in_time = until is None or change.revision > until or replaced_at <= until
     if watched.conflate and replaced_at != _NO_END and in_time:

@@ -1,4 +1,4 @@
-"""Allocates the IDs of one process's transactions, and queues their acknowledgements for the group.
+"""Allocates transaction IDs for one process, and queues the acknowledgements that the process sends to the group.
 
 Acknowledgements are delayed briefly, so that many transactions share one log entry.
 """

@@ -24,8 +24,11 @@ class PoolFinder:
         self._is_unpooled = False
 
     def call(self, connect: Callable[[], Any]) -> Any:
-        """Call `connect` and return the result. Raises ConfigurationError if `connect` has exhausted a pool that
-        `pool_of` could not find."""
+        """Call `connect` and return the result.
+
+        If `pool_of` cannot find a pool, its connections are never returned, and it is eventually exhausted. This method
+        then raises ConfigurationError.
+        """
         try:
             return connect()
         except loaded_class("psycopg2.pool", "PoolError") as error:
@@ -65,8 +68,9 @@ def _has_lent(pool: Any, connection: Any) -> bool:
 
 
 def _psycopg2_pools() -> list[Any]:
-    """Return a list of objects that includes every psycopg2 pool, except pools created before a `gc.freeze()`. This
-    scans the heap, so callers must cache the result.
+    """Scan the heap for psycopg2 pools. Callers must cache the result, because the scan is expensive.
+
+    The result may also contain other objects. It omits pools that were created before a `gc.freeze()`.
 
     There is no other way to tell `lambda: pool.getconn()` from `lambda: psycopg2.connect()`: the pool lends plain
     connections, which have no reference to it.

@@ -66,8 +66,11 @@ class TransactionRecords:
             self.deadline += self.ledger.loop.clock() - started_at
 
     def is_ours(self, id: str) -> bool:
-        """Return whether the transaction started in this group. It may instead belong to another group that shares the
-        database, or to the group whose backup this group was restored from."""
+        """Return whether the transaction started in this group.
+
+        A transaction may instead come from another group that shares the database. If this group was restored from a
+        backup, the transaction may also come from the original group.
+        """
         return commands.fits(id, commands.TRANSACTION_ID) and id[:16] == self.ledger.stem(self.caller, self.left)[:16]
 
     def is_known_foreign(self, id: str) -> bool:

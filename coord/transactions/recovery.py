@@ -216,7 +216,7 @@ class RecoveryRunner:
     def _find_due(
         self, branch: Branch, records: TransactionRecords, prepared: list[str], unfinished: dict[str, TransactionStatus]
     ) -> list[TransactionStatus]:
-        """Return the transactions whose branch at this resource is due for recovery."""
+        """Return the transactions that are due for recovery at this resource."""
         now = self._loop.clock()
         self._seen = {id: self._seen.get(id, now) for id in prepared if commands.fits(id, commands.TRANSACTION_ID)}
         found = {id: status for id, status in unfinished.items() if branch.key in (status.marker, *status.pending)}

@@ -125,8 +125,10 @@ class Transactions:
         finished: Sequence[str] = (),
         timeout: float | None = None,
     ) -> TransactionStatus:
-        """Abort the transaction if it is undecided, finish its branches at the resources that are registered in this
-        process, and return its status.
+        """Resolve a transaction, and return its status.
+
+        If the transaction is undecided, it is aborted. Its branches are then finished, but only at resources that are
+        registered in this process.
 
         An intent remains unresolved if its database is unreachable, or if it came from a backup and the database has no
         row for it. `timeout` does not apply to database calls.

@@ -103,8 +103,10 @@ class ThreePhaseTransaction:
         return resource
 
     def call(self, member: str, name: str, argument: Value = None) -> None:
-        """Schedule work on another participant. At commit time, `member` calls the `work` function that it registered
-        for the resource `name`, and passes it `argument`.
+        """Schedule work on another participant.
+
+        At commit time, `member` calls its `work` function with `argument`. It uses the function registered for the
+        resource `name`.
 
         Does not block. Raises QuotaExceeded if the arguments for one member exceed 64 KiB.
         """

@@ -1,5 +1,8 @@
-"""The participant's side of a three-phase commit. Runs the work that transaction coordinators send to this member, and
-then commits or rolls back the branches."""
+"""The participant's side of a three-phase commit.
+
+Transaction coordinators send work to this member. This module runs the work, and later commits or rolls back the
+branches.
+"""
 
 from __future__ import annotations
 
@@ -137,8 +140,10 @@ class ThreePhaseParticipant:
         return branch
 
     def _finish(self, decided: dict[str, bool]) -> tuple[str, ...]:
-        """Commit or roll back the branches of the decided transactions. Return the resources at which all of those
-        branches are now finished."""
+        """Commit or roll back the branches of the `decided` transactions.
+
+        Returns the resources that have no unfinished branches left for these transactions.
+        """
         clean = []
         for resource in list(self._resources.values()):
             try:

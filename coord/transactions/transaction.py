@@ -44,8 +44,10 @@ class DistributedTransaction(Transaction):
 
     @property
     def id(self) -> str:
-        """The transaction ID to pass to `Transactions.status`. It is "" before the commit, and if a two-phase commit
-        was not needed."""
+        """The transaction ID to pass to `Transactions.status`.
+
+        The ID is "" until the commit. It stays "" if no two-phase commit was needed.
+        """
         return self._commit.id if self._commit is not None and self._commit.is_known else ""
 
     def enlist(self, resource: T, *, name: str, mode: Mode = None) -> T:
@@ -89,8 +91,9 @@ class DistributedTransaction(Transaction):
         return resource
 
     def commit(self) -> int:
-        """Commit the transaction. Return the revision at which the group recorded the commit decision, or 0 if the
-        decision has not been recorded yet or was not needed.
+        """Commit the transaction, and return the revision at which the group recorded the commit decision.
+
+        Returns 0 if the decision has not been recorded yet, or if no decision was needed.
 
         The timeout applies to the group, but not to the databases. If a branch fails after the decision, no error is
         raised and recovery finishes the branch.
@@ -186,6 +189,8 @@ def may_have_committed(tx: DistributedTransaction) -> bool:
 
 
 def refusal_of(tx: DistributedTransaction) -> CoordError | None:
-    """Return the error with which `tx` was rejected, if `tx` has no participants and a retry may succeed. Otherwise,
-    return None."""
+    """Return the error that caused `tx` to be rejected, or None.
+
+    The error is returned only if `tx` has no participants and a retry may succeed.
+    """
     return tx._map_refusal

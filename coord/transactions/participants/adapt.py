@@ -121,7 +121,7 @@ def _for_connection(connection: Any, resource: object, mode: Mode, wait: Await |
 
 
 def _for_async_session(session: Any, mode: Mode, connection: Any) -> Participant:
-    """Return the participant for the driver's connection of an AsyncSession. Runs in SQLAlchemy's greenlet."""
+    """Return the participant for the driver connection underlying an AsyncSession. Runs in SQLAlchemy's greenlet."""
     wait = sys.modules["sqlalchemy.util"].await_only
     if is_instance(connection, "asyncpg.Connection"):
         return _postgresql(AsyncpgInSQLAlchemy(session.sync_session.connection(), wait), mode)

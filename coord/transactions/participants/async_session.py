@@ -12,8 +12,11 @@ from coord.transactions.participants.wrapper import Adapt
 
 
 class AsyncSession:
-    """Runs the methods of a `SQLAlchemySession` participant on the event loop, in the same way as SQLAlchemy's
-    AsyncSession wraps a Session. The methods run in SQLAlchemy's greenlet, so database I/O suspends only the task."""
+    """Wraps a `SQLAlchemySession` participant, just as SQLAlchemy's AsyncSession wraps a Session.
+
+    The participant's methods run on the event loop, in SQLAlchemy's greenlet. Database I/O therefore suspends only the
+    current task.
+    """
 
     def __init__(self, session: Any, adapt: Adapt, wait: Await) -> None:
         self._session, self._wait = session, wait

@@ -13,7 +13,10 @@ FORMAT_ID = 0x434F4F52
 
 
 class Xid(NamedTuple):
-    """The ID of one branch of a transaction, as in PEP 249. Each string has at most 64 letters, digits and `_.:/-`."""
+    """The ID of one branch of a transaction, as in PEP 249.
+
+    Each string is at most 64 characters long, and may contain only letters, digits and `_.:/-`.
+    """
 
     format_id: int
     #: The id of the transaction.

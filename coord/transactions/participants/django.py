@@ -62,8 +62,10 @@ def _has_failed(connection: Any) -> bool:
 
 
 def _is_in_memory_test_database(connection: Any) -> bool:
-    """Return whether the database has the name that Django's test runner gives to in-memory test databases. All other
-    in-memory databases are rejected."""
+    """Return whether this is one of Django's in-memory test databases, judging by its name.
+
+    All other in-memory databases are rejected.
+    """
     name = str(connection.settings_dict["NAME"])
     return name.startswith("file:memorydb_") and name.endswith("?mode=memory&cache=shared")
 
@@ -146,7 +148,7 @@ class AtomicBlock:
 
 
 class TestBlock(AtomicBlock):
-    """Replaces `DjangoConnection` in tests that discard their data at the end, and therefore need no recovery.
+    """Replaces `DjangoConnection` in tests that discard their data at the end. Such tests need no recovery.
 
     It reports the guarantee of the real participant, so a test accepts the same combinations of resources.
     """

@@ -48,8 +48,10 @@ class PostgresDriver(ABC):
 
     @property
     def obstacle(self) -> str:
-        """A message that explains why the connection cannot currently run statements and confirm their results, and how
-        to fix that. Empty if there is no problem."""
+        """A message that explains why the connection is currently unusable, and how to fix it. Empty if it is usable.
+
+        A usable connection can run statements and confirm their results.
+        """
         return ""
 
     @abstractmethod
@@ -62,7 +64,7 @@ class PostgresDriver(ABC):
 
     @abstractmethod
     def end(self, *statements: str) -> None:
-        """Run statements, the last of which ends the open transaction. The caller then calls `release`."""
+        """Run `statements`. The last statement must end the open transaction. The caller must then call `release`."""
 
     @abstractmethod
     def release(self) -> None:
@@ -79,8 +81,9 @@ class PostgresDriver(ABC):
 
     @abstractmethod
     def cancelled_waits(self) -> AbstractContextManager[list[str]]:
-        """Return a context manager that yields a list of server warnings. The server sends such a warning when it was
-        waiting for a synchronous standby and the wait was cancelled.
+        """Return a context manager that collects server warnings about cancelled waits, and yields them as a list.
+
+        The server sends such a warning if it is interrupted while waiting for a synchronous standby.
 
         The list is complete once the context has exited.
         """

@@ -44,8 +44,11 @@ def sqlstate(error: BaseException) -> str:
 
 
 def is_transient(error: BaseException) -> bool:
-    """Return whether `error` is a database error after which a retry of the transaction may succeed: a deadlock, a
-    serialization failure, a timeout or a lost connection. `error` may be any exception that the application raised."""
+    """Return whether `error` is a transient database error, so that retrying the transaction may succeed.
+
+    Deadlocks, serialization failures, timeouts and lost connections are transient. `error` may be any exception that
+    the application raised.
+    """
     if getattr(error, "connection_invalidated", False) is True:  # SQLAlchemy has detected a lost connection
         return True
     error = _unwrap(error)
@@ -58,8 +61,11 @@ def is_transient(error: BaseException) -> bool:
 
 
 def is_transient_for_participant(error: BaseException) -> bool:
-    """Return whether an error that a participant raised is transient. Such an error is known to concern the resource,
-    so unlike `is_transient`, this function also accepts any OSError, and the OperationalError of an unknown driver."""
+    """Return whether a participant's error is transient.
+
+    A participant's errors always concern its resource, so this check is broader than `is_transient`. It also accepts
+    any OSError, and an OperationalError from an unknown driver.
+    """
     if is_transient(error):
         return True
     error = _unwrap(error)

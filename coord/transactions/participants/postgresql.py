@@ -113,7 +113,7 @@ class PostgresTransaction(ABC):
 
     @property
     def _ended(self) -> str:
-        """An SQL condition that holds if the open transaction is not the one that `tpc_begin` started."""
+        """An SQL condition that is true if the transaction started by `tpc_begin` is no longer the open transaction."""
         return f"{_BRANCH} IS DISTINCT FROM {literal(gid_of(self._xid))}"
 
     def _checks(self) -> dict[str, str]:
@@ -128,7 +128,7 @@ class PostgresTransaction(ABC):
 
     @contextmanager
     def _refusals(self) -> Iterator[None]:
-        """Convert server errors that mean that the transaction cannot commit into coord exceptions."""
+        """Raise a coord exception in place of a server error if that error means the transaction cannot commit."""
         try:
             yield
         except Exception as error:
@@ -145,7 +145,7 @@ class PostgresTransaction(ABC):
 
     @contextmanager
     def _replicated(self) -> Iterator[None]:
-        """Raise ConnectionError if, during the `with` block, the server's wait for a synchronous standby is cancelled.
+        """Raise ConnectionError if the server's wait for a synchronous standby is cancelled inside the `with` block.
 
         The server itself reports success in that case, although a failover may lose the write.
         """

@@ -105,8 +105,10 @@ class Marked(PostgresTransaction, DecisionTable):
         return f"{self._schema}.coord_decisions"
 
     def _read_identity(self, schema: str) -> bool:
-        """Read the identity from the table that this connection used last, in one round trip. Return whether the
-        identity was found."""
+        """Read the database's identity in one round trip, and return whether it was found.
+
+        The query uses the decision table in `schema`, which is the table that this connection used last.
+        """
         self._schema = schema
         query = f"SELECT outcome, {_SERVER_PROCESS} || '.' || tableoid FROM {self._table}"
         try:
@@ -145,7 +147,7 @@ class Marked(PostgresTransaction, DecisionTable):
         return True
 
     def _expect(self, place: str) -> None:
-        """Set the condition with which later transactions check that they still reach the same database.
+        """Set the SQL condition that detects a switch to another database. Later transactions check this condition.
 
         The condition compares the server process and the table's OID. It cannot use the identity row, because `mark`
         must not read the table.

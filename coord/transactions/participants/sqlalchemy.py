@@ -30,8 +30,11 @@ def connections_of(session: Any) -> list[Any]:
 
 
 def _connections(session: Any) -> dict[Any, tuple[Any, Any, bool, bool]]:
-    """Return a dict that maps each bind to its connection, its transaction, and two flags: whether the Session commits
-    the connection, and whether it closes the connection. SQLAlchemy has no public API for this."""
+    """Return the Session's connections, keyed by bind. SQLAlchemy has no public API for this.
+
+    Each value is a tuple of the connection, its transaction and two flags. The flags indicate whether the Session
+    commits the connection, and whether it closes the connection.
+    """
     transaction = session.get_transaction()
     return transaction._connections if transaction else {}
 
@@ -43,8 +46,11 @@ def is_autocommit(bind: Any) -> bool:
 
 
 class SQLAlchemySession(Wrapper):
-    """The participant for a SQLAlchemy Session. The underlying driver's participant ends the transaction. The Session
-    then commits or rolls back to update its objects."""
+    """The participant for a SQLAlchemy Session.
+
+    It delegates ending the transaction to the participant for the underlying driver. The Session then commits or rolls
+    back to update its objects.
+    """
 
     def __init__(self, session: Any, adapt: Adapt) -> None:
         # SQLAlchemy 2.0 has no `binds` attribute. There, `_check` aborts if the Session uses a second engine.

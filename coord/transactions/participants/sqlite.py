@@ -107,7 +107,7 @@ class SQLite(DecisionTable):
         return self._connection.total_changes, self._query("PRAGMA schema_version")[0]
 
     def _stopped_at_rollback(self, failure: BaseException | None) -> bool:
-        """Return whether `failure`, or an exception that led to it, is an error that makes SQLite roll back."""
+        """Return whether `failure` is an error that makes SQLite roll back. Its chained exceptions are checked too."""
         seen = set()
         while failure is not None and id(failure) not in seen:
             seen.add(id(failure))

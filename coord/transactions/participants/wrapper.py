@@ -1,4 +1,4 @@
-"""The base class of the ORM participants, which delegate to the participant for the underlying driver's connection."""
+"""The base class of the ORM participants. Each of them delegates to an inner participant for the database driver."""
 
 from __future__ import annotations
 

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
-
-import pytest
+from collections.abc import Iterator
 
 #: 0 means that each test uses its own default.
 EXAMPLES = int(os.environ.get("COORD_EXAMPLES", "0"))
@@ -27,8 +25,3 @@ def seeds(usual: int) -> Iterator[int]:
     for seed in range(histories(usual)):
         print(f"seed {seed}")
         yield seed
-
-
-def slow_after(count: int, values: Iterable[object]) -> list[object]:
-    """Return `values` for `parametrize`, with all but the first `count` marked as slow."""
-    return [value if at < count else pytest.param(value, marks=pytest.mark.slow) for at, value in enumerate(values)]

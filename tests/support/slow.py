@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -14,6 +15,11 @@ def slow(*values: Any) -> list[Any]:
     return [pytest.param(*(value if isinstance(value, tuple) else [value]), marks=pytest.mark.slow) for value in values]
 
 
+def slow_after(count: int, values: Sequence[Any]) -> list[Any]:
+    """Return `values` as parameters, of which only the first `count` run by default."""
+    return [*values[:count], *slow(*values[count:])]
+
+
 def seed_parameters(default: int, full: int) -> list[Any]:
     """Return `full` seeds, of which the first `default` run by default. `COORD_EXAMPLES` scales both numbers."""
-    return [*range(histories(default)), *slow(*range(histories(default), histories(full)))]
+    return slow_after(histories(default), range(histories(full)))

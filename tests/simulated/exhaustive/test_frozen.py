@@ -44,7 +44,7 @@ from exhaustive.frozen import (
 from exhaustive.iteration import Input, Iteration, Process, deliveries, inputs
 from exhaustive.mutants import FORWARDED_SLOWLY
 from exhaustive.scope import FREE, INSTANT, REAL, Scope
-from support.sample_sizes import slow_after
+from support.slow import slow_after
 
 SCOPES = [
     Scope(terms=4, entries=4, crashes=9, rounds=30, reads=30, pre_votes=REAL, stickiness=True),

@@ -23,7 +23,7 @@ from coord.testing.hardware import Hardware, StartArguments, address_of
 from coord.testing.network import NetworkConditions, between
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import DiskWatcher
-from support.sample_sizes import slow_after
+from support.slow import slow_after
 
 SEEDS = range(int(os.environ["COORD_WORLDS"])) if "COORD_WORLDS" in os.environ else slow_after(1, range(6))
 

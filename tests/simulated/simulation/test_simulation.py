@@ -15,7 +15,7 @@ from simulation.mutants import MUTANTS, applied
 from simulation.probes import PROBES, watched
 from simulation.run import Totals, run_chunk
 from simulation.shrink import shrink
-from support.sample_sizes import slow_after
+from support.slow import slow_after
 
 #: Events that must occur in some simulation. Otherwise the simulations are too quiet to be meaningful.
 _RARE = {

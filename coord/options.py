@@ -269,7 +269,7 @@ def _patterns(value: object) -> tuple[str, ...]:
         encoded = pattern.encode(errors="replace") if isinstance(pattern, str) else b""
         if not 0 < len(encoded) <= _PATTERN_BYTES_MAX or encoded != pattern.encode(errors="ignore"):
             raise ConfigurationError(
-                f"metric_patterns: {pattern!r:.100} is not a pattern. Expected valid Unicode of 1 to "
+                f"metric_patterns: {pattern!r:.100} is not a pattern. Pass a UTF-8 string of 1 to "
                 f'{_PATTERN_BYTES_MAX} bytes, such as "customer/*".'
             )
     return tuple(map(str.__str__, value))

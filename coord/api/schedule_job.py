@@ -85,7 +85,7 @@ class Schedule:
         `moment` is the requested due time, which is validated here. None selects the most recent due time.
         """
         if moment is not None and not isinstance(moment, datetime):
-            raise TypeError(f"due={moment!r:.100} is not a datetime. Pass a due time of schedule {self.name!r}.")
+            raise TypeError(f"due={moment!r:.100} is not a datetime. Pass a time when {self.name!r} is due.")
         if moment is not None and moment.utcoffset() is None:
             raise ValueError(f"due={moment} has no time zone. Pass an aware datetime.")
         now = self.caller.running_loop().wall_clock()

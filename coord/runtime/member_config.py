@@ -186,7 +186,7 @@ def _check_voters(config: MemberConfig, dns: DnsSeeds | None) -> None:
     if config.seeds is None:
         raise ConfigurationError("voters= needs seeds=. Pass seeds='dns+tcp://HOST:PORT', or a list of addresses.")
     if config.data_dir is None:
-        raise ConfigurationError("voters= needs data_dir=. Ephemeral storage is sufficient.")
+        raise ConfigurationError("voters= needs data_dir=. The directory may be on ephemeral storage.")
     if config.leave_on_stop:
         raise ConfigurationError(
             "voters= cannot be combined with leave_on_stop=True. With voters=, a member always leaves the group on a "

@@ -157,7 +157,7 @@ class SQLAlchemySession(Wrapper):
         # `get_bind` may choose any engine, and the Session would commit that one after the decision.
         if any(connection is not self._connection for connection in connections_of(self._session)):
             raise TransactionAborted(
-                f"the Session used a second engine that is not enlisted, either before or after enlist(); "
+                f"before or after enlist(), the Session used a second engine that is not enlisted; "
                 f"{_ONE_DATABASE}, and end earlier reads with commit() or rollback()"
             )
 

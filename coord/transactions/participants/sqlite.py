@@ -87,8 +87,8 @@ class SQLite(DecisionTable):
             raise HeuristicMixed(
                 xid.gtrid,
                 (xid.bqual,),
-                "the SQLite transaction was rolled back within the block, but the block continued, so its later "
-                "statements may have been committed; the remaining changes were rolled back, and the config map was "
+                "the SQLite transaction was rolled back within the block, but the block continued. Its later "
+                "statements may have been committed. The remaining changes were rolled back, and the config map was "
                 "not written",
             )
         return True

@@ -12,6 +12,7 @@ import queue
 import signal
 import sys
 import threading
+from contextlib import suppress
 
 from coord.cli.output import complain, printable
 from coord.cli.settings import NodeSettings, add_arguments, settings_of
@@ -23,6 +24,7 @@ from coord.node import Node
 from coord.runtime.member import take_commands_at
 from coord.security.keys import Keys
 from coord.system.shutdown import LEAVE_SECONDS
+from coord.system.threads import SIGNAL_CHECK_SECONDS
 from coord.transports.address import Address
 
 #: Seconds allowed for transferring leadership.
@@ -114,7 +116,9 @@ def _wait(member: Node, endings: _Endings) -> CoordError | None:
             endings.put(error)
 
     threading.Thread(target=report_end, name="coord-end", daemon=True).start()
-    return endings.get()
+    while True:
+        with suppress(queue.Empty):
+            return endings.get(timeout=SIGNAL_CHECK_SECONDS)
 
 
 def _print_startup_line(member: Node, settings: NodeSettings, control: Address) -> None:

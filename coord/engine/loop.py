@@ -35,6 +35,7 @@ from coord.system.forks import ForkGuard
 from coord.system.gil import FEW_WAITERS, lower_switch_interval, restore_switch_interval
 from coord.system.green_threads import refuse_eventlet
 from coord.system.threads import (
+    SIGNAL_CHECK_SECONDS,
     Bell,
     Dispatcher,
     LoopFuture,
@@ -393,7 +394,13 @@ class Loop:
 
         A `timeout` of None waits forever. Afterwards, `check` raises an error that gives the reason for the stop.
         """
-        return self._stopped.wait(timeout)
+        if threading.current_thread() is not threading.main_thread():
+            return self._stopped.wait(timeout)
+        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+        while not self._stopped.wait(min(SIGNAL_CHECK_SECONDS, deadline - time.monotonic())):
+            if time.monotonic() >= deadline:
+                return False
+        return True
 
     def background(self, task: Callable[[], Callable[[], None]]) -> None:
         """Run `task` on a new thread. The task returns a callback, which then runs on the loop thread.

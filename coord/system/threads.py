@@ -31,6 +31,9 @@ _NO_THREAD_SECONDS = 0.05
 BRIEF_WAIT_SECONDS = 0.02
 #: Seconds that a waiter keeps the switch interval lowered. A response that takes longer is unlikely to arrive soon.
 _SOON = 0.1
+#: The longest time in seconds that the main thread blocks at once while it waits for a shutdown signal. Python runs
+#: handlers only on the main thread, and does not wake that thread if the kernel delivers the signal to another one.
+SIGNAL_CHECK_SECONDS = 1.0
 
 
 class Waitable(Protocol):

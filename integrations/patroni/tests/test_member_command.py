@@ -1,6 +1,7 @@
 """`patroni-coord member`, which keeps the group running while the Patronis are stopped."""
 
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -32,11 +33,16 @@ def test_patronictl_remove_works_while_all_patronis_are_stopped(group, tmp_path)
         remove = [PROGRAMS / "patronictl", "-c", file, "remove", "orders"]
         subprocess.run(remove, input=b"orders\nYes I am aware\n", check=True)
         assert group.member("a").initialize(sysid="new")
+
+        # The kernel may deliver a signal to any thread. Given a thread id, Linux prefers that thread.
+        threads = {int(name) for name in os.listdir(f"/proc/{commands[0].pid}/task")} - {commands[0].pid}
+        os.kill(min(threads), signal.SIGTERM)
+        commands[1].terminate()
+        assert [command.wait(60) for command in commands] == [0, 0]
     finally:
         for command in commands:
-            command.terminate()
+            command.kill()
             command.communicate()
-    assert [command.returncode for command in commands] == [0, 0]
 
 
 @pytest.mark.parametrize(

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import socket
 import sys
+import time
 import urllib.request
 from pathlib import Path
 from unittest import mock
@@ -59,6 +61,15 @@ def test_a_signal_stops_the_node_cleanly(workdir: Path, start_node: StartNode, n
     ]
     assert node.lines[-1] == "a has stopped"
     assert not (directory / "control.sock").exists()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux accepts a thread id in kill()")
+def test_a_signal_that_another_thread_receives_stops_the_node(workdir: Path, start_node: StartNode) -> None:
+    node = start_node("--data-dir", str(workdir / "data"))
+    time.sleep(0.3)  # a main thread that is not blocked yet would notice the signal anyway
+    threads = {int(name) for name in os.listdir(f"/proc/{node.process.pid}/task")} - {node.process.pid}
+    os.kill(min(threads), signal.SIGTERM)
+    assert node.wait() == 0
 
 
 def test_the_node_serves_http_and_notifies_systemd(workdir: Path, start_node: StartNode) -> None:

@@ -47,6 +47,10 @@ ASKS = "coord.open(data_dir=sys.argv[1], lazy=True, stop_on_sigterm=True)\n"
 TERMINATE = "os.kill(os.getpid(), signal.SIGTERM); time.sleep(60)"
 ENDINGS |= {
     "SIGTERM, as asked for": (f"{ASKS}with heres[0].lock('m'): {TERMINATE}", 128 + signal.SIGTERM),
+    "SIGTERM, delivered to another thread during wait()": (
+        f"{ASKS}threading.Timer(0.3, signal.raise_signal, [signal.SIGTERM]).start()\nheres[0].wait()",
+        128 + signal.SIGTERM,
+    ),
     "SIGTERM, with a handler of its own": (
         f"signal.signal(signal.SIGTERM, lambda *_: sys.exit(5))\n{ASKS}{TERMINATE}",
         5,

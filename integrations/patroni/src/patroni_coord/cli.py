@@ -7,7 +7,6 @@ import logging
 import os
 import signal
 import sys
-import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -80,7 +79,7 @@ def _run_member(file: str) -> None:
         if not joining.runs_member(handle):
             raise coord.Unavailable(f"Member {chosen.name!r} was not started. Fix the error above, and try again.")
         print(f"ok: member {chosen.name} is running; stop it with Ctrl-C", flush=True)
-        threading.Event().wait()
+        handle.wait()
 
 
 def _check_owner(directory: Path) -> None:

@@ -1,4 +1,4 @@
-"""Shared test setup: the `--rewrite` option, the Hypothesis profiles, and the ban on I/O outside `tests/real`."""
+"""Shared test setup: plugins, the `--rewrite` option, Hypothesis profiles, and the ban on I/O outside `tests/real`."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ from hypothesis import HealthCheck, settings
 
 from coord.system import logs
 from coord.transports.zeromq import ZeroMQTransport
+from support import leaks, retries
 from support.checkout import TESTS
 from support.parallelism import pytest_xdist_auto_num_workers, pytest_xdist_make_scheduler  # noqa: F401  # hooks
-from support.retries import pytest_configure, pytest_runtest_makereport  # noqa: F401  # hooks
+from support.retries import pytest_runtest_makereport  # noqa: F401  # a hook
 from support.sample_sizes import EXAMPLES, USUAL_EXAMPLES, examples
 
 # A busy machine can make any test slow, so there are no deadlines. Examples are fixed, so that a failure is
@@ -52,6 +53,11 @@ for _signal, _handler in ((signal.SIGINT, signal.default_int_handler), (signal.S
 _COMPILED = ""
 if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):
     _COMPILED = os.environ["PYTHONPYCACHEPREFIX"] = tempfile.mkdtemp(prefix="coord-test-compiled-")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    retries.pytest_configure(config)
+    leaks.register(config)
 
 
 def pytest_unconfigure() -> None:

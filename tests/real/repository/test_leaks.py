@@ -1,0 +1,71 @@
+"""Tests for `support.leaks`, which run pytest on a small generated suite."""
+
+from __future__ import annotations
+
+import re
+import sys
+
+import pytest
+
+from support.checkout import ROOT, TESTS
+
+pytest_plugins = ("pytester",)
+
+CONFTEST = """
+from support import leaks
+
+leaks.GRACE_SECONDS = 0.5
+pytest_configure = leaks.register
+"""
+SUITE = """
+import subprocess, threading
+import coord, pytest
+
+kept, never = [], threading.Event()
+
+@pytest.fixture(scope="class")
+def address(tmp_path_factory):
+    address = f"ipc://{tmp_path_factory.mktemp('a')}/a"
+    with coord.Node("shared", bind=address, registry=None):
+        yield address
+
+def test_thread():
+    threading.Thread(target=never.wait, name="coord-forgotten", daemon=True).start()
+
+def test_child():
+    kept.append(subprocess.Popen(["sleep", "61"]))
+
+def test_orphan():
+    subprocess.run("sleep 62 &", shell=True)
+
+def test_tidy():
+    assert kept[0].wait(60) < 0, "the leaked process was killed"
+
+class TestShared:
+    def test_client(self, address):
+        kept.append(coord.connect(address, name="forgotten"))
+
+    def test_last(self, address):
+        pass
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="processes are found in /proc")
+def test_a_leak_is_reported_with_the_test_that_caused_it(pytester, monkeypatch):
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    pytester.makeini(f"[pytest]\naddopts = --assert=plain\npythonpath = {TESTS} {ROOT}")
+    pytester.makeconftest(CONFTEST)
+    pytester.makepyfile(test_suite=SUITE)
+    result = pytester.runpytest_subprocess("-p", "no:cacheprovider")
+    output = result.stdout.str()
+    result.assert_outcomes(passed=6, errors=4)
+    assert re.findall(r"ERROR at teardown of (\S+)", output) == [
+        *("test_thread", "test_child", "test_orphan", "TestShared.test_last")
+    ]
+    for line in (
+        "thread coord-forgotten, started by test_suite.py::test_thread",
+        "(sleep 61 ), started by test_suite.py::test_child",
+        "(sleep 62 ), started by test_suite.py::test_orphan",
+        "coordinator 'forgotten', started by test_suite.py::TestShared::test_client",
+    ):
+        assert line in output

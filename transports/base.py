@@ -117,10 +117,10 @@ class Transport(Protocol):
         """Interrupt the current or next `poll`. Any thread may call this, even after `close`."""
         ...
 
-    def key_of(self, route: bytes) -> bytes | None:
-        """Return the peer's public key for the connection `route`.
+    def key_of(self, route: bytes) -> bytes:
+        """Return the peer's public key for the connection `route`, or b"" if the connection needs no key.
 
-        The result is empty if the connection needs no key, and None if the key is no longer known.
+        The key of a route never changes, and remains available after the connection has closed.
         """
         ...
 

@@ -15,6 +15,7 @@ import zmq
 from zmq.utils import z85
 
 from coord.errors import ConfigurationError
+from coord.transports import routes
 from coord.transports.base import UNNAMED_PREFIX, Arrival
 from coord.transports.poller import Poller
 
@@ -27,8 +28,6 @@ _ZAP_DOMAIN = b"coord"
 _ZAP_BATCH_MAX = 256
 #: Seconds between two checks whether the keys have changed.
 _KEY_REFRESH_SECONDS = 1.0
-#: The maximum number of connections whose keys are cached. Beyond that, the cache is cleared.
-_PEER_KEYS_MAX = 8192
 
 
 class Keyring(Protocol):
@@ -89,17 +88,21 @@ class Authenticator:
         self._dropped = dropped
         self._keys_due = -math.inf
         self._zap_handler: ZapHandler | None = None
-        #: The peer's public key by route. It is empty if the peer connected to an address that needs no key.
-        self.peer_keys: dict[bytes, bytes] = {}
-        #: The routes whose entry in `peer_keys` is current. A peer may choose the route of a connection that has ended,
-        #: so this is emptied whenever a connection is admitted.
-        self.identified: set[bytes] = set()
 
-    def secure_router(self, context: zmq.Context[zmq.Socket[bytes]], router: zmq.Socket[bytes], poller: Poller) -> None:
-        """Require authentication on every address that `router` binds from now on. This cannot be undone."""
+    def secure_router(
+        self,
+        context: zmq.Context[zmq.Socket[bytes]],
+        router: zmq.Socket[bytes],
+        poller: Poller,
+        count_accepted: Callable[[], int],
+    ) -> None:
+        """Require authentication on every address that `router` binds from now on. This cannot be undone.
+
+        count_accepted: returns how many connections `router` has accepted so far.
+        """
         if self._keys is None:
             return
-        self._zap_handler = ZapHandler(context, self._keys, poller, self._dropped, self.identified.clear)
+        self._zap_handler = ZapHandler(context, self._keys, poller, self._dropped, count_accepted)
         router.setsockopt(zmq.CURVE_SERVER, 1)
         router.setsockopt(zmq.CURVE_SECRETKEY, self._keys.secret)
         router.setsockopt(zmq.ZAP_DOMAIN, _ZAP_DOMAIN)
@@ -124,21 +127,9 @@ class Authenticator:
             dealer.setsockopt(zmq.CURVE_PUBLICKEY, self._keys.public)
             dealer.setsockopt(zmq.CURVE_SECRETKEY, self._keys.secret)
 
-    def identify(self, route: bytes, frame: zmq.Frame) -> None:
-        """Record the public key of the connection that delivered `frame`, unless it is known already."""
-        if self.has_keys and route not in self.identified:
-            self.peer_keys[route] = _peer_key(frame)
-            self.identified.add(route)
-
     def accepts(self, route: bytes, frame: bytes) -> bool:
-        """Return whether the frame really comes from the sender named in it. If not, count the frame as forged.
-
-        Call `identify` first. A local process needs no key, but without a key it can act only as a client.
-        """
-        if self._keys is None:
-            return True
-        key, name = self.peer_keys[route], self._name_of(frame)
-        if self._keys.may_speak_as(key, name) if key else "~" in name:
+        """Return whether the frame really comes from the sender named in it. If not, count the frame as forged."""
+        if self._keys is None or self._keys.may_speak_as(routes.key_in(route), self._name_of(frame)):
             return True
         self._dropped["forged"] += 1
         return False
@@ -163,9 +154,6 @@ class Authenticator:
         if now >= self._keys_due:
             self._keys_due = now + _KEY_REFRESH_SECONDS
             self._keys.refresh()
-        if len(self.peer_keys) > _PEER_KEYS_MAX:
-            self.peer_keys.clear()
-            self.identified.clear()
         if self._zap_handler is None or not self._zap_handler.has_backlog:
             return False
         self._zap_handler.handle_requests()
@@ -185,9 +173,9 @@ class ZapHandler:
         keys: Keyring,
         poller: Poller,
         dropped: dict[str, int],
-        on_admitted: Callable[[], None],
+        count_accepted: Callable[[], int],
     ) -> None:
-        self._on_admitted = on_admitted
+        self._count_accepted = count_accepted
         self._keys = keys
         self._poller = poller
         self._dropped = dropped
@@ -211,8 +199,7 @@ class ZapHandler:
                 return
             public = credentials[0] if mechanism == b"CURVE" and credentials else b""
             if self._keys.admits(public):
-                self._on_admitted()
-                verdict = [b"200", b"OK", public.hex().encode(), b""]
+                verdict = [b"200", b"OK", routes.user_id(public, self._count_accepted()), b""]
             else:
                 self._dropped["unknown_key"] += 1
                 verdict = [b"400", b"unknown key", b"", b""]
@@ -236,11 +223,3 @@ def _require_curve() -> None:
             "keys: this libzmq was built without CURVE. Install the build bundled with pyzmq: "
             "pip install --force-reinstall pyzmq"
         )
-
-
-def _peer_key(frame: zmq.Frame) -> bytes:
-    """Return the public key of the frame's sender, or b"" if it connected to an address that needs no key."""
-    try:
-        return bytes.fromhex(str(frame.get("User-Id")))
-    except zmq.ZMQError:
-        return b""

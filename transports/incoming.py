@@ -29,6 +29,7 @@ import zmq
 
 from coord.system.descriptors import close_socket_if
 
+_EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)
 _EVENT = struct.Struct("=Hi")
 _FAILED = zmq.Event.HANDSHAKE_FAILED_NO_DETAIL | zmq.Event.HANDSHAKE_FAILED_PROTOCOL | zmq.Event.HANDSHAKE_FAILED_AUTH
 _MONITORED = zmq.Event.LISTENING | zmq.Event.ACCEPTED | zmq.Event.DISCONNECTED | _FAILED
@@ -60,6 +61,8 @@ class _IncomingConnection:
     made_at: float
     #: The connection uses a Unix socket.
     is_unix: bool
+    #: How many connections had been accepted, including this one.
+    number: int = 0
     #: It has sent a whole message.
     has_sent: bool = False
     #: The byte count and time of the first check after the last message. None if there has been no such check.
@@ -132,7 +135,8 @@ class IncomingConnections:
         self.listening: list[int] = []
         #: The descriptor of the connection that was made last.
         self.newest = 0
-        #: By route, the descriptor of each connection that has brought a message since the last check.
+        self._accepted = 0
+        #: By routing id, the descriptor of each connection that has brought a message since the last check.
         self.active: dict[bytes, int] = {}
         self._connections: dict[int, _IncomingConnection] = {}
         #: Descriptors of connections that are not known to have sent anything, the oldest first.
@@ -180,11 +184,8 @@ class IncomingConnections:
 
     def read(self) -> None:
         """Process the monitor's connect and disconnect events."""
-        while True:
-            try:
-                event, endpoint = self._monitor.recv_multipart(zmq.NOBLOCK)
-            except zmq.Again:
-                return
+        while self._monitor.get(_EVENTS) & _POLLIN:  # type: ignore[operator]
+            event, endpoint = self._monitor.recv_multipart(zmq.NOBLOCK)
             kind, value = _EVENT.unpack(event)
             if kind == zmq.Event.LISTENING:
                 self.listening.append(value)
@@ -192,7 +193,9 @@ class IncomingConnections:
                     self._local_addresses.add(_local_address(listener))
             elif kind == zmq.Event.ACCEPTED:
                 now = self.due = self._clock()
-                self._connections[value] = _IncomingConnection(now, endpoint.startswith(b"ipc"), marked_at=now)
+                self._accepted += 1
+                is_unix = endpoint.startswith(b"ipc")
+                self._connections[value] = _IncomingConnection(now, is_unix, self._accepted, marked_at=now)
                 self._silent.pop(value, None)
                 self._silent[value] = None
                 self.newest = value
@@ -201,6 +204,20 @@ class IncomingConnections:
                 self._on_disconnected(value)
             else:
                 self._failed = kind  # the next event identifies the connection
+
+    def count_accepted(self) -> int:
+        """Return the number of connections that have been accepted so far."""
+        self.read()
+        return self._accepted
+
+    def is_open(self, fd: int, accepted: int) -> bool:
+        """Return whether the connection that had the descriptor `fd` when `count_accepted` returned `accepted` is still
+        open, as of the last `read`. A later connection may have reused the descriptor.
+
+        For a Unix socket, libzmq reports the descriptor only with glibc. The result is True if it is unknown.
+        """
+        incoming = self._connections.get(fd)
+        return fd < 0 or (incoming is not None and incoming.number <= accepted)
 
     def _on_disconnected(self, fd: int) -> None:
         failed, self._failed = self._failed, 0

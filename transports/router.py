@@ -13,6 +13,7 @@ from typing import Any
 
 import zmq
 
+from coord.transports import routes
 from coord.transports.base import Arrival
 from coord.transports.curve import Authenticator
 from coord.transports.descriptor_limit import BIND, check_free_descriptors
@@ -114,10 +115,13 @@ class Router:
                 if self._discarding:
                     self._discarding = receive(_NOBLOCK, False).more
                 else:
-                    route = receive(_NOBLOCK)  # libzmq's id of the connection, which does not say who sent this
+                    route = receive(_NOBLOCK)  # libzmq's routing id, which does not say who sent this
                     # A `zmq.Frame` costs more than the copy, and is needed only to identify the connection.
-                    is_known = route in active and (route in auth.identified or not auth.has_keys)
-                    data = receive(_NOBLOCK) if is_known else self._identify(route).bytes
+                    if route in active and not auth.has_keys:
+                        data = receive(_NOBLOCK)
+                    else:
+                        frame = receive(_NOBLOCK, False)
+                        route, data = self._identify(route, frame), frame.bytes
                     if get(_RECEIVE_MORE):
                         self._dropped["parts"] += 1
                         self._discarding = True
@@ -137,13 +141,10 @@ class Router:
             self._behind_since = min(self._behind_since, self._clock())
         return frames
 
-    def _identify(self, route: bytes) -> zmq.Frame:
-        """Receive the frame that follows `route`, and record its connection's file descriptor and public key."""
-        frame: zmq.Frame = self._receive(_NOBLOCK, False)
-        if route not in self._incoming.active:
-            self._incoming.active[route] = source_of(frame)
-        self._auth.identify(route, frame)
-        return frame
+    def _identify(self, routing_id: bytes, frame: zmq.Frame) -> bytes:
+        """Record that the connection which delivered `frame` is active, and return its route."""
+        fd = self._incoming.active[routing_id] = source_of(frame)
+        return routes.route_of(routing_id, frame, fd) if self._auth.has_keys else routing_id
 
     def _all_read(self) -> None:
         self.readable = False
@@ -160,9 +161,10 @@ class Router:
                 if self._discarding:
                     self._discarding = receive(_NOBLOCK, False).more
                     continue
-                route = receive(_NOBLOCK)
+                route, frame = receive(_NOBLOCK), receive(_NOBLOCK, False)
                 number = taken[route] = taken.get(route, 0) + 1
-                frame = self._identify(route) if number == 1 else receive(_NOBLOCK, False)
+                if number <= FLOOD_SHARE:
+                    route = self._identify(route, frame)
                 if frame.more:
                     self._dropped["parts"] += 1
                     self._discarding = True
@@ -178,19 +180,40 @@ class Router:
         return frames
 
     def reply(self, route: bytes, frame: bytes) -> bool:
-        router = self._socket
+        """Send a frame to the connection `route`, and never to a later connection with the same routing id."""
+        if not self._auth.has_keys:
+            if sent := self._select(route):
+                self._socket.send(frame, _NOBLOCK)
+            return sent
+        connection = routes.connection_in(route)
+        if connection is not None and self._incoming.is_open(*connection[1:]):
+            if not self._select(connection[0]):
+                return False
+            # libzmq reports a disconnect before it frees the routing id, so this check cannot miss one. A message that
+            # has been started cannot be cancelled, so it is left empty instead.
+            self._incoming.read()
+            is_open = self._incoming.is_open(*connection[1:])
+            self._socket.send(frame if is_open else b"", _NOBLOCK)
+            if is_open:
+                return True
+        self._dropped["route_gone"] += 1
+        return False
+
+    def _select(self, routing_id: bytes) -> bool:
+        """Start a message to the connection with this routing id. If the result is True, a frame must follow.
+
+        libzmq then has room for that frame. If the connection ends in between, the frame is dropped silently.
+        """
         # Sending may clear the edge-triggered descriptor's signal that something has arrived.
         self.readable = True
         try:
-            router.send(route, _SEND_MORE)
+            self._socket.send(routing_id, _SEND_MORE)
         except zmq.Again:
             self._dropped["route_full"] += 1
             return False
         except zmq.ZMQError:  # EHOSTUNREACH: the connection has ended
             self._dropped["route_gone"] += 1
             return False
-        # libzmq has promised room for it; if the connection ends in between, it is dropped silently.
-        router.send(frame, _NOBLOCK)
         return True
 
     def _on_ready(self) -> None:

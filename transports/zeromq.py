@@ -2,7 +2,7 @@
 
 One-way links need no routing IDs. With a stable ID, a restarted peer's messages would be lost silently, or another
 process could take its place. Peers therefore set no ID, and each frame names its sender. libzmq assigns its own ID to
-each connection, which is called the route.
+each connection. That ID is the connection's route, or part of it if there are keys (see `coord.transports.routes`).
 
 Clients do not listen, so replies go back over the client's connection while it lasts. A member with the wrong identity
 is rejected in the same way. A member's DEALER receives nothing but such rejections, which are not urgent.
@@ -24,6 +24,7 @@ import zmq
 from coord.errors import ConfigurationError
 from coord.system import forks
 from coord.system.logs import Log, clean_up
+from coord.transports import routes
 from coord.transports.address import Address, Target, look_up, parse_bind, parse_peers
 from coord.transports.base import Arrival, PeerEvent
 from coord.transports.contexts import new_context, terminate
@@ -273,7 +274,7 @@ class ZeroMQTransport:
         self._router = Router(
             socket, incoming, self._auth, poller, max_frame_bytes=max_frame_bytes, dropped=dropped, clock=clock
         )
-        self._auth.secure_router(self._context, socket, poller)
+        self._auth.secure_router(self._context, socket, poller, incoming.count_accepted)
         self._address = listeners.bind(address, self._router, direct=not self._auth.has_keys)
 
     def rebind(self) -> None:
@@ -489,10 +490,8 @@ class ZeroMQTransport:
         """Return whether the connection `route` is open and came through the `attach` address."""
         return self._direct is not None and route in self._direct.workers
 
-    def key_of(self, route: bytes) -> bytes | None:
-        if not self._auth.has_keys or (self._direct is not None and route in self._direct.accepted):
-            return b""
-        return self._auth.peer_keys.get(route)
+    def key_of(self, route: bytes) -> bytes:
+        return routes.key_in(route) if self._auth.has_keys else b""
 
     def watch(self, fd: int, ready: Callable[[], None]) -> None:
         if self._poller is not None:

@@ -53,7 +53,7 @@ class AttachedClient:
         self.incarnation = sender.incarnation
         #: The newest protocol version that the client supports.
         self.version = sender.max_version
-        #: Its connection's public key, or b"". Kept here because the transport's cache of keys is bounded.
+        #: Its connection's public key, or b"".
         self.key = b""
         #: The client's permissions, or None if it is unrestricted.
         self.permissions: Permissions | None = None

@@ -98,9 +98,9 @@ class Service:
         self._group_hash = group_hash(group)
         #: Sends a frame back over the given connection. Set by the replica's driver.
         self.reply: Callable[[bytes, bytes], bool] = _drop_frame
-        #: Also set by the driver: look up the public key of a connection that has just sent a frame, and a client's
-        #: permissions by key and name.
-        self.key_of: Callable[[bytes], bytes | None] = lambda route: b""
+        #: Also set by the driver: look up the public key of a route, and a client's permissions by key and name.
+        #: A route has the same key forever, so only frames with a client's key can reach that client's state.
+        self.key_of: Callable[[bytes], bytes] = lambda route: b""
         self.permissions_of: Callable[[bytes, str], Permissions | None] = lambda key, name: None
         #: Also set by the driver: the response to `Hello` while this member accepts no clients, and why it is not
         #: ready.
@@ -198,8 +198,6 @@ class Service:
 
     def _hello(self, route: bytes, sender: Identity, message: Hello, size: int) -> None:
         key, known = self.key_of(route), self.clients.get(route)
-        if key is None:
-            return  # Its permissions are unknown. The client resends `Hello`, and that frame identifies it again.
         if known is not None and (known.name, known.incarnation) != (sender.name, sender.incarnation):
             self.forget(known)  # another client has this connection now
             known = None
@@ -210,18 +208,7 @@ class Service:
             self._decline(AttachedClient(route, sender, self._replica.now), declined)
             return
         elif known is None:
-            # A known client on a new connection: it has left the old one.
-            same = [c for c in self.clients.values() if (c.name, c.incarnation) == (sender.name, sender.incarnation)]
-            for other in same:
-                self.forget(other)
-            if "~" not in sender.name or size > _HELLO_BYTES_MAX or len(self.clients) >= self._options.max_clients:
-                state = FULL
-                self.shed[CLIENTS] += 1
-                if not self._full_logged:
-                    self._full_logged = True
-                    _log.warning(
-                        "%s: rejected client %s (max_clients reached)", self._replica.identity.name, sender.name
-                    )
+            state = ATTACHED if self._admit(sender, key, size) else FULL
         client = known or AttachedClient(route, sender, self._replica.now)
         client.last_contact, client.welcome_fingerprint = self._replica.now, self._replica.identity.fingerprint
         client.key = key
@@ -229,6 +216,29 @@ class Service:
         if state == ATTACHED:
             self.clients[route] = client
         self.send(client, welcome(self._replica, self._group_hash, state))
+
+    def _admit(self, sender: Identity, key: bytes, size: int) -> bool:
+        """Return whether a client may attach on a new connection, and drop its record for any previous connection."""
+        namesakes = [client for client in self.clients.values() if client.name == sender.name]
+        # The name gives access to a session and its replies, and two keys may be allowed to use the same names. Only a
+        # key with full access may replace another: a worker has no key on its host's socket, but needs one on TCP.
+        if any(other.key != key for other in namesakes) and self.permissions_of(key, sender.name) is not None:
+            _log.warning(
+                "%s: rejected client %s, whose name is in use with another key",
+                self._replica.identity.name,
+                sender.name,
+            )
+            return False
+        for other in namesakes:
+            if other.incarnation == sender.incarnation:
+                self.forget(other)
+        if "~" in sender.name and size <= _HELLO_BYTES_MAX and len(self.clients) < self._options.max_clients:
+            return True
+        self.shed[CLIENTS] += 1
+        if not self._full_logged:
+            self._full_logged = True
+            _log.warning("%s: rejected client %s (max_clients reached)", self._replica.identity.name, sender.name)
+        return False
 
     def _decline(self, client: AttachedClient, message: Declined) -> None:
         identity, version = self._replica.identity, features["elastic groups"]
@@ -251,9 +261,7 @@ class Service:
     def _on_inline_call(self, route: bytes, sender: Identity, message: InlineSubmit | InlineQueryRequest) -> None:
         client = self.sessions.get(message.session)
         is_known = client is not None and (client.name, client.incarnation) == (sender.name, sender.incarnation)
-        # The client's own permissions apply below, so a more restricted connection must not act on its behalf.
-        key = self.key_of(route)
-        if client is None or not is_known or key is None or self.permissions_of(key, client.name) is not None:
+        if client is None or not is_known or self.key_of(route) != client.key:
             self._request_hello(route, sender)
             return
         self._reject_inline_call(client)

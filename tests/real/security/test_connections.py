@@ -180,7 +180,8 @@ def test_a_connection_does_not_inherit_the_key_of_an_earlier_one_with_its_routin
             return done()
 
     # libzmq ignores a connection while an earlier one still has its id, so each attempt connects again.
-    until(lambda: send("b", lambda: loop.transport.key_of(b"reused")), "a accepts the frame with b's key")
+    until(lambda: send("b", lambda: b"reused" in loop.transport._incoming.active), "a receives the frame with b's key")
+    assert not locked.dropped("a", "forged")
     until(lambda: send("worker", lambda: locked.dropped("a", "forged")), "a drops it with a worker's key")
 
 

@@ -11,10 +11,6 @@ import pytest
 
 import coord
 from coord.security.permissions import DEFAULT_PERMISSIONS, Permissions, parse_permissions
-from coord.transports.curve import _PEER_KEYS_MAX
-from coord.wire import client_codec
-from coord.wire.client_messages import CLIENT, Hello
-from coord.wire.frame import Identity
 from coord.wire.version import NEWEST
 from security.secure_group import SecureGroup
 from support.waiting import MAX_WAIT, until
@@ -74,33 +70,6 @@ def test_access_to_the_map_is_limited_by_prefix(
     config["jobs/3"] = 3
     assert dict(locked.nodes["b"].config.items("jobs/", linearizable=True))["jobs/1"] == 2
     assert locked.nodes["a"].config.entry("other", linearizable=True) is None
-
-
-def test_permissions_still_apply_after_many_other_connections(
-    locked: SecureGroup, restricted_client: Callable[..., coord.Client]
-) -> None:
-    config = restricted_client("jobs", "write=jobs/").config
-    config["jobs/1"] = 1
-    for node in locked.nodes.values():
-        loop = node._caller.running_loop()
-
-        def overflow_the_key_cache(loop=loop):
-            auth = loop.transport._auth
-            auth.peer_keys.update({b"closed %d" % number: b"" for number in range(_PEER_KEYS_MAX + 1)})
-            auth.run_checks(loop.clock())
-            loop.engine.service._check_sessions()
-
-        loop.call(overflow_the_key_cache, MAX_WAIT)
-    refused("write 'other'", lambda: config.put("other", 1))
-
-
-def test_a_hello_whose_key_is_no_longer_cached_is_not_admitted(locked: SecureGroup) -> None:
-    """The rate limiter may hold a frame while the cache of keys overflows."""
-    loop = next(iter(locked.nodes.values()))._caller.running_loop()
-    sender = Identity("late~1", 1, 0)
-    hello = client_codec.encode(sender, "", Hello(loop.engine.service._group_hash, CLIENT))
-    loop.call(lambda: loop.engine.service.receive(b"forgotten", hello), MAX_WAIT)
-    assert b"forgotten" not in loop.engine.service.clients
 
 
 def test_locks_and_elections(restricted_client: Callable[..., coord.Client]) -> None:

@@ -33,6 +33,7 @@ from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 from prometheus_client import CollectorRegistry, make_wsgi_app
 
 from coord.metrics.collector import GLOBAL
+from coord.system import sigpipe
 
 logger = logging.getLogger("coord.metrics")
 
@@ -297,6 +298,10 @@ class Server(ThreadingMixIn, WSGIServer):
     def process_request(self, request: Any, client_address: Any) -> None:
         self._open[request] = time.monotonic() + _REQUEST_TIMEOUT
         super().process_request(request, client_address)
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        with sigpipe.blocked():
+            super().finish_request(request, client_address)
 
     def shutdown_request(self, request: Any) -> None:
         self._open.pop(request, None)

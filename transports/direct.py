@@ -20,6 +20,7 @@ import sys
 from contextlib import suppress
 
 from coord.system.descriptors import owned_socket
+from coord.system.sigpipe import NO_SIGNAL
 from coord.transports import nonblocking
 from coord.transports.base import Arrival
 from coord.transports.descriptor_limit import has_spare_descriptors
@@ -78,7 +79,7 @@ class Connection:
         """Send as much buffered data as possible. Return False if the connection is broken."""
         is_whole = True
         try:
-            del self._unsent[: connected.send(self._unsent, nonblocking.NO_SIGNAL)]
+            del self._unsent[: connected.send(self._unsent, NO_SIGNAL)]
         except BlockingIOError:
             return True
         except OSError:

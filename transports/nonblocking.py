@@ -16,6 +16,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from coord.system.sigpipe import NO_SIGNAL
+
 try:
     import ctypes
 except ImportError:  # Python may be built without libffi
@@ -25,8 +27,6 @@ else:
 
 #: Bytes that one call moves at most, so that it takes microseconds.
 PIECE_BYTES = 128 << 10
-#: A closed peer must not kill an application that does not ignore SIGPIPE.
-NO_SIGNAL = int(getattr(socket, "MSG_NOSIGNAL", 0))
 
 
 def find(library: str | None, name: str) -> Any:

@@ -11,8 +11,8 @@ import errno
 import socket
 
 from coord.system.descriptors import owned_socket
+from coord.system.sigpipe import NO_SIGNAL
 from coord.transports.address import Target
-from coord.transports.nonblocking import NO_SIGNAL
 
 #: The result is not known yet.
 PENDING = "pending"
@@ -92,7 +92,8 @@ class Greeting(_ConnectAttempt):
         """
         assert self._socket is not None
         try:
-            return not self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) and self._socket.send(_HELLO) > 0
+            failed = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            return not failed and self._socket.send(_HELLO, NO_SIGNAL) > 0
         except OSError:
             return False
 

@@ -15,6 +15,7 @@ from coord.api.coordinator import Coordinator
 from coord.calls.caller import caller_of
 from coord.errors import ConfigurationError
 from coord.system.logs import Log
+from coord.system.sigpipe import NO_SIGNAL
 
 if TYPE_CHECKING:
     import coord.aio
@@ -85,6 +86,6 @@ class _Notifier:
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as stream:
                 stream.setblocking(False)
-                stream.sendto(text.encode(), self._address)
+                stream.sendto(text.encode(), NO_SIGNAL, self._address)
         except OSError as error:
             _log.warning("cannot send %r to systemd: %s", text, error)

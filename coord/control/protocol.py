@@ -17,6 +17,7 @@ from typing import Any
 import msgpack
 
 from coord.system.clock import clock
+from coord.system.sigpipe import NO_SIGNAL
 
 VERSION = 1
 ITEM, DONE, ERROR = "item", "done", "error"
@@ -48,7 +49,7 @@ def send_frame(connection: socket.socket, message: object) -> None:
     data: bytes = msgpack.packb(message)
     if len(data) > FRAME_BYTES_MAX:
         raise BadControlFrame(f"a message of {len(data)} bytes exceeds the limit of {FRAME_BYTES_MAX}")
-    connection.sendall(_LENGTH.pack(len(data)) + data)
+    connection.sendall(_LENGTH.pack(len(data)) + data, NO_SIGNAL)
 
 
 def receive_frame(connection: socket.socket, deadline: float | None = None) -> Any:

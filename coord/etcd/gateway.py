@@ -38,6 +38,7 @@ from coord.etcd.address import EtcdAddress
 from coord.etcd.login import Login, LoginPending
 from coord.etcd.retry import ConflictRetries, backoff
 from coord.etcd.stream import Stream
+from coord.system import sigpipe
 from coord.system.clock import clock
 from coord.system.threads import ReentrantEvent
 
@@ -199,7 +200,10 @@ class Gateway:
     def watch(self, request: Json) -> Stream:
         """Send a watch request, without waiting for the response. The stream ends when the client fails over to another
         server. Raises Unavailable if the request cannot be sent."""
-        token = self._log_in(math.inf)
+        return self._watch(request, self._log_in(math.inf))
+
+    @sigpipe.blocked()
+    def _watch(self, request: Json, token: str) -> Stream:
         server, until = self._server, clock() + self._timeout
         connection = self._connect(server, until)
         self._streams.add(connection)
@@ -314,6 +318,7 @@ class Gateway:
                 self._failed(server, error)
             raise
 
+    @sigpipe.blocked()
     def _exchange(
         self,
         server: tuple[str, int],

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from coord.errors import Unavailable
+from coord.system import sigpipe
 
 #: More than one TLS record, so that no decrypted bytes remain where polling would miss them.
 _RECEIVE_BYTES = 64 << 10
@@ -115,7 +116,8 @@ class Stream:
         """Yield the messages that have arrived, without blocking. Raises Unavailable when the stream ends."""
         for _ in range(_RECEIVES_MAX):
             try:
-                lines = self._decoder.decode(self._sock.recv(_RECEIVE_BYTES))
+                with sigpipe.blocked():  # TLS may write during a read
+                    lines = self._decoder.decode(self._sock.recv(_RECEIVE_BYTES))
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 return
             except (OSError, ValueError) as error:

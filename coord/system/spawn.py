@@ -18,6 +18,7 @@ from contextlib import suppress
 
 from coord.system import forks
 from coord.system.children import why_noticeable
+from coord.system.sigpipe import NO_SIGNAL
 
 #: Where this package was imported from. Links are resolved now: a deployment may point them at another release.
 _ROOT = os.path.realpath(os.path.dirname(os.path.dirname(os.path.dirname(__file__))))
@@ -116,7 +117,7 @@ class PythonProcess:
 
     def write(self, data: bytes) -> None:
         """Send `data`. Raises OSError if the process has ended, and never causes a SIGPIPE."""
-        self.channel.sendall(data, getattr(socket, "MSG_NOSIGNAL", 0))
+        self.channel.sendall(data, NO_SIGNAL)
 
     def close(self, *, kill: bool) -> None:
         """Reap the process and close the socket. Pass `kill=True` only if EOF has not been read from the socket. After

@@ -65,7 +65,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "coord.transports": (
         *("coord.transports", "coord.errors"),
         *("coord.system.logs", "coord.system.green_threads", "coord.system.paths", "coord.system.ownership"),
-        *("coord.system.descriptors", "coord.system.forks"),
+        *("coord.system.descriptors", "coord.system.forks", "coord.system.sigpipe"),
     ),
     "coord.metrics": ("coord.metrics", "coord.engine.counters", "coord.system"),
     "coord.metrics.by_name": (

@@ -184,7 +184,8 @@ class Remote(EngineBase):
         self._work()
         self.own.notify_watchers()
         self._answer_and_send(self._work)
-        self._due = self._deadline()
+        # A deadline in the past only means "immediately". It must not make the next iteration count as late.
+        self._due = max(now, self._deadline())
         return self._due
 
     def enqueue(self, proposals: Sequence[Proposal]) -> None:

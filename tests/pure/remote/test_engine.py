@@ -788,3 +788,15 @@ def test_the_end_answers_everybody() -> None:
     kinds = sorted(type(told).__name__ for told in harness.told)
     assert kinds == ["ClosedError", "ClosedError", "LockRequest", "OutcomeUnknown"]
     assert request.outcome == "refused" and len(harness.remote.numbering) == 0
+
+
+def test_work_that_is_due_immediately_does_not_count_as_a_pause() -> None:
+    """A cache resends its subscription from a callback, after the iteration has sent its messages."""
+    harness, states = Harness(), []
+    harness.open()
+    remote = harness.remote
+    remote.own.watchers.append(lambda lease, state: states.append(state))
+    remote.defer(remote.subscriptions.observe, "election", print, print)
+    assert harness.iterate() <= harness.now
+    harness.iterate(0.001)
+    assert states == [] and remote.own.is_valid

@@ -3,7 +3,7 @@
 Used by `locked`, `leader_only`, `once` and `schedule`, in both the sync and the async API.
 
 A decorator injects some parameters, such as `hold`. The wrapper's signature shows only the other parameters, because
-schedulers check a call against it, and the wrapper accepts the calls that this signature allows.
+frameworks build their calls from it, and the wrapper accepts the calls that this signature allows.
 """
 
 from __future__ import annotations
@@ -108,6 +108,8 @@ class Decorated:
         update_wrapper(wrapper, self._fn)
         if self._injected:
             wrapper.__signature__ = self._shown  # type: ignore[attr-defined]
+        if run is not None or hasattr(wrapper, "run"):
+            _accept_any_keywords(wrapper)
         if run is not None:
             wrapper.run = run  # type: ignore[attr-defined]
             if self._method_type is classmethod:
@@ -132,6 +134,19 @@ class Decorated:
         scope = self.label.rpartition(".")[0]
         in_class = bool(scope) and not scope.endswith("<locals>")
         return in_class and next(iter(self._shown.parameters), "") in ("self", "cls")
+
+
+def _accept_any_keywords(job: Callable[..., Any]) -> None:
+    """Move a job's signature behind `__wrapped__`, so that schedulers let a call with `key=` or `due=` through.
+
+    Celery and APScheduler check a call against the job's own signature. Listing those keywords there is not an option,
+    because web frameworks, which follow `__wrapped__`, would turn them into request parameters.
+    """
+    attributes = vars(job)
+    if "__signature__" in attributes:
+        function = attributes["__wrapped__"]
+        described = attributes["__wrapped__"] = update_wrapper(partial(function), function)
+        vars(described)["__signature__"] = attributes.pop("__signature__")
 
 
 class _MethodJob(partial[Any]):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+from datetime import datetime, timezone
 from pathlib import Path
 
 import pytest
@@ -88,3 +89,34 @@ def sent_count(here: coord.Client) -> int:
     found = here.config.get("celery-beat/jobs/count", linearizable=True)
     assert found is None or json.dumps(found)
     return 0 if found is None else int(found[1])
+
+
+def test_a_task_accepts_the_period_of_a_backfill() -> None:
+    from celery import Celery
+
+    app, due = Celery("jobs", set_as_current=False), datetime(2026, 1, 1, tzinfo=timezone.utc)
+    with coord.Node(registry=None) as here:
+
+        @app.task
+        @here.once("report", key="today")
+        def report(key):
+            return key
+
+        @app.task
+        @here.locked("outer")
+        @here.once("export", key="today")
+        def export(hold):
+            return "ran"
+
+        @app.task
+        @here.schedule("yearly", "0 0 1 1 *")
+        def yearly(due):
+            return due
+
+        for task, keywords, result in (
+            (report, {"key": "yesterday"}, "yesterday"),
+            (export, {"key": "yesterday"}, "ran"),
+            (yearly, {"due": due.replace(year=2020)}, due.replace(year=2020)),
+        ):
+            task.__header__(**keywords)  # the check that `delay` makes
+            assert task.apply(kwargs=keywords).get() == result

@@ -67,7 +67,7 @@ class Watch:
         exact: bool = False,
     ) -> None:
         self.prefix = prefix
-        self._exact = exact
+        self.exact = exact
         self._conflate = conflate
         self._timeout = timeout
         self._decode = decode
@@ -171,7 +171,7 @@ class Watch:
         for change in changes:
             if change.revision < self.first_revision:
                 continue
-            if self._exact and change.key != self.prefix:
+            if self.exact and change.key != self.prefix:
                 continue
             if self._conflate:
                 # Moved to the end, so that revisions never decrease.
@@ -266,7 +266,7 @@ class Watch:
         """Return the oldest unread change, or None. Changes are read in revision order."""
         if not self._closed:
             for change in self._first:
-                if self._exact and change.key != self.prefix:
+                if self.exact and change.key != self.prefix:
                     continue
                 if not self._conflate or change.key not in self._latest:
                     return change

@@ -133,7 +133,7 @@ class EtcdView:
             notify(_changes(layout, pairs), revision)
             notify = sink.changed
 
-        span = kv.under(layout.key(watch.prefix))
+        span = (kv.one if watch.exact else kv.under)(layout.key(watch.prefix))
         feed: WatchFeed = WatchFeed(
             self.engine.feeds.context,
             span,

@@ -182,3 +182,13 @@ def test_a_watch_downloads_only_changed_values_after_a_compaction(etcd, monkeypa
     events = {event.key: event.value for event in (next(watch), next(watch), next(watch))}
     assert events == {"w/a": "newer" if overtaken else "new", "w/b": "new", "w/c": None}
     assert (b'"old"' in values) == overtaken
+
+
+def test_a_watch_of_one_key_downloads_no_other_values(connect, monkeypatch):
+    config = connect("node").config
+    config["user"], config["user/1"] = "old", "other"
+    values = record_values(monkeypatch)
+    watch = config.watch("user", exact=True, timeout=MAX_WAIT)
+    assert next(watch).value == "old"
+    config["user/2"], config["user"] = "other", "new"
+    assert next(watch).value == "new" and set(values) == {b'"old"', b'"new"'}

@@ -177,6 +177,14 @@ class AuthenticationError(CoordError):
     """
 
 
+class HandshakeFailed(AuthenticationError, Unavailable):
+    """Every handshake with a member was cut off until the timeout expired. The call had no effect.
+
+    The usual cause is a wrong shared secret, or a wrong public key for that member. A network that drops connections
+    looks the same, so this error is also an `Unavailable`. Check the keys before you retry.
+    """
+
+
 class ForkedError(CoordError, RuntimeError):
     """A forked child used its parent's node, client or lock. Nothing was sent. Create a new one after the fork."""
 
@@ -310,7 +318,7 @@ ERRORS: tuple[type[CoordError], ...] = (
 )
 
 #: More specific subclasses, for callers that need to handle these cases separately.
-KINDS: tuple[type[CoordError], ...] = (MembershipError, TransactionInDoubt, RegisterUnknown)
+KINDS: tuple[type[CoordError], ...] = (MembershipError, TransactionInDoubt, RegisterUnknown, HandshakeFailed)
 
 # Users write coord.Conflict, so tracebacks and pickles use that name, too.
 for _error in (*ERRORS, *KINDS):

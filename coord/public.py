@@ -9,6 +9,7 @@ from coord.api.hold import Hold
 from coord.api.leadership import Leader, Leadership, Observation
 from coord.api.lock import Holder, Lock, LockInfo, WaiterInfo
 from coord.api.once import JobRun
+from coord.api.pickles import add_old_modules, exported_by, publish
 from coord.api.recipes.barrier import Barrier, DoubleBarrier
 from coord.api.recipes.counter import Counter
 from coord.api.recipes.party import Party
@@ -30,6 +31,7 @@ from coord.errors import (
     Conflict,
     CoordError,
     ForkedError,
+    HandshakeFailed,
     HeuristicMixed,
     IdentityError,
     LeadershipLost,
@@ -85,6 +87,7 @@ __all__ = [
     "Event",
     "FenceGuard",
     "ForkedError",
+    "HandshakeFailed",
     "HeuristicMixed",
     "Hold",
     "Holder",
@@ -138,3 +141,6 @@ __all__ = [
     "connect",
     "open",
 ]
+
+publish("coord", exported_by(__name__).values())
+add_old_modules(exported_by(__name__))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ast
 import re
+import sys
 import textwrap
 from collections.abc import Iterator
 from functools import cache
@@ -99,8 +100,13 @@ def parse(module: str) -> tuple[list[str], ast.Module]:
 
 
 def source_module(value: object) -> str:
-    """Return the module that defines a class or function. Exceptions set their `__module__` to the package."""
-    return "coord.errors" if value.__module__ == "coord" else value.__module__
+    """Return the module that defines a class or function. A public class has its package as its `__module__`."""
+    return next(
+        name
+        for name, module in list(sys.modules.items())
+        if name.startswith("coord.") and hasattr(module, "__file__") and vars(module).get(value.__name__) is value
+        if any(getattr(node, "name", None) == value.__name__ for node in parse(name)[1].body)
+    )
 
 
 def definition(module: str, name: str) -> ast.ClassDef | Function:

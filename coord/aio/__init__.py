@@ -25,6 +25,7 @@ from coord.aio.shards import Shards
 from coord.aio.subscription import Subscription
 from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions
 from coord.aio.watch import Watch
+from coord.api import pickles as _pickles
 from coord.api.hold import Hold as Hold
 from coord.api.leadership import Leader as Leader
 from coord.api.leadership import Leadership as Leadership
@@ -70,3 +71,5 @@ __all__ = [
     "connect",
     "open",
 ]
+
+_pickles.publish(__name__, _pickles.exported_by(__name__).values())

@@ -37,6 +37,7 @@ from coord.engine.watches import Watch
 from coord.errors import (
     AuthenticationError,
     CoordError,
+    HandshakeFailed,
     IdentityError,
     MembershipError,
     OutcomeUnknown,
@@ -443,6 +444,8 @@ class RemoteView:
                     f"or to a new group with that name: {connection.selector.report()}. Check group= and the addresses."
                 )
             why = f"no member of group {group!r} can be reached: {connection.selector.report()}"
+            if unsent and connection.interrupted:
+                return HandshakeFailed(*timeout_error(unsent, seconds, why, leader).args, leader=leader)
         elif leader is None:
             why = (
                 f"member {connection.member_name!r} has no known leader; "

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from coord.errors import ConfigurationError, CoordError, OutcomeUnknown, Unavailable, UnstorableValue
+from coord.errors import (
+    AuthenticationError,
+    ConfigurationError,
+    CoordError,
+    OutcomeUnknown,
+    Unavailable,
+    UnstorableValue,
+)
 
 OK, FAILED, USAGE, NO_QUORUM, NOT_LEADER, TIMEOUT = range(6)
 
@@ -19,6 +26,6 @@ def exit_code(error: CoordError) -> int:
     """Return the exit code for a coord error."""
     if isinstance(error, ConfigurationError | UnstorableValue):
         return USAGE
-    if isinstance(error, Unavailable):
+    if isinstance(error, Unavailable) and not isinstance(error, AuthenticationError):
         return NO_QUORUM
     return TIMEOUT if isinstance(error, OutcomeUnknown) else FAILED

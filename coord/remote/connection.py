@@ -16,7 +16,7 @@ from coord.remote.member_selector import HELLO_RETRY_SECONDS, MemberSelector
 from coord.system.logs import Log
 from coord.system.processes import ProcessIdentity
 from coord.system.threads import AtomicMax
-from coord.transports.base import DENIED, DOWN, GONE, PeerEvent
+from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, PeerEvent
 from coord.wire.client_codec import decode_from_member, encode
 from coord.wire.client_messages import (
     ATTACHED,
@@ -114,6 +114,8 @@ class MemberConnection:
         self.foreign_addresses: set[str] = set()
         #: Addresses where one end of the connection does not accept the other's key.
         self.denied: set[str] = set()
+        #: Addresses whose latest connection event is a handshake that was cut off, as it is with a wrong key.
+        self.interrupted: set[str] = set()
         #: `seen` includes every write that was committed before this time.
         self._fresh_at = float("-inf")
         #: Called with a revision that includes every write that was committed before the given time.
@@ -202,6 +204,7 @@ class MemberConnection:
 
     def on_up(self, address: str) -> None:
         """Handle a new transport connection."""
+        self.interrupted.discard(address)
         if address in self.selector.dialled:
             self.selector.dialled[address][0] = self._owner.now
         elif address == self.selector.attached_address:
@@ -213,6 +216,7 @@ class MemberConnection:
         address, why = event.peer, event.why or _WHY[event.kind]
         if event.kind == DENIED:
             self.denied.add(address)
+        (self.interrupted.add if event.kind == INTERRUPTED else self.interrupted.discard)(address)
         if address == self.selector.attached_address:
             self._detach(why)
         elif event.kind != DOWN:
@@ -354,6 +358,7 @@ class MemberConnection:
         # The members of an elastic group have new addresses after each roll-out.
         self.foreign_addresses.intersection_update(self.selector.addresses())
         self.denied.intersection_update(self.selector.addresses())
+        self.interrupted.intersection_update(self.selector.addresses())
 
     def renew(self, session: int, number: int) -> None:
         """Send a session renewal to the attached member."""

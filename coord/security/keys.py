@@ -37,7 +37,7 @@ _PUBLISHED = {
 }
 
 
-class _TrustedKey(NamedTuple):
+class TrustedKey(NamedTuple):
     """A trusted public key, along with the role and name that its owner may use."""
 
     role: str
@@ -77,7 +77,7 @@ class Keys:
             raise ConfigurationError("This secret key is publicly known and is not safe to use. Run coord keygen.")
         self._path: str | None = None
         self._stamp: tuple[int, int, int] | None = None
-        self._entries: list[_TrustedKey] | None = None
+        self._entries: list[TrustedKey] | None = None
         if members is not None or clients is not None:
             self._entries = [*_read_mapping(MEMBER, members or {}), *_read_mapping(CLIENT, clients or {})]
 
@@ -170,7 +170,7 @@ class Keys:
         secret, entries, path = row
         keys = cls(secret)
         if entries is not None:
-            keys._entries = [_TrustedKey(entry[0], entry[1], entry[2], Permissions(*entry[3])) for entry in entries]
+            keys._entries = [TrustedKey(entry[0], entry[1], entry[2], Permissions(*entry[3])) for entry in entries]
         keys._path = path
         return keys
 
@@ -222,13 +222,13 @@ def _parse_key(text: object, field: str) -> bytes:
     return bytes.fromhex(text.strip())
 
 
-def _read_mapping(role: str, keys: Mapping[str, str | Sequence[str]]) -> Iterable[_TrustedKey]:
+def _read_mapping(role: str, keys: Mapping[str, str | Sequence[str]]) -> Iterable[TrustedKey]:
     for name, given in keys.items():
         for text in [given] if isinstance(given, str) else given:
             yield _entry(role, name, text, f"{role}s[{name!r}]")
 
 
-def _entry(role: str, name: str, text: str, where: str) -> _TrustedKey:
+def _entry(role: str, name: str, text: str, where: str) -> TrustedKey:
     if not name or not name.isascii() or not name.isprintable() or {" ", "~"} & {*name}:
         raise ConfigurationError(f"{where}: {name!r} is not a valid {role} name")
     if role == MEMBER and {"?", "["} & {*name}:
@@ -242,7 +242,7 @@ def _entry(role: str, name: str, text: str, where: str) -> _TrustedKey:
     if words and role == MEMBER:
         raise ConfigurationError(f"{where}: {words[0]!r} applies only to clients. Members always have full access.")
     try:
-        return _TrustedKey(role, name, public, parse_permissions(words))
+        return TrustedKey(role, name, public, parse_permissions(words))
     except ValueError as error:
         raise ConfigurationError(f"{where}: {error}") from error
 
@@ -262,7 +262,7 @@ def _read_secret(path: str) -> str:
     return lines[0][0]
 
 
-def _read_list(path: str) -> list[_TrustedKey]:
+def _read_list(path: str) -> list[TrustedKey]:
     text, found = _read(path)
     if found.st_mode & 0o022:
         raise ConfigurationError(f"{path} is writable by users other than its owner. Run chmod go-w {path}")

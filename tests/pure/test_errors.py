@@ -43,7 +43,14 @@ TREE: dict[str, tuple[type[BaseException], ...]] = {
 def test_the_tree_is_whole() -> None:
     assert {error.__name__ for error in errors.ERRORS} == {"CoordError", *TREE}
     defined = {name for name, value in vars(errors).items() if isinstance(value, type) and value.__module__ == "coord"}
-    assert defined == {"CoordError", "MembershipError", "RegisterUnknown", "TransactionInDoubt", *TREE}
+    assert defined == {
+        "CoordError",
+        "HandshakeFailed",
+        "MembershipError",
+        "RegisterUnknown",
+        "TransactionInDoubt",
+        *TREE,
+    }
     assert issubclass(coord.TransactionInDoubt, coord.OutcomeUnknown)
 
 

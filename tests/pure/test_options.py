@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coord import options
+from coord import options as options_module
 from coord.errors import ConfigurationError
 from coord.machine.limits import Limits
 from coord.options import Options
@@ -73,7 +74,7 @@ def test_jeopardy_begins_while_the_lease_holds(ttl: float, drift: float) -> None
 
 
 def test_every_field_is_documented() -> None:
-    lines = inspect.getsource(Options).splitlines()
+    lines = inspect.getsource(options_module).splitlines()
     for number, line in enumerate(lines):
         if re.match(r"    \w+: .* = ", line):
             assert lines[number - 1].startswith("    #: "), line

@@ -15,6 +15,7 @@ import pytest
 import zmq
 
 import coord
+from coord.control.errors import FAILED, exit_code
 from coord.raft.messages import TimeoutNow
 from coord.security.keys import generate
 from coord.wire.peer_codec import encode
@@ -78,6 +79,8 @@ def test_a_wrong_key_for_the_members_is_named_as_a_possible_cause(locked: Secure
             connect(list(locked.peers.values()), group="locked", keys=keys, timeout=next(timeouts))
         if "this process has the wrong key for that member" in str(raised.value):
             break
+    assert isinstance(raised.value, coord.AuthenticationError), "programs for 0.1.0 give up on this error"
+    assert exit_code(raised.value) == FAILED
     locked.nodes["a"].config["after"] = True
 
 

@@ -18,6 +18,7 @@ Section numbers refer to the Raft paper. "Pitfall N" refers to a known bug in ot
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 from coord.raft import (
@@ -294,6 +295,10 @@ class Core(RaftState):
         """
         self.begin(now)
         snapshot_transfer.failed(self, index, doubted=doubted)
+
+    def disable_follower_commit(self) -> None:
+        """Whenever this member leads, commit each entry before any follower does."""
+        self.settings = replace(self.settings, follower_commit=False)
 
     def take(self) -> list[Command]:
         """Return the commands that the driver must execute, in order.

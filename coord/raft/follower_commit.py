@@ -48,6 +48,7 @@ def _is_allowed(core: RaftState) -> bool:
         core.is_established_leader
         and core.history.latest_index <= core.commit
         and core.membership.protocol >= SINCE_PROTOCOL
+        and core.settings.follower_commit
         and not core.settings.lease_reads
     )
 

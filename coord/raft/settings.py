@@ -34,11 +34,13 @@ class RaftSettings:
     #: How long a follower's proposals may be deferred for the followers that the commit does not need. Not
     #: configurable.
     append_pause: float = 0.005
+    #: See `coord.raft.follower_commit`. Only `coord.testing.Group` turns it off.
+    follower_commit: bool = True
     #: Maximum rate at which a snapshot is pulled, or 0 for no limit.
     snapshot_bytes_per_second: int = 0
 
     @classmethod
     def of(cls, options: object) -> RaftSettings:
         """Create settings from the attributes of the same names in `options`."""
-        names = {field.name for field in fields(cls)} - {"commit_pause", "append_pause"}
+        names = {field.name for field in fields(cls)} - {"commit_pause", "append_pause", "follower_commit"}
         return cls(**{name: getattr(options, name) for name in names})

@@ -11,6 +11,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Protocol
 
+from coord.api.pickles import publish
 from coord.calls.caller import caller_of
 from coord.errors import CoordError
 from coord.machine import commands
@@ -75,7 +76,8 @@ class Group:
     """An in-process group of real nodes that run on a simulated network and simulated disks.
 
     `group["a"]` is the `coord.Node` of member `a`. Pass it to the code under test, then inject a fault. Data that
-    members wrote to disk survives `kill` and `restart`. The group opens no ports and writes no real files.
+    members wrote to disk survives `kill` and `restart`. The group opens no ports and writes no real files. Unlike on
+    real members, a plain read on the leader always includes the writes that have returned on a follower.
 
     In real time (the default), every node has its own background thread and uses short election timeouts
     (`coord.testing.QUICK`). In virtual time, everything runs on the calling thread. Calls to the group and its nodes
@@ -307,10 +309,6 @@ class Group:
         while True:
             leader = self.leader(max(0.0, deadline - self.now))
             replica = member_of(caller_of(leader).running_loop())
-            # A follower may have committed the opening of its session before the leader has.
-            announced = leading.announced if (leading := replica.core.leading) is not None else 0
-            caught_up = partial(_has_applied_or_resigned, replica, announced)
-            self.wait_until(caught_up, max(0.0, deadline - self.now), "the leader to catch up")
             index = _on_its_thread(leader, partial(_end_session, replica, name))
             if index and self._wait_applied(replica, index, max(0.0, deadline - self.now)):
                 return
@@ -539,10 +537,6 @@ def _leads(replica: Replica) -> bool:
     return replica.failure is None and replica.core.is_established_leader
 
 
-def _has_applied_or_resigned(replica: Replica, index: int) -> bool:
-    return replica.machine.applied_index >= index or not _leads(replica)
-
-
 def _has_moved(replica: Replica, applied: int, *, refused: bool) -> bool:
     """Return whether the state has changed since the last attempt, so that a retry may succeed."""
     return not _leads(replica) or replica.machine.applied_index != applied or (refused and replica.core.accepting)
@@ -565,3 +559,6 @@ def _on_its_thread(node: Node, function: Callable[[], int | None]) -> int | None
     except CoordError:
         return 0
     return done
+
+
+publish("coord.testing", [Group])

@@ -5,11 +5,14 @@ from __future__ import annotations
 import copy
 import random
 import threading
+from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from coord.api.coordinator import set_backend
 from coord.calls.caller import caller_of
+from coord.engine.loop import Loop
 from coord.errors import ClosedError, CoordError
+from coord.member.replica import Replica
 from coord.node import Node
 from coord.options import Options
 from coord.runtime.member import MemberBackend
@@ -112,6 +115,8 @@ class GroupTransport(MemoryTransport):
     """A transport that can pause the member's thread.
 
     The thread calls the transport in every loop iteration. To pause the thread, the transport blocks in that call.
+
+    Frames leave at the end of the iteration, so a leader has applied an entry before a follower learns of its commit.
     """
 
     def __init__(self, network: MemoryNetwork, name: str, on_iteration: Callable[[], None]) -> None:
@@ -119,8 +124,18 @@ class GroupTransport(MemoryTransport):
         self._on_iteration = on_iteration
         self._gate = threading.Condition()
         self._paused = self._blocked = self._dead = False
+        self._unsent: deque[tuple[str, bytes]] = deque()
+
+    def send(self, peer: str, frame: bytes) -> bool:
+        self._unsent.append((peer, frame))
+        return True
+
+    def _flush(self) -> None:
+        while self._unsent:
+            super().send(*self._unsent.popleft())
 
     def receive(self, limit: int) -> list[Arrival]:
+        self._flush()
         with self._gate:
             while self._paused:
                 self._blocked = True
@@ -134,10 +149,12 @@ class GroupTransport(MemoryTransport):
         return [] if self._dead else super().events()
 
     def poll(self, timeout: float) -> None:
+        self._flush()
         self._on_iteration()
         super().poll(timeout)
 
     def close(self) -> None:
+        self._flush()
         super().close()
         self._on_iteration()
 
@@ -181,6 +198,11 @@ class RealBackend(MemberBackend):
             mint=lambda: random.SystemRandom().getrandbits(64) or 1,
             files=self._runtime.disks[self.name],
         )
+
+    def _build(self, loop: Loop, rng: random.Random, directory: DataDirectory | None) -> Replica:
+        replica = super()._build(loop, rng, directory)
+        replica.core.disable_follower_commit()  # see `Group`
+        return replica
 
     def _transport(self) -> GroupTransport:
         self.network = GroupTransport(self._runtime.network, self.name, self._runtime.on_iteration)

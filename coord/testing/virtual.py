@@ -68,14 +68,6 @@ class VirtualFuture(LoopFuture):
         self._runtime = runtime
         self._waiters = _RejectingWaiters()
 
-    def result(self, timeout: float | None = None) -> Any:
-        self._await(timeout)
-        return super().result(0)
-
-    def exception(self, timeout: float | None = None) -> BaseException | None:
-        self._await(timeout)
-        return super().exception(0)
-
     def _await(self, timeout: float | None) -> None:
         self._runtime.wait(self.done, timeout, "this result")
 
@@ -147,6 +139,9 @@ class _NoTransport:
     def abandon(self) -> None:
         """Do nothing. A forked child has its own copy of the simulation, and cannot affect other processes."""
 
+    def why_not_listening(self) -> str:
+        return ""
+
 
 class VirtualLoop(Loop):
     """A node's loop that is backed by a simulated process instead of a thread."""
@@ -192,6 +187,7 @@ class VirtualLoop(Loop):
             raise problem
         self.process = simulation.processes[self.name]
         self._engine = self.process.replica
+        self.process.replica.core.disable_follower_commit()  # see `Group`
         self.started_at = simulation.timeline.now
         self._ready.set()
 

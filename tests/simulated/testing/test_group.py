@@ -38,6 +38,13 @@ def group(make: Callable[..., Group]) -> Group:
 class TestGroup:
     """These run in virtual time here. `tests/real/testing/test_with_threads.py` repeats them with threads."""
 
+    def test_the_leader_sees_every_write_that_has_returned_on_a_follower(self, make: Callable[..., Group]) -> None:
+        group = make(options=coord.Options(election_timeout=(5.0, 6.0), session_ttl=60.0, fsync="inline"))
+        leader, follower = group.leader(), group.followers()[0]
+        for number in range(200):
+            follower.config["k"] = number
+            assert leader.config["k"] == number
+
     def test_members_are_nodes_and_share_a_map(self, group: Group) -> None:
         assert group.names == ("a", "b", "c")
         assert all(isinstance(group[name], coord.Node) and group[name].name == name for name in group.names)

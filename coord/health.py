@@ -123,7 +123,10 @@ class Health(ABC):
 
 class MemberHealth(Health):
     def _why_not_ready(self, loop: Loop) -> str:
-        return why_not_ready(member_of(loop))
+        replica = member_of(loop)
+        if 0 < replica.options.max_clients <= len(replica.service.clients):
+            return f"the member cannot accept clients: it has reached max_clients={replica.options.max_clients}"
+        return why_not_accepting(loop) or why_not_ready(replica)
 
     def _why_not_leader(self, loop: Loop) -> str:
         replica = member_of(loop)
@@ -167,10 +170,11 @@ class ClientHealth(Health):
         return report
 
 
-class ElasticHostHealth(ClientHealth):
-    """The health checks of a worker in an elastic group.
+class WorkerHealth(ClientHealth):
+    """The health checks of a `coord.open` worker.
 
-    The worker is ready only if its host's member is ready, or if the host is a spare.
+    The worker is not ready while its host's member cannot accept new workers. In an elastic group, that member must
+    also be ready itself, unless the host is a spare.
     """
 
     def ready(self) -> str:
@@ -178,12 +182,18 @@ class ElasticHostHealth(ClientHealth):
             self._started()
             view = self._view()
             if view.local_member() == self._member() and (
-                reason := view.query("readiness", timeout=_PROBE_SECONDS).value
+                reason := view.query("readiness", timeout=_PROBE_SECONDS, optional=True).value
             ):
                 return str(reason)
         except CoordError as error:
             return str(error)
         return super().ready()
+
+
+def why_not_accepting(loop: Loop) -> str:
+    """Return the reason why a member cannot accept connections, or "" if it can."""
+    reason = loop.transport.why_not_listening()
+    return reason and f"the member cannot accept connections: {reason}"
 
 
 def why_not_ready(replica: Replica) -> str:

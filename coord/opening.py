@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
 
-from coord.api.coordinator import Coordinator
+from coord.api.coordinator import Coordinator, bounded_timeout
 from coord.calls.caller import Caller
 from coord.client import Client
 from coord.errors import ConfigurationError
@@ -62,7 +62,9 @@ def open(
     process: the name that identifies this process to others. Defaults to `NAME-PID`. A forked child appends its PID.
     registry: in every process, the registry exposes the metrics of the member and of all processes that share it.
     healthcheck: as for `coord.Node`. It applies to this process's session and locks.
-    cache, timeout: as for `coord.connect`.
+    cache: as for `coord.connect`.
+    timeout: the limit in seconds for each start, including a lazy start and a forked child's. A call that triggers
+        such a start waits only for its own timeout, and the start then continues in the background.
     on_fork: what happens in a forked child. With "raise", every call raises ForkedError. With "attach", the child
         attaches with its own session. Watches, callbacks, candidates and party memberships continue in the child,
         while locks stay with the parent. The child attaches on first use. If it has inherited such background work,
@@ -102,6 +104,7 @@ def open(
         on_fork=on_fork,
         mode=mode,
         lazy=lazy,
+        timeout=timeout,
         stop_on_sigterm=stop_on_sigterm,
         process=process,
     )
@@ -122,11 +125,12 @@ class Opened(Client):
         on_fork: Literal["raise", "attach"] = "raise",
         mode: Literal["auto", "thread", "process"] = "auto",
         lazy: bool = False,
+        timeout: float = 30.0,
         stop_on_sigterm: bool = False,
         process: str | None = None,
         **member: Any,
     ) -> None:
-        """Create the client. Takes the same arguments as `open`, except `timeout`."""
+        """Create the client. Takes the same arguments as `open`."""
         if healthcheck is not None:
             check_sync(healthcheck, "healthcheck")
         config = MemberConfig(name=plain(name), group=plain(group), options=options or Options(), **member)
@@ -138,7 +142,7 @@ class Opened(Client):
             self, config, mode=mode, healthcheck=healthcheck, cache=cache, process=plain(process)
         )
         self._config = backend.config
-        backend.make_restartable(lazy=lazy, attach=on_fork == "attach")
+        backend.make_restartable(lazy=lazy, attach=on_fork == "attach", timeout=bounded_timeout(timeout))
 
     def __repr__(self) -> str:
         return f"coord.open({self._config.name or ALONE!r}, data_dir={self._config.data_dir!r}, group={self.group!r})"

@@ -20,6 +20,7 @@ from coord.errors import ConfigurationError, Unavailable
 from coord.raft.membership import is_name
 from coord.system.clock import clock
 from coord.system.strings import split_list, variable
+from coord.system.threads import wait_for
 from coord.transports.address import endpoint_of, parse_peer
 
 ENVIRONMENT = "COORD_PEERS"
@@ -235,7 +236,7 @@ def resolve(wanted: DnsName, timeout: float = RESOLVE_SECONDS, look_up: LookUp |
     thread = threading.Thread(target=work, name="coord-discovery", daemon=True)
     thread.start()
     with updated:
-        updated.wait_for(lambda: bool(outcome) and enough(outcome[0]), max(0.0, deadline - clock()))
+        wait_for(updated, lambda: bool(outcome) and enough(outcome[0]), max(0.0, deadline - clock()))
         last = outcome[0] if outcome else OSError("no name server has answered")
     if isinstance(last, OSError) or len(last) < wanted.members:
         known = str(last) if isinstance(last, OSError) else f"it lists {', '.join(last) or 'none'}"

@@ -113,6 +113,10 @@ class Transport(Protocol):
         """
         ...
 
+    def why_not_listening(self) -> str:
+        """Return why a listening socket is lost and `rebind` has not restored it, or "" if all accept connections."""
+        ...
+
     def wake(self) -> None:
         """Interrupt the current or next `poll`. Any thread may call this, even after `close`."""
         ...

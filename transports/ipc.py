@@ -104,6 +104,8 @@ class PathClaim:
         self._lock_identity: tuple[int, int] | None = None
         #: False while `renew` cannot get the path back.
         self.held = True
+        #: Why the last `renew` failed, or "".
+        self._failure = ""
         try:
             self._take_lock()
             self._file.remove_stale()
@@ -140,15 +142,20 @@ class PathClaim:
             if closed or not self._file.exists():
                 listener = self._file.listen(private=self._private)
         except OSError as error:
+            self._failure = _explain(self._address, self._field, error)
             if self.held:
-                why = _explain(self._address, self._field, error)
-                _log.warning("Cannot recreate a listening socket: %s. Retrying every second.", why)
+                _log.warning("Cannot recreate a listening socket: %s. Retrying every second.", self._failure)
             self.held = False
             return None
-        self.held = True
+        self.held, self._failure = True, ""
         if listener is not None:
             _log.warning("Listening on %s again. Its socket had been deleted, replaced or closed.", self._address.text)
         return listener
+
+    @property
+    def problem(self) -> str:
+        """Why other processes cannot connect to this path, or ""."""
+        return f"{self._field}: this process has almost no file descriptors left" if self.hidden else self._failure
 
     @property
     def hidden(self) -> bool:

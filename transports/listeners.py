@@ -159,6 +159,13 @@ class Listeners:
             assert self._router is not None, "a bind claim requires a router"
             self._router.rebind(replacement)
 
+    def problem(self) -> str:
+        """See `Transport.why_not_listening`."""
+        reasons = [claim.problem for claim in (self._attach_claim, self._bind_claim) if claim is not None]
+        if self._attach_claim is not None and self._workers.socket is None:
+            reasons.append("attach: accepting a connection failed")
+        return next(filter(None, reasons), "")
+
     def hide_if_scarce(self, now: float) -> None:
         """Hide the ROUTER's socket file while few file descriptors are left.
 

@@ -479,6 +479,9 @@ class MemoryTransport:
     def rebind(self) -> None:
         """Do nothing: this transport has no socket files."""
 
+    def why_not_listening(self) -> str:
+        return ""
+
     def watch(self, fd: int, ready: Callable[[], None]) -> None:
         raise NotImplementedError("MemoryTransport does not support file descriptors")
 

@@ -281,6 +281,9 @@ class ZeroMQTransport:
         if self._listeners is not None and not self._closed:
             self._listeners.rebind()
 
+    def why_not_listening(self) -> str:
+        return "" if self._listeners is None else self._listeners.problem()
+
     # -----------------------------------------------------------------------------------------------------------------
     # Peers.
 

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from coord.aio.callbacks import Callbacks, block_on, hook_thread
+from coord.api.checks import timeout_seconds
 from coord.api.coordinator import Coordinator
 from coord.calls.caller import caller_of
 from coord.calls.steps import Steps
@@ -47,15 +48,15 @@ class Bridge:
         #: The loop whose end releases the threads.
         self._loop: Loop | None = None
 
-    @property
-    def is_deferred(self) -> bool:
-        """Whether the next call may block while it starts the coordinator, as with `lazy=True` or after a fork."""
-        return self.caller.start_pending or self.caller.pid != os.getpid()
+    async def await_start(self, timeout: float | None) -> float | None:
+        """The async version of `Caller.await_start`."""
+        self.callbacks.bind()
+        return await self.request(self.caller.await_start, timeout) if self.caller.is_deferred else timeout
 
     async def running_loop(self) -> Loop:
         """Return the coordinator's background loop. This is the async version of `Caller.running_loop`."""
-        self.callbacks.bind()
-        return await self.call(self.caller.running_loop) if self.is_deferred else self.caller.running_loop()
+        await self.await_start(None)
+        return self.caller.running_loop()
 
     def submit(self, function: Callable[[], T], pool: str = _CALLS) -> Future[T]:
         self.callbacks.bind()
@@ -152,7 +153,7 @@ class Bridge:
         undo: reverts the effect of a call that changes its handle. It is called if the call succeeded even though the
             task was cancelled, and must not block.
         """
-        await self.running_loop()
+        self.callbacks.bind()
         cancellation = Cancellation()
         work = spawn(partial(cancellation.run, function))
         try:
@@ -165,13 +166,22 @@ class Bridge:
                 await wait_for_withdrawal(work)
             raise
 
-    async def run(self, steps: Steps) -> None:
-        """Run a step generator (see `coord.calls.steps`) in the current task. Its waiters must be `TaskWaiter`
-        objects."""
+    async def run(self, steps: Steps, timeout: float | None) -> None:
+        """Run a step generator (see `coord.calls.steps`) in the current task. Its waiters must be `TaskWaiter` objects.
+
+        Raises Unavailable if a blocking step gets no thread within the call's `timeout`. -1 waits forever.
+        """
+        self.callbacks.bind()
+        started_at = clock()
+
+        async def call(step: Callable[[], Any]) -> Any:
+            seconds = timeout_seconds(timeout, self.caller.default_timeout)
+            return await self.request(lambda timeout: step(), max(0.0, started_at + seconds - clock()))
+
         try:
             step = next(steps)
             while True:
-                step = steps.send(await (self.call(step) if callable(step) else step.waiter.wait(step.seconds)))
+                step = steps.send(await (call(step) if callable(step) else step.waiter.wait(step.seconds)))
         except StopIteration:
             return
         finally:

@@ -103,7 +103,7 @@ class ConfigMap:
     def age(self) -> float:
         """Return the maximum staleness of default reads in seconds, or infinity if a lazy handle has not started
         yet."""
-        return float("inf") if self._bridge.is_deferred else self.sync.age()
+        return float("inf") if self._bridge.caller.is_deferred else self.sync.age()
 
     # -- writing
 
@@ -111,7 +111,7 @@ class ConfigMap:
         self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None, timeout: float | None = None
     ) -> int:
         """Set `key`, and return the revision."""
-        arguments = await self._put_arguments(key, value, ephemeral, ttl)
+        arguments = maps.prepare_put(self._bridge.caller, key, value, ephemeral, ttl)
         return (await _write(self._bridge, commands.put, arguments, timeout))[1]
 
     async def compare_and_set(
@@ -125,7 +125,10 @@ class ConfigMap:
         timeout: float | None = None,
     ) -> int:
         """Set `key` if it is at `revision`, and return the new revision. Otherwise raise Conflict."""
-        arguments = (*await self._put_arguments(key, value, ephemeral, ttl), writes.check_revision(revision))
+        arguments = (
+            *maps.prepare_put(self._bridge.caller, key, value, ephemeral, ttl),
+            writes.check_revision(revision),
+        )
         return (await _write(self._bridge, commands.put, arguments, timeout))[1]
 
     async def delete(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> bool:
@@ -205,13 +208,14 @@ class ConfigMap:
         min_revision: int | None,
     ) -> Any:
         """Call `read` directly if the member's local copy can serve it without blocking. Otherwise use a thread."""
-        bridge, loop = self._bridge, await self._bridge.running_loop()
+        bridge, timeout = self._bridge, await self._bridge.await_start(timeout)
+        loop = bridge.caller.running_loop()
         view = bridge.caller.view
         if view is self._current_view and max_age is None and min_revision is None:
             if linearizable:
                 loop.check()
                 started_at = loop.clock()
-                await bridge.run(steps.confirm_reads(bridge.caller, loop, timeout, TaskWaiter))
+                await bridge.run(steps.confirm_reads(bridge.caller, loop, timeout, TaskWaiter), timeout)
                 member_of(loop).freshness.confirm(started_at)
             return read(timeout=timeout)
         result = await bridge.request(
@@ -220,11 +224,6 @@ class ConfigMap:
         if isinstance(view, LocalView) and not member_of(loop).freshness.is_blank:
             self._current_view = view
         return result
-
-    async def _put_arguments(self, key: str, value: Value, ephemeral: bool, ttl: float | None) -> tuple[Any, ...]:
-        if ephemeral:
-            await self._bridge.running_loop()
-        return maps.prepare_put(self._bridge.caller, key, value, ephemeral, ttl)
 
 
 class Transaction(ConfigChanges):
@@ -260,9 +259,10 @@ async def _write(
     bridge: Bridge, maker: Maker, arguments: tuple[Any, ...], timeout: float | None
 ) -> tuple[int, int, int]:
     """Send a write, and return (OK, revision, number of keys changed)."""
-    caller, loop = bridge.caller, await bridge.running_loop()
+    caller, timeout = bridge.caller, await bridge.await_start(timeout)
+    loop = caller.running_loop()
     replies: list[Any] = []
-    await bridge.run(steps.write(caller, loop, maker, arguments, timeout, replies, TaskWaiter))
+    await bridge.run(steps.write(caller, loop, maker, arguments, timeout, replies, TaskWaiter), timeout)
     reply = replies[-1]
     if reply[0] == OK:
         return reply[0], reply[1], reply[2]

@@ -149,7 +149,7 @@ class Coordinator:
 
     def _is_running(self) -> bool:
         loop = self._caller.loop
-        return not self._bridge.is_deferred and loop is not None and loop.running
+        return not self._bridge.caller.is_deferred and loop is not None and loop.running
 
     def __repr__(self) -> str:
         return f"<coord.aio.Coordinator of {self.sync!r}>"

@@ -185,7 +185,7 @@ class Lead:
         self._was_elected = self._was_resigned = False
 
     async def __aenter__(self) -> Leadership:
-        await self._bridge.running_loop()
+        self._bridge.callbacks.bind()
         elected, campaign = TaskWaiter(), Cancellation()
         self._left = threading.Event()
         self._served = spawn(partial(self._serve, campaign, elected, self._left, asyncio.get_running_loop()))

@@ -161,6 +161,7 @@ def open(
         on_fork=on_fork,
         mode=mode,
         lazy=lazy,
+        timeout=timeout,
         stop_on_sigterm=stop_on_sigterm,
         process=process,
     )

@@ -141,7 +141,6 @@ async def _acquire(
     user: weakref.ref[Any] | None,
     in_block: bool,
 ) -> Hold | None:
-    await bridge.running_loop()
     if blocking and timeout == -1 and lock.permits == 1:
         inside = blocks.of_lock(bridge.caller, lock.name).enclosing()
         if any(not (lock.shared and block.hold.shared) for block in inside):
@@ -151,7 +150,7 @@ async def _acquire(
             )
     acquisition = locks.Acquisition(lock, blocking, timeout, user, in_block=in_block)
     try:
-        await bridge.run(acquisition.steps(lambda loop: TaskWaiter()))
+        await bridge.run(acquisition.steps(lambda loop: TaskWaiter()), acquisition.seconds)
         return acquisition.hold
     except BaseException:
         acquisition.give_up()

@@ -46,7 +46,7 @@ class Session(session.Session):
 
         That can happen when the coordinator has yet to be started. Return whether the call was handed to a thread.
         """
-        deferred = self._bridge.is_deferred and running_event_loop() is not None
+        deferred = self._bridge.caller.is_deferred and running_event_loop() is not None
         if deferred:
             self._bridge.submit(first_use)
         return deferred

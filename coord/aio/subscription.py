@@ -52,7 +52,7 @@ class AsyncFeed(Generic[C]):
     async def opened(self) -> C:
         if self.source is None:
             return await outcome_of(self._begin())
-        if self._bridge.is_deferred:
+        if self._bridge.caller.is_deferred:
             await self._bridge.running_loop()  # in a forked child, resumes the source or raises ForkedError
         return self.source
 
@@ -64,11 +64,14 @@ class AsyncFeed(Generic[C]):
             self._on_close()
 
     def _begin(self) -> Future[C]:
-        if (pid := os.getpid()) not in self._openings:
-            self._openings[pid] = self._bridge.submit(self._open_now)
-        return self._openings[pid]
+        opening = self._openings.get(os.getpid())
+        # The cause of a failure may be temporary, so the next read tries again.
+        if opening is None or (opening.done() and opening.exception() is not None):
+            opening = self._openings[os.getpid()] = self._bridge.submit(self._open_now)
+        return opening
 
     def _open_now(self) -> C:
+        self._bridge.caller.await_start(-1)  # a callback gets no second attempt
         source = self.source = self._open()
         if self.closed:
             source.close()

@@ -58,7 +58,7 @@ class Cluster:
         """
         _check(name)
         parse_peer(address, "address")
-        self._view_to_change(timeout).change(ADD, name, address, learner, False, timeout)
+        self._change(ADD, name, address, learner, False, timeout)
 
     def promote(self, name: str, *, timeout: float | None = None) -> None:
         """Promote a learner to a voter once it has caught up. Blocks until the change is committed.
@@ -66,7 +66,7 @@ class Cluster:
         See `add` for errors.
         """
         _check(name)
-        self._view_to_change(timeout).change(PROMOTE, name, "", False, False, timeout)
+        self._change(PROMOTE, name, "", False, False, timeout)
 
     def demote(self, name: str, *, timeout: float | None = None) -> None:
         """Demote a voter to a learner until it is promoted again. Blocks until its vote no longer counts.
@@ -75,7 +75,7 @@ class Cluster:
         few of them are reachable. See `add` for other errors.
         """
         _check(name)
-        self._view_to_change(timeout).change(DEMOTE, name, "", True, False, timeout)
+        self._change(DEMOTE, name, "", True, False, timeout)
 
     def remove(self, name: str, *, force: bool = False, timeout: float | None = None) -> None:
         """Remove a member, and block until it is no longer part of the group.
@@ -87,7 +87,7 @@ class Cluster:
         still commit the change, so use `coord recover` if the majority is permanently lost. See `add` for other errors.
         """
         _check(name)
-        self._view_to_change(timeout).change(REMOVE, name, "", False, force, timeout)
+        self._change(REMOVE, name, "", False, force, timeout)
 
     def replace(self, name: str, address: str, *, force: bool = False, timeout: float | None = None) -> None:
         """Replace a member that has lost its disk. The new member has the same name and an empty data directory.
@@ -97,7 +97,7 @@ class Cluster:
         """
         _check(name)
         parse_peer(address, "address")
-        self._view_to_change(timeout).change(REPLACE, name, address, False, force, timeout)
+        self._change(REPLACE, name, address, False, force, timeout)
 
     # -- ending sessions
 
@@ -130,7 +130,7 @@ class Cluster:
 
         A member returns immediately. A client queries the member that it is attached to.
         """
-        now = time.time()
+        timeout, now = self._caller.await_start(timeout), time.time()
         return [
             LeaderChange(None if ago is None else now - ago, term, leader, reason)
             for ago, term, leader, reason in self._view().history(timeout)
@@ -144,7 +144,8 @@ class Cluster:
         Raises Unavailable if this member is not the leader, the target cannot take over, or the transfer times out. The
         leader then stays in place, unless the group has elected another in the meantime.
         """
-        self._view_to_change(timeout).transfer(to, timeout)
+        timeout = self._time_to_change(timeout)
+        self._view().transfer(to, timeout)
 
     # -- internal
 
@@ -154,9 +155,14 @@ class Cluster:
         self._caller.running_loop().check()
         return self._caller.view
 
-    def _view_to_change(self, timeout: float | None) -> GroupView:
+    def _change(self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | None) -> None:
+        timeout = self._time_to_change(timeout)
+        self._view().change(kind, name, address, learner, force, timeout)
+
+    def _time_to_change(self, timeout: float | None) -> float | None:
+        """Return what is left of `timeout` once the coordinator has started. Raises Unavailable if it is 0."""
         self._caller.require_time(timeout)
-        return self._view()
+        return self._caller.await_start(timeout)
 
 
 def _check(name: str) -> None:

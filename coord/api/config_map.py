@@ -259,7 +259,7 @@ class ConfigMap(MutableMapping[str, Any]):
         commands.check_key(key)
         check_sync(fn, "update")
         self._caller.require_time(timeout)
-        loop = self._caller.running_loop()
+        timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         deadline = self._caller.deadline(loop, timeout)
         queue = Lock(self._caller, _QUEUE + key[-_QUEUE_KEY_LENGTH:], fenced=True)
         update_lock: Hold | None = None

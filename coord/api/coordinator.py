@@ -104,12 +104,12 @@ class Coordinator:
 
         A `Client` attaches to a member. If that times out, the Unavailable error lists the addresses tried and why each
         one failed. Raises IdentityError if the members belong to another group, and AuthenticationError if either side
-        rejects the other's key.
+        rejects the other's key. A wrong shared secret raises HandshakeFailed, but only at the timeout.
 
         A client from `coord.open` also raises the errors of a `Node`. It is the only coordinator that can be restarted
         after `stop`, and it ignores this call while it is running.
         """
-        backend_of(self).start(_bounded(timeout))
+        backend_of(self).start(bounded_timeout(timeout))
         return self
 
     def stop(self, timeout: float | None = None) -> None:
@@ -125,7 +125,7 @@ class Coordinator:
         is 20 s in that case, and 5 s otherwise.
         """
         backend = backend_of(self)
-        backend.stop(backend.stop_seconds if timeout is None else _bounded(timeout))
+        backend.stop(backend.stop_seconds if timeout is None else bounded_timeout(timeout))
 
     def __enter__(self: CoordinatorT) -> CoordinatorT:
         if self._caller.loop is None or self._caller.starter is not None:
@@ -161,6 +161,9 @@ class Coordinator:
         The coordinator is ready when the group has a known leader, reads are up to date, and the group has not rejected
         the session (see `max_sessions`). `timeout=0` returns the current state.
         """
+        started, timeout = self._caller.try_start(timeout)
+        if not started:
+            return False
         loop = self._caller.running_loop()
         loop.check()
         view, own = self._caller.view, loop.engine.own
@@ -178,6 +181,9 @@ class Coordinator:
 
         If the coordinator stopped because of an error, raises that error. Raises ClosedError if it was never started.
         """
+        started, timeout = self._caller.try_start(timeout)
+        if not started:
+            return False
         loop, seconds = self._caller.running_loop(), timeout_seconds(timeout, self.default_timeout)
         if not loop.wait_stopped(None if seconds == float("inf") else seconds):
             return False
@@ -562,7 +568,7 @@ def _is_number(value: object) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool) and not math.isnan(value)
 
 
-def _bounded(timeout: float) -> float:
+def bounded_timeout(timeout: float) -> float:
     """Validate a start or stop timeout, and clamp it to a range that the operating system supports."""
     if not _is_number(timeout):
         raise ValueError(f"timeout={timeout!r} is invalid. Pass a number of seconds.")

@@ -196,6 +196,7 @@ class Election:
         Raises TypeError if `fn` is a coroutine or generator function, or returns an awaitable or a generator.
         """
         check_sync(fn, "Election.run")
+        self._caller.await_start(-1)
         loop = self._occupy()
         try:
             while (term := self._await_term(loop, FOREVER)) is not None:
@@ -217,9 +218,13 @@ class Election:
         Raises LeadershipLost on exit if leadership was lost, unless the block raised its own exception.
         """
         seconds = timeout_seconds(timeout, self._caller.default_timeout)
+        # With `timeout=0`, the call waits for one response within the default timeout.
+        started, left = self._caller.try_start(seconds) if seconds else (True, 0.0)
+        if not started:
+            raise LockTimeout(f"election {self.name!r} was not won in time. {self._caller.still_starting()}")
         loop = self._occupy()
         try:
-            term = self._await_term(loop, seconds)
+            term = self._await_term(loop, left or 0.0)
             if term is None:
                 raise self._not_elected(seconds)
             lost: CoordError | None = None

@@ -211,6 +211,8 @@ class Observation:
         while True:
             if not self._has_update_or_ended():
                 # In a forked child, `running_loop` attaches or raises ForkedError.
+                if self._caller is not None:
+                    self._caller.await_start(-1)
                 loop = self._loop if self._caller is None else self._caller.running_loop()
                 loop.wait_for(self._bell, self._has_update_or_ended, None)
             if self._closed:

@@ -35,6 +35,7 @@ from coord.errors import (
 from coord.machine import commands
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.security.permissions import ELECTION as ELECTION
+from coord.system.clock import clock
 from coord.system.scopes import Scope
 from coord.system.threads import copy_error
 from coord.wire.owner_names import shown
@@ -261,17 +262,17 @@ class Lock:
 
     # -- internal
 
-    def _begin(self, blocking: bool, timeout: float | None) -> tuple[Loop, bool, float]:
-        """Validate the arguments of `acquire`. Return the loop, whether to queue, and the total timeout in seconds."""
+    def _begin(self, blocking: bool, timeout: float | None) -> tuple[bool, float]:
+        """Validate the arguments of `acquire`. Return whether to queue, and the total timeout in seconds."""
         seconds = timeout_seconds(timeout, self._caller.default_timeout)
         if not blocking and timeout != -1:
             raise ValueError(f"Cannot set timeout={timeout!r} with blocking=False.")
         waits = bool(blocking) and seconds != 0
-        loop = self._caller.running_loop()
-        loop.check()
+        if not self._caller.is_deferred:
+            self._caller.running_loop().check()
         if waits and seconds == FOREVER:
             self._check_not_inside()
-        return loop, waits, seconds if waits else self._caller.default_timeout
+        return waits, seconds if waits else self._caller.default_timeout
 
     def _new_hold(self, loop: Loop, notify: Callable[[Any], None], wait: bool) -> Hold:
         """Create the `Hold` for a new request, without sending the request."""
@@ -391,9 +392,9 @@ class Acquisition:
         in_block: true for a `with` statement, which waits while another block uses the handle.
         """
         self._lock, self._user, self._in_block = lock, user, in_block
-        self._loop, self._waits, seconds = lock._begin(blocking, timeout)
-        self._deadline = self._loop.clock() + seconds
-        self.waits_forever = seconds == FOREVER
+        #: `seconds` is the timeout of the whole call.
+        self._waits, self.seconds = lock._begin(blocking, timeout)
+        self.waits_forever = self.seconds == FOREVER
         #: The hold being acquired. After the last step it is held, or is None if it was not granted in time.
         self.hold: Hold | None = None
 
@@ -404,7 +405,11 @@ class Acquisition:
         is its return value. `new_waiter` creates the waiter for each `WaitStep`. Call `give_up` unless the steps run to
         completion.
         """
-        lock, loop, deadline = self._lock, self._loop, self._deadline
+        lock, seconds = self._lock, self.seconds
+        if lock._caller.is_deferred and (seconds := (yield partial(self._await_start, clock() + seconds))) is None:
+            return
+        loop = lock._caller.running_loop()
+        deadline = loop.clock() + seconds
         if not loop.engine.own.is_open and lock._caller.view.is_ready():
             yield partial(lock._caller.await_session, min(deadline, loop.clock() + lock._caller.default_timeout))
         while True:
@@ -435,6 +440,16 @@ class Acquisition:
             self.give_up()
             if not lost:
                 return
+
+    def _await_start(self, deadline: float) -> float | None:
+        """Start a lazy or forked coordinator. Return the remaining seconds, or None if the lock has timed out."""
+        caller = self._lock._caller
+        if not caller.try_start(max(0.0, deadline - clock()))[0]:
+            if not self._waits:
+                raise caller.still_starting()
+            return None
+        caller.running_loop().check()
+        return deadline - clock()
 
     def give_up(self) -> None:
         """Withdraw the request, or release the lock if it was granted. Idempotent."""
@@ -494,6 +509,7 @@ def check_sequencer(caller: Caller, text: str, *, linearizable: bool = True, tim
     if found is None:
         raise ValueError(f"{text!r} is not a sequencer. Pass the value of Hold.sequencer, which starts with 'v1:'.")
     cluster, mode, token, session, request, name = found.groups()
+    timeout = caller.await_start(timeout)
     caller.running_loop().check()
     hold = HoldName(cluster, name, int(session, 16), int(request), int(token), mode == "s")
     return caller.view.is_held(hold, linearizable, timeout)

@@ -113,7 +113,7 @@ class Register:
         continue until the timeout.
         """
         check_sync(fn, "update")
-        loop = self._caller.running_loop()
+        timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         deadline, pause = self._caller.deadline(loop, timeout), 0.002
         while True:
             found, version = self.entry(timeout=max(0.0, deadline - loop.clock())) or (default, 0)
@@ -148,6 +148,7 @@ class Register:
 def names(caller: Caller, prefix: str, decisions: bool, timeout: float | None) -> list[str]:
     if prefix != "":
         prefix = check_name(prefix, "register", NAME_BYTES_MAX)
+    timeout = caller.await_start(timeout)
     loop, key = caller.running_loop(), (DECISION if decisions else REGISTER) + prefix
     deadline, after, more = caller.deadline(loop, timeout), "", True
     found: list[str] = []
@@ -178,7 +179,8 @@ class Decisions:
 
     def decide(self, name: str, value: Value, timeout: float | None, ttl: float | None = None) -> Any:
         check_ttl(ttl)
-        kind, encoded, loop = SET, _encoded(value), self._caller.running_loop()
+        kind, encoded = SET, _encoded(value)
+        timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         if ttl is not None:
             kind, encoded = SET_EXPIRING, expiring.Expiring(math.ceil(ttl * 1e9), 0, encoded).encode()
         deadline = self._caller.deadline(loop, timeout)
@@ -213,6 +215,7 @@ class Decisions:
 
     def _request(self, name: str, kind: int, value: bytes, timeout: float | None) -> bytes:
         name = check_name(name, "decision", NAME_BYTES_MAX)
+        timeout = self._caller.await_start(timeout)
         loop, generation = self._caller.running_loop(), self._generation
         loop.check()
         started_at, (until, found) = loop.clock(), self._cache.get(name, (0.0, b""))
@@ -245,7 +248,7 @@ def _call(
     """Run one operation, and return the result of calling `read` on its response."""
     check_frames(caller, "registers")
     caller.require_time(timeout)
-    loop = caller.running_loop()
+    timeout, loop = caller.await_start(timeout), caller.running_loop()
     deadline = caller.deadline(loop, timeout)
     while True:
         answer, later = caller.view.operate(kind, key, value, number, deadline)

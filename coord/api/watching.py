@@ -131,8 +131,13 @@ class _WatchSource:
             self._view.unwatch(watch)
 
     def _wait_for(self, waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> object:
-        # In a forked child, `running_loop` attaches or raises ForkedError.
-        return predicate() or self._caller.running_loop().wait_for(waits, predicate, seconds)
+        if predicate():
+            return True
+        # A forked child attaches here, or raises ForkedError below.
+        started, left = self._caller.try_start(-1 if seconds is None else max(0.0, seconds))
+        if not started:
+            return False
+        return self._caller.running_loop().wait_for(waits, predicate, None if seconds is None else left)
 
     def _carry_over(self, forked: bool) -> None:
         watch = self._find()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 import os
 import threading
 from collections import deque
@@ -23,6 +24,7 @@ from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, Q
 from coord.machine.commands import WINDOW
 from coord.options import Options
 from coord.system import forks
+from coord.system.clock import clock
 from coord.system.threads import copy_error
 
 Feature = Literal["cluster", "registers", "transactions"]
@@ -45,8 +47,12 @@ class Registration(Protocol):
 class Starter(Protocol):
     """Starts a restartable coordinator. See `coord.calls.lifecycle`."""
 
-    def start_if_waiting(self) -> None:
-        """Start the coordinator if it is waiting for its first use. Raises ClosedError if it was stopped."""
+    def start_if_waiting(self, seconds: float) -> bool:
+        """Start the coordinator if it is waiting for its first use, and wait up to `seconds` until it is running.
+
+        Returns False if it is still starting after that time. Raises ClosedError if it was stopped, and any error of
+        the start.
+        """
 
     def attach_soon(self) -> None:
         """Start connecting in the background if this is a forked child that has not connected yet. Never blocks."""
@@ -185,12 +191,46 @@ class Caller:
         self.when_started(act, activity)
         self.register(_AtEachStart(self, act, activity), keep=True)
 
-    def start_if_waiting(self) -> None:
-        """Start the coordinator if its startup was deferred until first use."""
+    @property
+    def is_deferred(self) -> bool:
+        """Whether the next call may block while it starts the coordinator, as with `lazy=True` or after a fork."""
+        return self.start_pending or self.pid != os.getpid()
+
+    def try_start(self, timeout: float | None) -> tuple[bool, float | None]:
+        """Start the coordinator if its startup was deferred until first use. Every call with a timeout does this first.
+
+        Returns whether it started in time, and what is left of `timeout`. The special timeouts 0 and -1 are returned
+        unchanged. After a timeout, the start continues in the background. Raises the error of a failed start.
+        """
         if os.getpid() != self.pid:
             forks.run_missed_hooks()
+        if not self.start_pending or self.starter is None:
+            return True, timeout
+        seconds, started_at = math.inf if timeout == -1 else self._seconds(timeout), clock()
+        started = self.starter.start_if_waiting(max(seconds, RESPONSE_SECONDS))
+        left = max(0.01, round(seconds - (clock() - started_at), 2))  # rounded for error messages
+        return started, timeout if seconds in (0, math.inf) else left
+
+    def await_start(self, timeout: float | None) -> float | None:
+        """Like `try_start`, but return only the remaining timeout, and raise Unavailable if the start takes longer."""
+        if not self.start_pending and self.pid == os.getpid():
+            return timeout
+        started, left = self.try_start(timeout)
+        if not started:
+            raise self.still_starting()
+        return left
+
+    def still_starting(self) -> Unavailable:
+        return Unavailable(
+            f"The call timed out and had no effect, because {self.name!r} is still starting. Its member may be paused, "
+            "or may be loading its data. The start continues in the background. Retry, or call start() first."
+        )
+
+    def start_if_waiting(self) -> None:
+        """Like `await_start` with the default timeout, but also raise ClosedError if the coordinator was stopped."""
+        self.await_start(None)
         if self.starter is not None:
-            self.starter.start_if_waiting()
+            self.starter.start_if_waiting(0.0)
 
     def keep_running(self) -> None:
         """Keep the coordinator running even if the application drops all references to it.
@@ -260,6 +300,7 @@ class Caller:
     def require_time(self, timeout: float | None) -> None:
         """Raise Unavailable if the timeout is 0, which leaves no time to wait for the outcome of a request."""
         if self._seconds(timeout) == 0:
+            self.await_start(timeout)
             self.running_loop().check()
             raise self.no_answer(True, 0.0)
 
@@ -306,9 +347,9 @@ class Caller:
         min_revision: int | None = None,
     ) -> ConfigReader:
         """Return a config reader that meets the given consistency options. See `ConfigMap.get` for the options."""
-        if not linearizable and timeout is None and max_age is None and min_revision is None:
+        if not linearizable and timeout is None and max_age is None and min_revision is None and not self.start_pending:
             return self.config()
-        loop = self.running_loop()
+        timeout, loop = self.await_start(timeout), self.running_loop()
         self.deadline(loop, timeout)
         loop.check()
         if max_age is not None:
@@ -322,14 +363,14 @@ class Caller:
 
         Raises Unavailable if the command will never take effect, and OutcomeUnknown if it was sent but timed out.
         """
-        loop = self.running_loop()
+        timeout, loop = self.await_start(timeout), self.running_loop()
         replies: list[Any] = []
         steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.inline_write, False))
         return replies[-1]
 
     def write(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> Any:
         """Propose a config write. If undecided transactions have locked its keys, wait for them and retry the write."""
-        loop = self.running_loop()
+        timeout, loop = self.await_start(timeout), self.running_loop()
         replies: list[Any] = []
         steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.inline_write))
         return replies[-1]
@@ -339,7 +380,7 @@ class Caller:
     ) -> Future[Any]:
         """Propose a command and return a future. `convert` runs on the loop's thread and turns the reply into the
         result."""
-        loop = self.running_loop()
+        timeout, loop = self.await_start(timeout), self.running_loop()
         future, seconds = loop.future(), self._seconds(timeout)
         done = _Completion(self, future, convert, timeout)
         if (refusal := loop.engine.own.refusal) is not None:

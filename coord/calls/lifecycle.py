@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Protocol
 
 from coord.calls.caller import Caller
@@ -18,12 +19,12 @@ from coord.errors import ClosedError, Unavailable
 from coord.system import forks
 from coord.system.clock import clock
 from coord.system.logs import Log
-from coord.system.threads import Bell
+from coord.system.threads import Bell, start_thread, wait_for, wait_in_slices
 
 _log = Log("coord.host")
 
-#: The timeouts in seconds for a lazy start, and for a stop that was requested during a start.
-_START_SECONDS, _STOP_SECONDS = 30.0, 5.0
+#: The timeout in seconds for a stop that was requested during a start.
+_STOP_SECONDS = 5.0
 #: Seconds after which a forked child attaches in the background. A child that exits or calls exec sooner starts
 #: nothing, and a server has time to set up its worker: to change the user, close files, or apply gevent's patches.
 _ATTACH_DELAY = 1.0
@@ -44,16 +45,29 @@ class RestartableBackend(Protocol):
         """Drop the state of the previous run, and take a new identity."""
 
 
+class _DeferredStart:
+    """One attempt to start a coordinator on first use. All calls that arrive meanwhile wait for it."""
+
+    thread: threading.Thread
+
+    def __init__(self) -> None:
+        self.has_ended, self.ended = False, Bell()
+        self.error: Exception | None = None
+        #: The latest deadline of those calls. An error after that time would go unnoticed, so it is logged.
+        self.awaited_until = 0.0
+
+
 class Lifecycle:
     """Decides when a coordinator runs. Implements `coord.calls.caller.Starter`."""
 
-    def __init__(self, caller: Caller, runs: RestartableBackend, *, lazy: bool, attach: bool) -> None:
+    def __init__(self, caller: Caller, runs: RestartableBackend, *, lazy: bool, attach: bool, timeout: float) -> None:
         """Set up the lifecycle.
 
         lazy: start the coordinator on first use.
         attach: keep a running coordinator running in forked children.
+        timeout: the seconds after which a start on first use fails.
         """
-        self._caller, self._runs, self._attaches = caller, runs, attach
+        self._caller, self._runs, self._attaches, self._timeout = caller, runs, attach, timeout
         #: `stop` was called, and `start` has not been called since.
         self._stopped = False
         #: The parent of this forked child had started the coordinator, so the application treats it as running.
@@ -63,7 +77,11 @@ class Lifecycle:
         forks.register(caller)
 
     def _forget_threads(self) -> None:
-        self._starting = self._attaching = False
+        #: The id of the thread that is starting the coordinator, or 0.
+        self._starting = 0
+        self._attaching = False
+        #: The start on first use that is in progress, if any. A dict, so that `setdefault` picks one atomically.
+        self._deferred: dict[None, _DeferredStart] = {}
         #: One item for each call of `stop` in progress.
         self._stops: list[None] = []
         self._stop_ended = Bell()
@@ -77,7 +95,7 @@ class Lifecycle:
         Yields the deadline at which the timeout expires.
         """
         deadline, lock = clock() + timeout, self._locks.setdefault("start", threading.RLock())
-        if not lock.acquire(timeout=min(max(0.0, timeout), threading.TIMEOUT_MAX)):
+        if not wait_in_slices(partial(lock.acquire, True), min(max(0.0, timeout), threading.TIMEOUT_MAX)):
             raise self._busy("starting", timeout)
         try:
             yield deadline
@@ -96,14 +114,50 @@ class Lifecycle:
                 self._begin(deadline)
         self._caller.running_loop().check()
 
-    def start_if_waiting(self) -> None:
+    def start_if_waiting(self, seconds: float) -> bool:
         caller = self._caller
-        if caller.start_pending:
-            with self._startup_lock(_START_SECONDS) as deadline:
-                if caller.start_pending and not self._starting and not self._stopped:
-                    self._begin(deadline)
+        if caller.start_pending and self._starting != threading.get_ident() and not self._await_deferred(seconds):
+            return False
         if self._stopped and caller.loop is None:
             raise ClosedError(f"{caller.name!r} has been stopped. Call start(), or use it in a with statement.")
+        return True
+
+    def _await_deferred(self, seconds: float) -> bool:
+        """Start the coordinator on another thread, so that calls with short timeouts do not abort each attempt."""
+        deadline, new, name = clock() + seconds, _DeferredStart(), self._caller.name
+        new.thread = threading.Thread(target=self._run_deferred, args=(new,), name=f"coord-start-{name}", daemon=True)
+        try:
+            if (start := self._deferred.setdefault(None, new)) is new:
+                start_thread(new.thread, min(deadline, clock() + self._timeout))
+        except BaseException:
+            if self._deferred.get(None) is new:
+                self._deferred.pop(None, None)
+            raise
+        start.awaited_until = max(start.awaited_until, deadline)
+        if not wait_for(start.ended, lambda: start.has_ended, deadline - clock()):
+            return False
+        start.thread.join()
+        if start.error is not None:
+            raise start.error
+        return True
+
+    def _run_deferred(self, start: _DeferredStart) -> None:
+        try:
+            self._start_if_pending()
+        except Exception as error:
+            start.error = error
+            if clock() > start.awaited_until > 0 and not self._stopped:
+                _log.warning("%s: cannot start, and will try again at its next use: %s", self._caller.name, error)
+        finally:
+            if self._deferred.get(None) is start:
+                self._deferred.pop(None, None)
+            start.has_ended = True
+            start.ended.ring()
+
+    def _start_if_pending(self) -> None:
+        with self._startup_lock(self._timeout) as deadline:
+            if self._caller.start_pending and not self._stopped:
+                self._begin(deadline)
 
     def stop(self, timeout: float) -> None:
         """Stop the coordinator. If another thread is starting it, return immediately and let that thread stop it."""
@@ -128,7 +182,7 @@ class Lifecycle:
         """Start a run. If startup fails, restore the previous state and keep the registrations pending."""
         caller = self._caller
         was_pending, was_stopped = caller.start_pending, self._stopped
-        self._starting = caller.start_pending = True
+        self._starting, caller.start_pending = threading.get_ident(), True
         self._stopped = False
         try:
             # Renew only after setting the flags, so that a concurrent `stop` defers to this thread and leaves the new
@@ -142,7 +196,7 @@ class Lifecycle:
             self._stopped |= was_stopped or caller.loop is not None
             raise
         finally:
-            self._starting = False
+            self._starting = 0
             if self._stopped:
                 self.stop(_STOP_SECONDS)
 
@@ -193,7 +247,7 @@ class Lifecycle:
         caller, pause = self._caller, _ATTACH_DELAY
         while caller.start_pending and not self._stopped:
             try:
-                self.start_if_waiting()
+                self._start_if_pending()
             except Exception as error:
                 if not self._stopped:
                     _log.warning("%s: cannot attach after the fork, retrying in %g s: %s", caller.name, pause, error)

@@ -21,9 +21,10 @@ import signal
 import struct
 import subprocess
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import FrameType, TracebackType
 
+from coord.cli.output import Interrupted
 from coord.control.errors import CommandError
 from coord.system.clock import clock
 from coord.transports.poller import wait_readable
@@ -44,6 +45,7 @@ class Signals:
         #: The number of termination signals received, and the most recent signal.
         self.received = 0
         self.number = 0
+        self._interrupts = False
         self._before: dict[int, Callable[[int, FrameType | None], object] | int | None] = {}
 
     def __enter__(self) -> Signals:
@@ -69,6 +71,17 @@ class Signals:
         os.close(self._read)
         os.close(self._write)
 
+    @contextlib.contextmanager
+    def interrupting(self) -> Iterator[None]:
+        """Raise Interrupted in the block on a termination signal. Use it around calls that do not poll `fileno`."""
+        try:
+            self._interrupts = True
+            if self.received:
+                raise Interrupted(self.number)
+            yield
+        finally:
+            self._interrupts = False
+
     def fileno(self) -> int:
         """Return a file descriptor that becomes readable when a signal arrives."""
         return self._read
@@ -89,6 +102,9 @@ class Signals:
     def _on_signal(self, number: int, frame: object) -> None:
         self.received += 1
         self.number = number
+        if self._interrupts:
+            self._interrupts = False  # so that a second signal does not interrupt the cleanup
+            raise Interrupted(number)
 
 
 def _do_nothing(number: int, frame: object) -> None:

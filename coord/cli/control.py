@@ -91,7 +91,7 @@ def client_of(args: argparse.Namespace) -> ControlClient:
         endpoints = variable("COORD_ENDPOINTS")
     if endpoints:
         given = {name: getattr(args, f"remote_{name}") or variable(f"COORD_{name.upper()}") for name in REMOTE}
-        return attach(endpoints, **given)
+        return attach(endpoints, getattr(args, "timeout", None), **given)
     addresses = addresses_of([args.data_dir] if args.data_dir else [], [args.control] if args.control else [])
     if len(addresses) > 1:
         raise CommandError("Pass either --data-dir or --control, not both.", USAGE)

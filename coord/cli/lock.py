@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import math
 import sys
+from contextlib import ExitStack
 from typing import Any
 
 from coord.cli.child import Child, Signals, find
@@ -131,7 +132,9 @@ def run(args: argparse.Namespace) -> int:
         names = {"COORD_LOCK_NAME": args.name, "COORD_LOCK_TOKEN": str(token), "COORD_SEQUENCER": sequencer}
         return Child(args.command, names)
 
-    with Signals() as signals, client_of(args) as client:
+    with Signals() as signals, ExitStack() as stack:
+        with signals.interrupting():
+            client = stack.enter_context(client_of(args))
         request_hold(
             client,
             "lock",

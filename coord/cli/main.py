@@ -7,7 +7,7 @@ import os
 import sys
 from collections.abc import Sequence
 
-from coord.cli.output import INTERRUPTED, complain
+from coord.cli.output import INTERRUPTED, Interrupted, complain
 from coord.control.errors import FAILED, USAGE, CommandError, exit_code
 from coord.errors import CoordError
 from coord.system.platforms import check_platform
@@ -25,6 +25,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
         return _run(arguments)
+    except Interrupted as interruption:
+        return interruption.exit_code
     except KeyboardInterrupt:
         return INTERRUPTED
     except CommandError as error:

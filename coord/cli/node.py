@@ -12,7 +12,8 @@ import queue
 import signal
 import sys
 import threading
-from contextlib import suppress
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 
 from coord.cli.output import complain, printable
 from coord.cli.settings import NodeSettings, add_arguments, settings_of
@@ -49,10 +50,16 @@ def node(args: argparse.Namespace) -> int:
     member = make(settings, Keys.load(settings.key, settings.allowed) if settings.key else None)
     if settings.voters is None:
         take_commands_at(member, address)
-    endings = _catch_signals()
     _log_to_console()
     systemd.notify(member)
-    with member.start():
+    endings: _Endings = queue.SimpleQueue()
+    problem = None
+    with suppress(KeyboardInterrupt), ExitStack() as stack:
+        # Startup can wait for DNS or replay a long log, so a signal must interrupt it.
+        _on_signal(_interrupt)
+        stack.enter_context(member)
+        # SimpleQueue is the only queue whose `put` is safe in a signal handler.
+        _on_signal(lambda: endings.put(None))
         _print_startup_line(member, settings, address)
         problem = _wait(member, endings)
         # Commands that run under this member's locks or leaderships must exit before those are released.
@@ -92,18 +99,19 @@ def make(settings: NodeSettings, keys: Keys | None) -> Node:
 _Endings = queue.SimpleQueue[CoordError | None]
 
 
-def _catch_signals() -> _Endings:
-    """Install SIGTERM and SIGINT handlers that request a clean shutdown. A repeated signal kills the process."""
-    endings: _Endings = queue.SimpleQueue()
+def _on_signal(act: Callable[[], None]) -> None:
+    """Call `act` on SIGTERM or SIGINT. A repeated signal kills the process."""
 
-    def on_signal(number: int, frame: object) -> None:
+    def handler(number: int, frame: object) -> None:
         signal.signal(number, signal.SIG_DFL)
-        # SimpleQueue is the only queue whose `put` is safe in a signal handler.
-        endings.put(None)
+        act()
 
-    signal.signal(signal.SIGTERM, on_signal)
-    signal.signal(signal.SIGINT, on_signal)
-    return endings
+    signal.signal(signal.SIGTERM, handler)
+    signal.signal(signal.SIGINT, handler)
+
+
+def _interrupt() -> None:
+    raise KeyboardInterrupt
 
 
 def _wait(member: Node, endings: _Endings) -> CoordError | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 import sys
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import cached_property, partial
 from typing import Any
 
@@ -263,20 +263,20 @@ def run(args: argparse.Namespace) -> int:
     if args.attempts is not None and args.attempts < 1:
         raise CommandError(f"--attempts must be at least 1, got {args.attempts}", USAGE)
     period = Period(args.name, args.key, args.backfill, args.attempts, args.retry)
-    with Signals() as signals:
-        client = connect(args, period, signals, partial(_is_settled, period))
-        if client is None:
-            return _report_skipped(args, "already done")
-        with client:
-            return _run_job(args, period, client, signals)
+    with Signals() as signals, ExitStack() as stack:
+        with signals.interrupting():
+            client = connect(args, period, partial(_is_settled, period))
+            if client is None:
+                return _report_skipped(args, "already done")
+            stack.enter_context(client)
+            records = _JobRecordStore(client.address, is_local=data_dir_of(args) is not None)
+            job = _CommandRun(period, args.command, records, signals)
+            if job.is_done():
+                return _report_skipped(args, "already done")
+        return _run_job(args, job, client, signals)
 
 
-def _run_job(args: argparse.Namespace, period: Period, client: ControlClient, signals: Signals) -> int:
-    job = _CommandRun(
-        period, args.command, _JobRecordStore(client.address, is_local=data_dir_of(args) is not None), signals
-    )
-    if job.is_done():
-        return _report_skipped(args, "already done")
+def _run_job(args: argparse.Namespace, job: _CommandRun, client: ControlClient, signals: Signals) -> int:
     request_hold(client, "lock", LOCK + args.name, wait=False, timeout=_ANSWER_SECONDS)
     supervisor = Supervisor(
         client, signals, job.start, grace=args.term_grace, reply_timeout=2 * _ANSWER_SECONDS, ended=job.end

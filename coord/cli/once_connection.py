@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import argparse
 import os
+import time
 from collections.abc import Callable
 from functools import partial
 
 from coord.api.job_records import LOCK
 from coord.api.job_rules import Period
 from coord.calls.caller import caller_of
-from coord.cli.child import Signals
 from coord.cli.control import client_of, data_dir_of
 from coord.cli.remote import start_within_limit
 from coord.cli.standby import is_standby, require_single, standby_worker
@@ -40,7 +40,7 @@ _POLL_SECONDS = 0.1
 IsDone = Callable[[ControlClient], bool]
 
 
-def connect(args: argparse.Namespace, period: Period, signals: Signals, is_done: IsDone) -> ControlClient | None:
+def connect(args: argparse.Namespace, period: Period, is_done: IsDone) -> ControlClient | None:
     """Return the connection through which to run the job.
 
     Returns None instead of starting a worker if `is_done` is true, as it is for most calls from cron.
@@ -66,10 +66,11 @@ def connect(args: argparse.Namespace, period: Period, signals: Signals, is_done:
             if error.code != FAILED:
                 raise
             if not is_locked(path):
-                return _connect_stopped(path, args.create, period, signals, is_done)
-            if clock() >= deadline or signals.wait(_POLL_SECONDS):
+                return _connect_stopped(path, args.create, period, is_done)
+            if clock() >= deadline:
                 raise
-    return _start_worker(path, name, group, period, signals)
+        time.sleep(_POLL_SECONDS)
+    return _start_worker(path, name, group, period)
 
 
 def _has_workers(path: str) -> bool:
@@ -77,9 +78,7 @@ def _has_workers(path: str) -> bool:
     return has_listener(look_up(parse_peer(f"ipc://{find_socket(path, ATTACH)}", "data_dir"))[0])
 
 
-def _connect_stopped(
-    path: str, create: bool, period: Period, signals: Signals, is_done: IsDone
-) -> ControlClient | None:
+def _connect_stopped(path: str, create: bool, period: Period, is_done: IsDone) -> ControlClient | None:
     stored = read_directory(path)
     if stored is None:
         if not create:
@@ -88,14 +87,14 @@ def _connect_stopped(
                 "The job was not run. Check the path and start the application, or pass --create to create a "
                 "single-member group."
             )
-        return _start_worker(path, ALONE, "coord", period, signals)
+        return _start_worker(path, ALONE, "coord", period)
     require_single(stored)
     with StoredClient(stored) as client:
         if is_done(client):
             return None
     _require_shared_socket(path)
     member = stored.coordinator
-    return _start_worker(path, member.name, member.group, period, signals, member.machine.locks.gate.ttl_max)
+    return _start_worker(path, member.name, member.group, period, member.machine.locks.gate.ttl_max)
 
 
 def _require_shared_socket(path: str) -> None:
@@ -108,20 +107,18 @@ def _require_shared_socket(path: str) -> None:
         )
 
 
-def _start_worker(
-    path: str, name: str, group: str, period: Period, signals: Signals, ttl_max: int = 0
-) -> ControlClient:
+def _start_worker(path: str, name: str, group: str, period: Period, ttl_max: int = 0) -> ControlClient:
     connection = start_within_limit(partial(standby_worker, path, name, group), _START_SECONDS, ttl_max)
     try:
         if is_standby(path):
-            _await_dead_holder(connection.client, path, LOCK + period.name, signals)
+            _await_dead_holder(connection.client, path, LOCK + period.name)
     except BaseException:
         connection.close()
         raise
     return connection
 
 
-def _await_dead_holder(worker: Client, path: str, lock: str, signals: Signals) -> None:
+def _await_dead_holder(worker: Client, path: str, lock: str) -> None:
     """Wait while `lock` is held by a dead process or is in its lock-delay.
 
     Both expire in cluster time, which advances only while a member runs. Under cron, that is normally a fraction of a
@@ -131,8 +128,9 @@ def _await_dead_holder(worker: Client, path: str, lock: str, signals: Signals) -
     while is_standby(path) and clock() < deadline:
         facts = caller_of(worker).view.lock(lock)
         blocked = facts.delays_left(shared=False) or any(_is_dead(path, hold.owner) for hold in facts.holders)
-        if not blocked or signals.wait(_POLL_SECONDS):
+        if not blocked:
             return
+        time.sleep(_POLL_SECONDS)
 
 
 def _is_dead(path: str, owner: str) -> bool:

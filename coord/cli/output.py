@@ -23,6 +23,13 @@ EXIT_CODES = """exit codes: 0 success, 1 failure, 2 usage error, 3 no quorum, 4 
 (after a timeout, the message on stderr states whether a write may have been applied)"""
 
 
+class Interrupted(KeyboardInterrupt):
+    """A termination signal has interrupted the startup of a command."""
+
+    def __init__(self, number: int) -> None:
+        self.exit_code = 128 + number
+
+
 def complain(text: object) -> None:
     """Print `text` on stderr, always as one line."""
     line = " ".join(str(text).split("\n"))

@@ -25,6 +25,8 @@ from coord.system.strings import split_list
 
 #: Seconds allowed for finding a member, and for finishing in-flight requests on exit.
 _START_SECONDS, _END_SECONDS = 10.0, 1.0
+#: Connecting gets this many seconds even if `--timeout` is shorter, so that `--timeout 0` can try once.
+_START_SECONDS_MIN = 2.0
 
 
 class _UnwatchedBackend(ClientBackend):
@@ -41,8 +43,13 @@ class _UnwatchedBackend(ClientBackend):
         return remote
 
 
-def attach(endpoints: str, *, group: str | None, key: str | None, allowed: str | None) -> InProcessConnection:
-    """Connect to the members at `endpoints`, which are separated by commas. Raises the errors of `Client.start`."""
+def attach(
+    endpoints: str, timeout: float | None, *, group: str | None, key: str | None, allowed: str | None
+) -> InProcessConnection:
+    """Connect to the members at `endpoints`, which are separated by commas. Raises the errors of `Client.start`.
+
+    `timeout` is the command's `--timeout`, or None if it has none.
+    """
     if allowed and key is None:
         raise ConfigurationError("--key is missing. A client with a list of allowed keys needs its own key.")
     keys = None if key is None else Keys.load(key, allowed)
@@ -53,7 +60,7 @@ def attach(endpoints: str, *, group: str | None, key: str | None, allowed: str |
         set_backend(client, _UnwatchedBackend(client, addresses, name=None, keys=keys))
         return client
 
-    return start_within_limit(make, _START_SECONDS)
+    return start_within_limit(make, _START_SECONDS if timeout is None else max(timeout, _START_SECONDS_MIN))
 
 
 def start_within_limit(make: Callable[[Options], Client], timeout: float, ttl_max: int = 0) -> InProcessConnection:

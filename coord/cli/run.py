@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import argparse
+from contextlib import ExitStack
 from dataclasses import dataclass
 
 from coord.cli.child import NOT_RUNNABLE, Child, Signals, find
 from coord.cli.control import add_node_arguments, client_of
 from coord.cli.init import fork_if_pid_1
+from coord.cli.output import Interrupted
 from coord.cli.supervisor import (
     TERMINATION_HELP,
     CommandResult,
@@ -82,6 +84,8 @@ def run_if_leader(args: argparse.Namespace) -> int:
         while True:
             try:
                 outcome = _campaign(args, signals)
+            except Interrupted:
+                pause = 0.0
             except (CommandError, Lost) as error:
                 if isinstance(error, CommandError) and (error.code == USAGE or args.once):
                     raise
@@ -110,7 +114,9 @@ def _campaign(args: argparse.Namespace, signals: Signals) -> CommandResult:
         names = {"COORD_ELECTION": args.election, "COORD_TOKEN": str(token), "COORD_SEQUENCER": sequencer}
         return Child(args.command, names)
 
-    with client_of(args) as client:
+    with ExitStack() as stack:
+        with signals.interrupting():
+            client = stack.enter_context(client_of(args))
         request_hold(client, "election", args.election, priority=args.priority, value=args.value)
         return Supervisor(
             client,

@@ -60,7 +60,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
         election.on_revoked(self._revoked)
         if caller_of(self._coordinator).loop is None and found is not self._coordinator:
             self._coordinator.start()  # beat has no event loop in which `async with` would start it
-        caller_of(self._coordinator).start_if_waiting()
+        caller_of(self._coordinator).await_start(-1)
         election.volunteer()
 
     def setup_schedule(self) -> None:

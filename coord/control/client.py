@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from types import TracebackType
 from typing import Any
 
@@ -24,7 +26,9 @@ from coord.control.protocol import (
 )
 from coord.errors import ConfigurationError
 from coord.system.clock import clock
+from coord.system.threads import wait_in_slices
 from coord.transports.address import Address, is_local, parse_bind, parse_peer
+from coord.transports.poller import wait_readable
 
 #: Seconds to wait for an answer beyond the timeout of the operation.
 _MARGIN_SECONDS = 5.0
@@ -148,11 +152,14 @@ class ControlClient:
         self, operation: str, arguments: dict[str, Any], reply_timeout: float | None
     ) -> Iterator[tuple[str, Any]]:
         deadline = None if reply_timeout is None else clock() + reply_timeout
+        is_readable = partial(wait_readable, [self.fileno()])
         with self._translate_errors():
             send_frame(self._socket, [VERSION, operation, arguments])
             if deadline is None:
                 self._socket.settimeout(None)
             while True:
+                # With --endpoints, this process has other threads that may receive a signal.
+                wait_in_slices(is_readable, math.inf if deadline is None else deadline - clock())
                 kind, value = _parse_response(receive_frame(self._socket, deadline))
                 yield kind, value
                 if kind == DONE:

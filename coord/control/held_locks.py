@@ -42,6 +42,8 @@ from coord.member.lease_file import LeaseFile
 from coord.options import Options
 from coord.system.clock import clock
 from coord.system.descriptors import owned_socket_pair
+from coord.system.sigpipe import NO_SIGNAL
+from coord.system.threads import wait_for
 from coord.transports.poller import wait_readable
 from coord.wire.owner_names import shown
 
@@ -116,7 +118,7 @@ class CommandHolds:
         most recent leases stay in the file. Idempotent.
         """
         with self._changed:
-            self._changed.wait_for(lambda: not self._all, max(0.0, min(timeout, self._caller.options.lease)))
+            wait_for(self._changed, lambda: not self._all, max(0.0, min(timeout, self._caller.options.lease)))
             if self._promises is not None:
                 self._promises.close()
             # A remaining hold may just be stuck in its release, so check whether its lease has expired.
@@ -183,7 +185,7 @@ class _CommandHold:
         """Wake the connection's thread. Safe to call from any thread."""
         # If the socket is full, a wake-up is already pending. If it is closed, the hold has ended.
         with contextlib.suppress(OSError):
-            self._wake_write.send(b"x")
+            self._wake_write.send(b"x", NO_SIGNAL)
 
     def close(self) -> None:
         self._wake_read.close()

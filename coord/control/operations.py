@@ -23,7 +23,7 @@ from coord.calls.config_writes import outcome
 from coord.control.errors import FAILED, NO_QUORUM, NOT_LEADER, USAGE, CommandError
 from coord.control.lock_listing import list_locks, list_sessions
 from coord.control.protocol import ConnectionClosed
-from coord.control.requests import TIMEOUT_MAX, ControlOperation, ControlRequest
+from coord.control.requests import ControlOperation, ControlRequest
 from coord.control.state_export import report_hashes, snapshot_state
 from coord.errors import Conflict, Unavailable
 from coord.machine import commands
@@ -45,11 +45,11 @@ _LATER_OPTIONS = ("transaction_grace", "max_registers", "snapshot_bytes", "metri
 OPERATIONS: dict[str, ControlOperation] = {}
 
 
-def _operation(name: str, *, needs_member: bool = False, timeout_max: float = TIMEOUT_MAX) -> Callable[[F], F]:
+def _operation(name: str, *, needs_member: bool = False) -> Callable[[F], F]:
     """Register the decorated function as the operation `name`."""
 
     def register(function: F) -> F:
-        OPERATIONS[name] = ControlOperation(name, function, needs_member, timeout_max)
+        OPERATIONS[name] = ControlOperation(name, function, needs_member)
         return function
 
     return register
@@ -231,7 +231,7 @@ def _watch(request: ControlRequest, prefix: str, from_revision: int | None, init
 # Locks and sessions.
 
 
-@_operation("hold", timeout_max=math.inf)
+@_operation("hold")
 def _hold(
     request: ControlRequest,
     kind: str,

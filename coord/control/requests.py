@@ -19,8 +19,6 @@ from coord.control.protocol import ITEM, VERSION, BadControlFrame, send_frame
 from coord.control.stored_state import StoredView
 from coord.errors import CoordError, Unavailable
 
-#: The longest timeout of a request, in seconds, unless its operation allows more.
-TIMEOUT_MAX = 3600.0
 _ROWS_PER_ITEM = 100
 
 
@@ -64,7 +62,6 @@ class ControlOperation:
     function: Callable[..., Any]
     #: Whether the operation requires a member. A client of the group cannot run such an operation.
     needs_member: bool
-    timeout_max: float
 
     @cached_property
     def parameters(self) -> dict[str, Any]:
@@ -80,8 +77,8 @@ class ControlOperation:
             if not _has_type(arguments[name], hint):
                 raise BadControlFrame(f"{self.name}: {name} has the wrong type ({type(arguments[name]).__name__})")
         timeout = arguments.get("timeout")
-        if timeout is not None and not 0 <= timeout <= self.timeout_max:
-            raise BadControlFrame(f"{self.name}: timeout must be between 0 and {self.timeout_max:g} seconds")
+        if timeout is not None and not timeout >= 0:
+            raise BadControlFrame(f"{self.name}: timeout must not be negative")
         return arguments
 
     def run(self, request: ControlRequest, arguments: dict[str, Any]) -> object:

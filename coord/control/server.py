@@ -26,6 +26,8 @@ from coord.errors import CoordError
 from coord.system.clock import clock
 from coord.system.descriptors import owned_socket, owned_socket_pair
 from coord.system.logs import blocking_logger
+from coord.system.sigpipe import NO_SIGNAL
+from coord.system.threads import join
 from coord.transports.poller import wait_readable
 
 _log = blocking_logger("coord.cli")
@@ -84,7 +86,7 @@ class ControlServer:
 
         Must not be called during or after `begin_shutdown`.
         """
-        self._wake_write.send(b"x")
+        self._wake_write.send(b"x", NO_SIGNAL)
 
     def begin_shutdown(self) -> None:
         """Stop accepting requests, and ask commands that hold a lock to terminate their programs.
@@ -95,7 +97,7 @@ class ControlServer:
             closing, self._closing = self._closing, True
         self._holds.begin_shutdown()
         if not closing:
-            self._wake_write.send(b"x")
+            self._wake_write.send(b"x", NO_SIGNAL)
             self._thread.join()
             self._listener.close()
             self._wake_read.close()
@@ -115,11 +117,11 @@ class ControlServer:
         for connection, thread in connections:
             # This wakes a thread that is waiting for a request, without disturbing a thread that is still responding.
             _shut(connection, socket.SHUT_RD)
-            thread.join(max(0.0, deadline - clock()))
+            join(thread, max(0.0, deadline - clock()))
             _shut(connection, socket.SHUT_RDWR)
         deadline = clock() + _END_SECONDS
         for _, thread in connections:
-            thread.join(max(0.0, deadline - clock()))
+            join(thread, max(0.0, deadline - clock()))
 
     # -- threads
 

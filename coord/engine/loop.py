@@ -35,7 +35,6 @@ from coord.system.forks import ForkGuard
 from coord.system.gil import FEW_WAITERS, lower_switch_interval, restore_switch_interval
 from coord.system.green_threads import refuse_eventlet
 from coord.system.threads import (
-    SIGNAL_CHECK_SECONDS,
     Bell,
     Dispatcher,
     LoopFuture,
@@ -175,12 +174,15 @@ class Loop:
         timeout = max(timeout, RESPONSE_SECONDS)
         deadline = self.clock() + timeout
         start_thread(self._thread, deadline)
-        if not self._ready.wait(max(0.0, deadline - self.clock())):
+        try:
+            if not self._ready.wait(max(0.0, deadline - self.clock())):
+                raise Unavailable(
+                    f"Member {self.name!r} was not ready within {timeout:g} s. Its disk may be slow, or it may be "
+                    "replaying a long log."
+                )
+        except BaseException:  # including KeyboardInterrupt
             self.stop(0.0)
-            raise Unavailable(
-                f"Member {self.name!r} was not ready within {timeout:g} s. Its disk may be slow, or it may be "
-                "replaying a long log."
-            )
+            raise
         if self._problem is not None:
             self._thread.join()
             raise self._problem
@@ -394,13 +396,7 @@ class Loop:
 
         A `timeout` of None waits forever. Afterwards, `check` raises an error that gives the reason for the stop.
         """
-        if threading.current_thread() is not threading.main_thread():
-            return self._stopped.wait(timeout)
-        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
-        while not self._stopped.wait(min(SIGNAL_CHECK_SECONDS, deadline - time.monotonic())):
-            if time.monotonic() >= deadline:
-                return False
-        return True
+        return self._stopped.wait(timeout)
 
     def background(self, task: Callable[[], Callable[[], None]]) -> None:
         """Run `task` on a new thread. The task returns a callback, which then runs on the loop thread.

@@ -89,9 +89,9 @@ class ClientBackend:
         self._instance = random.SystemRandom().getrandbits(32)
         self._caller.rename(own, owner_of(own, self._instance))
 
-    def make_restartable(self, *, lazy: bool, attach: bool) -> None:
+    def make_restartable(self, *, lazy: bool, attach: bool, timeout: float = 30.0) -> None:
         """Make the coordinator restartable, as `coord.open` requires. See `Lifecycle` for the arguments."""
-        self._lifecycle = Lifecycle(self._caller, self, lazy=lazy, attach=attach)
+        self._lifecycle = Lifecycle(self._caller, self, lazy=lazy, attach=attach, timeout=timeout)
 
     def start(self, timeout: float) -> None:
         if self._lifecycle is not None:

@@ -17,6 +17,7 @@ from coord.member.seeds import DnsAnswer
 from coord.system.clock import clock
 from coord.system.logs import Log
 from coord.system.strings import split_list
+from coord.system.threads import join
 from coord.transports.address import HOST_BYTES_MAX, endpoint_of
 
 _log = Log("coord.net")
@@ -135,7 +136,7 @@ class DnsResolver:
         """Start a lookup if one is due, wait up to `timeout` seconds for it, and return the latest DNS result."""
         self(True)
         if self._thread is not None:
-            self._thread.join(max(0.0, timeout))
+            join(self._thread, max(0.0, timeout))
         return self._answer
 
     def _refresh(self) -> None:

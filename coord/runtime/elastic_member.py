@@ -8,7 +8,7 @@ from functools import partial
 
 from coord.engine.loop import Loop
 from coord.errors import CoordError
-from coord.health import why_not_ready
+from coord.health import why_not_accepting, why_not_ready
 from coord.member.replica import Replica, member_of
 from coord.runtime import presence
 from coord.storage.directory import DataDirectory
@@ -28,7 +28,7 @@ _CLOSE_SECONDS = 1.0
 def serve_host(replica: Replica, loop: Loop, directory: DataDirectory, group: str) -> None:
     """Install the elastic group hooks on a newly created member."""
     replica.service.declined = partial(_declined, replica, group_hash(group))
-    replica.service.readiness = partial(why_not_ready, replica)
+    replica.service.readiness = lambda: why_not_accepting(loop) or why_not_ready(replica)
     loop.at_end.append(partial(_retire_if_removed, replica, directory, os.getpid()))
     presence.record_left(directory.path, False)
 

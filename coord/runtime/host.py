@@ -13,11 +13,13 @@ import os
 import random
 import threading
 from collections.abc import Callable
+from functools import partial
 
 from coord.api.coordinator import Coordinator, set_backend
 from coord.calls.caller import Caller
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
+from coord.health import why_not_accepting
 from coord.member.replica import Replica
 from coord.member.worker_versions import WorkerVersions
 from coord.metrics.export import expose, has_application_metrics, load
@@ -44,7 +46,7 @@ from coord.system.clock import clock
 from coord.system.gil import ContentionDetector
 from coord.system.logs import Log
 from coord.system.spawn import Noticeable, SpawnError
-from coord.system.threads import ReentrantEvent, is_awaited, start_thread
+from coord.system.threads import ReentrantEvent, is_awaited, join, start_thread
 from coord.transports.address import look_up, parse_peer
 from coord.transports.base import Transport
 from coord.transports.probe import has_listener
@@ -100,6 +102,7 @@ class HostMember(MemberBackend):
         assert directory is not None and isinstance(loop.transport, ZeroMQTransport)
         # The counters continue when the member moves to another process, and a move is not an election.
         replica.counters.first_leader_counts = False
+        replica.service.readiness = partial(why_not_accepting, loop)
         lowest = features["seeds"] if self._seeds else OLDEST
         if self.config.voters:
             elastic_member.serve_host(replica, loop, directory, self.group)
@@ -299,7 +302,7 @@ class Host:
             member.stop(timeout)
         if self._thread.is_alive() and threading.current_thread() is not self._thread and not is_awaited():
             # The thread may be starting a member; then it stops that member itself.
-            self._thread.join(max(1.0, deadline - clock()))
+            join(self._thread, max(1.0, deadline - clock()))
 
     def report(self) -> str:
         """Return a description of why this machine's member does not respond, or "" if no reason is known."""

@@ -13,7 +13,7 @@ from coord.api.healthcheck import watch_health
 from coord.calls.status import Status
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError
-from coord.health import ElasticHostHealth, Health
+from coord.health import Health, WorkerHealth
 from coord.metrics.export import expose
 from coord.metrics.shared import Publisher, SharedSource
 from coord.options import for_member
@@ -130,9 +130,7 @@ class SharedBackend(ClientBackend):
         return replace(status, role=helper.status().role) if isinstance(helper, Helper) else status
 
     def health(self) -> Health:
-        if not self.config.voters:
-            return super().health()
-        return ElasticHostHealth(self._caller, self._caller.group, lambda: self._view, lambda: self._member_name)
+        return WorkerHealth(self._caller, self._caller.group, lambda: self._view, lambda: self._member_name)
 
     # -- starting and stopping
 

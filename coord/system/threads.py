@@ -15,7 +15,7 @@ from concurrent.futures import Future
 from concurrent.futures._base import FINISHED, RUNNING
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from coord.errors import CoordError, ForkedError, Unavailable
 from coord.system.clock import clock
@@ -24,6 +24,7 @@ from coord.system.logs import Log
 
 _log = Log("coord.host")
 
+T = TypeVar("T")
 
 #: Seconds between attempts to start a thread.
 _NO_THREAD_SECONDS = 0.05
@@ -31,9 +32,33 @@ _NO_THREAD_SECONDS = 0.05
 BRIEF_WAIT_SECONDS = 0.02
 #: Seconds that a waiter keeps the switch interval lowered. A response that takes longer is unlikely to arrive soon.
 _SOON = 0.1
-#: The longest time in seconds that the main thread blocks at once while it waits for a shutdown signal. Python runs
-#: handlers only on the main thread, and does not wake that thread if the kernel delivers the signal to another one.
+#: The longest time in seconds that the main thread blocks at once. See `wait_in_slices`.
 SIGNAL_CHECK_SECONDS = 1.0
+
+
+def wait_in_slices(wait: Callable[[Any], T], seconds: float | None) -> T:
+    """Call `wait(timeout)` until its result is true or `seconds` have passed, and return that result. None is forever.
+
+    Every long wait on an application's thread goes through this function. Python runs signal handlers only on the main
+    thread, and does not wake that thread if the kernel delivers the signal to one of coord's threads.
+    """
+    left = math.inf if seconds is None else seconds
+    if left <= SIGNAL_CHECK_SECONDS or threading.get_ident() != threading.main_thread().ident:
+        return wait(seconds)
+    deadline = clock() + left
+    while not (result := wait(min(left, SIGNAL_CHECK_SECONDS))) and (left := deadline - clock()) > 0:
+        pass
+    return result
+
+
+def join(thread: threading.Thread, seconds: float | None) -> None:
+    """Wait up to `seconds` for a thread that has been started to end."""
+
+    def has_ended(timeout: float | None) -> bool:
+        thread.join(timeout)
+        return not thread.is_alive()
+
+    wait_in_slices(has_ended, seconds)
 
 
 class Waitable(Protocol):
@@ -70,7 +95,8 @@ class Waiter:
                 return True
         finally:
             restore_switch_interval(thread)
-        return seconds > _SOON and self._lock.acquire(timeout=min(seconds - _SOON, threading.TIMEOUT_MAX))
+        left = min(seconds - _SOON, threading.TIMEOUT_MAX)
+        return left > 0 and wait_in_slices(lambda timeout: self._lock.acquire(timeout=timeout), left)
 
 
 #: The threads that callers wait for, each with its pid. The garbage collector may run a finalizer on such a thread. If
@@ -128,7 +154,11 @@ def wait_for(waits: Waitable, predicate: Callable[[], bool], seconds: float | No
     if is_awaited():
         return predicate()
     cancellation = _cancellations.get(threading.get_ident())
-    return waits.wait_for(predicate, seconds) if cancellation is None else cancellation.wait(waits, predicate, seconds)
+    if cancellation is not None:
+        return cancellation.wait(waits, predicate, seconds)
+    if isinstance(waits, Bell):
+        return waits.wait_for(predicate, seconds)  # which waits in slices itself
+    return wait_in_slices(partial(waits.wait_for, predicate), seconds)
 
 
 class Cancelled(BaseException):
@@ -256,7 +286,7 @@ class ReentrantEvent(threading.Event):
     def wait(self, timeout: float | None = None) -> bool:
         cancellation = _cancellations.get(threading.get_ident())
         if cancellation is None:
-            return super().wait(timeout)
+            return wait_in_slices(super().wait, timeout)
         with self._cond:
             return bool(cancellation.wait(self._cond, self.is_set, timeout))
 
@@ -335,7 +365,7 @@ class Dispatcher:
         """Wait for the thread to exit after `close`. Returns immediately if called from that thread."""
         thread = self._thread
         if thread is not None and thread is not threading.current_thread() and thread.is_alive():
-            thread.join(timeout)
+            join(thread, timeout)
 
     def _work(self) -> None:
         while (task := self._tasks.get()) is not None:
@@ -436,19 +466,22 @@ class LoopFuture(Future[Any]):
     def result(self, timeout: float | None = None) -> Any:
         if self._state == FINISHED and self._exception is None:
             return self._result
-        self._fail_if_inherited()
-        return super().result(timeout)
+        self._await(timeout)
+        return super().result(0)
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        self._fail_if_inherited()
-        return super().exception(timeout)
+        self._await(timeout)
+        return super().exception(0)
 
-    def _fail_if_inherited(self) -> None:
+    def _await(self, timeout: float | None) -> None:
+        """Wait up to `timeout` seconds for the future to finish."""
         if self._state != FINISHED and self._dispatcher.pid != os.getpid():
             raise ForkedError(
                 f"This write was pending when process {self._dispatcher.pid} forked, and only that process will learn "
                 "its outcome. Wait for the future before the fork, or read the key."
             )
+        with self._condition:
+            wait_in_slices(partial(self._condition.wait_for, self.done), timeout)
 
     def done(self) -> bool:
         return self._state == FINISHED

@@ -49,6 +49,7 @@ class TransactionRecords:
     time."""
 
     def __init__(self, caller: Caller, timeout: float | None) -> None:
+        timeout = caller.await_start(timeout)
         self.caller, self.ledger = caller, ledger_of(caller)
         self.deadline = caller.deadline(self.ledger.loop, timeout)
 

@@ -113,6 +113,7 @@ class Transactions:
         """
         self._caller.require("transactions")
         if fits(id, ID):
+            self._caller.await_start(timeout)
             loop = self._caller.running_loop()
             return status_at(loop, id) if isinstance(loop.engine, Replica) else TransactionStatus(id, FORGOTTEN)
         return self._records(timeout).status(id)
@@ -150,7 +151,7 @@ class Transactions:
         if fits(id, ID):
             if outcome or finished:
                 raise Conflict(f"{id} is a three-phase commit, which only its participants can decide and finish.")
-            loop = self._caller.running_loop()
+            timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
             loop.when(lambda: self.status(id).state in _FINAL_STATES or None, self._caller.deadline(loop, timeout))
             return self.status(id)
         records = self._records(timeout)

@@ -6,6 +6,7 @@ a restarted member. Their leaks are therefore reported when that fixture ends, w
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import threading
@@ -77,12 +78,16 @@ class LeakCheck:
             pytest.fail("\n".join(["Still running after the test:", *report]), pytrace=False)
 
     def _await_leaks(self, test: str, owners: set[pytest.FixtureDef]) -> list[Any]:
-        deadline = time.monotonic() + GRACE_SECONDS
+        started, has_collected = time.monotonic(), False
         while True:
             self._record(test, owners)
             leaks = [one for one, (_, keepers) in self._origins.items() if keepers.isdisjoint(self._shared)]
-            if not leaks or time.monotonic() >= deadline:
+            waited = time.monotonic() - started
+            if not leaks or waited >= GRACE_SECONDS:
                 return leaks
+            if waited > GRACE_SECONDS / 30 and not has_collected:
+                gc.collect()  # the threads of an unreferenced pool end only now
+                has_collected = True
             time.sleep(0.01)
 
     def _record(self, origin: str, owners: set[pytest.FixtureDef]) -> None:

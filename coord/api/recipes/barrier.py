@@ -65,14 +65,17 @@ class Barrier:
         Returns True immediately if the barrier does not exist. Returns False after `timeout` seconds if it still exists
         or the group is unreachable. A timeout of -1 waits forever.
         """
+        started, timeout = self._caller.try_start(timeout)
+        if not started:
+            return False
         config, loop = self._config, self._caller.running_loop()
         deadline = deadline_of(self._caller, loop, timeout)
         try:
             # The caller may learn of the barrier before this member does, so a plain read could miss it.
             first = config.entry(self._key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
             while first is not None:
-                with config.watch(self._key, initial=False, timeout=seconds_left(loop, deadline)) as watch:
-                    current = config.entry(self._key)
+                with config.watch(self._key, initial=False, exact=True, timeout=seconds_left(loop, deadline)) as watch:
+                    current = config.entry(self._key, timeout=max(0.0, deadline - loop.clock()))
                     if current is None or current.created != first.created:
                         break
                     if next(watch, None) is None:
@@ -150,6 +153,9 @@ class DoubleBarrier(Reconciler):
         a different count, and QuotaExceeded at a limit. After an exception, this handle is inside only if it was before
         the call.
         """
+        started, timeout = self._caller.try_start(timeout)
+        if not started:
+            return False
         loop = self._caller.running_loop()
         loop.check()
         deadline = deadline_of(self._caller, loop, timeout)
@@ -185,7 +191,7 @@ class DoubleBarrier(Reconciler):
 
         Raises NotHeld if this handle is not inside.
         """
-        loop = self._caller.running_loop()
+        timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         loop.check()
         deadline = deadline_of(self._caller, loop, timeout)
         self._begin_leaving(loop)
@@ -227,6 +233,9 @@ class DoubleBarrier(Reconciler):
             if self._mode not in unless:
                 self._mode = mode
         self._wake(loop)
+
+    def _wants_keys(self) -> bool:
+        return self._mode in (_ENTERING, _INSIDE)
 
     def _renew(self, loop: Loop) -> None:
         """Renew the TTL of the round's key if this participant has not left the round. Runs on the loop's thread."""

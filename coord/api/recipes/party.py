@@ -93,6 +93,9 @@ class _PartyMembership(Reconciler):
             self._settled = False
         self._wake(loop)
 
+    def _wants_keys(self) -> bool:
+        return bool(self.claims)
+
     def _is_registered(self) -> bool:
         return self._caller.memberships.get(self._key) is self
 
@@ -163,7 +166,7 @@ class Party:
         party and member names are too long in combination, and QuotaExceeded at a limit. After an exception, this
         handle has not joined.
         """
-        loop = self._caller.running_loop()
+        timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         loop.check()
         if (size := len(self._key().encode())) > commands.KEY_BYTES_MAX:
             raise ConfigurationError(
@@ -188,7 +191,7 @@ class Party:
         Does nothing if this handle has not joined or the coordinator has stopped. Raises OutcomeUnknown on timeout, in
         which case this coordinator leaves as soon as the group is reachable.
         """
-        loop = self._caller.running_loop()
+        timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         deadline = self._caller.deadline(loop, timeout)
         membership = self._membership()
         try:

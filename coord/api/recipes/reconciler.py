@@ -29,6 +29,8 @@ _log = Log("coord.config")
 
 #: The retry delay in seconds after a rejection, such as an exceeded quota.
 _RETRY_SECONDS = 1.0
+#: Seconds before a failed watch is opened again.
+RELOAD_SECONDS = 10.0
 #: A command in the form that `submit` takes.
 Command = tuple[Maker, tuple[Any, ...]]
 
@@ -49,7 +51,7 @@ class Reconciler:
 
     def _reset(self) -> None:
         """Initialize the state that is valid for only one run of the coordinator."""
-        #: The group's latest rejection, and the error that stopped this coordinator.
+        #: The group's latest rejection, and the error that ended the watch on the keys or stopped this coordinator.
         self._refusal: CoordError | None = None
         self._ended: CoordError | None = None
         # Only the loop's thread accesses these.
@@ -73,13 +75,20 @@ class Reconciler:
         """
         raise AssertionError("subclasses must implement _plan")
 
+    def _wants_keys(self) -> bool:
+        """Return whether the desired state has any keys, so that a failed watch must be opened again."""
+        raise AssertionError("subclasses must implement _wants_keys")
+
     def _wake(self, loop: Loop) -> None:
-        """Schedule a reconciliation, because the desired state has changed."""
+        """Schedule a reconciliation, because the desired state has changed. This also retries a failed watch."""
+        if self._ended is not None:
+            with self._condition:
+                self._ended = loop.engine.failure
         loop.post(partial(self._begin, loop))
 
     def _wait(self, loop: Loop, condition: Callable[[], bool], deadline: float) -> bool:
-        """Wait until `condition` is true, or return False at `deadline`. Raises the error that stopped the
-        coordinator."""
+        """Wait until `condition` is true, or return False at `deadline`. Raises the error that ended the watch or
+        stopped the coordinator."""
         with self._condition:
             left = seconds_left(loop, deadline)
             loop.wait_for(self._condition, lambda: condition() or self._ended is not None, left)
@@ -91,14 +100,24 @@ class Reconciler:
 
     def _begin(self, loop: Loop) -> None:
         if self._following is None:
-            self._following = self._caller.view.follow(self._prefix, partial(self._advance, loop), self._end)
+            changed, ended = partial(self._advance, loop), partial(self._end, loop)
+            self._following = self._caller.view.follow(self._prefix, changed, ended)
         self._backing_off = False
         self._advance(loop)
 
-    def _end(self, error: CoordError) -> None:
+    def _end(self, loop: Loop, error: CoordError) -> None:
+        """Handle the end of the watch. While the coordinator runs, the cause may be temporary, as with QueueFull."""
+        if loop.engine.failure is None:
+            self._following = None
+            if self._wants_keys() or self._written or self._busy:
+                self._log_unreadable(loop, error)
+                loop.later(RELOAD_SECONDS, partial(self._begin, loop))
         with self._condition:
             self._ended = error
             self._condition.notify_all()
+
+    def _log_unreadable(self, loop: Loop, error: CoordError) -> None:
+        _log.warning("%s: cannot read %s, and will retry in %g s: %s", loop.name, self._prefix, RELOAD_SECONDS, error)
 
     def _advance(self, loop: Loop) -> None:
         replica, following = loop.engine, self._following

@@ -80,7 +80,8 @@ class Asleep:
         return False
 
 
-def test_a_caller_hurries_while_an_answer_is_near():
+def test_a_caller_hurries_while_an_answer_is_near(monkeypatch):
+    monkeypatch.setattr("coord.system.threads.SIGNAL_CHECK_SECONDS", 60.0)
     waiter = Waiter()
     waiter._lock = lock = Asleep()
     assert waiter.wait(60.0) is False

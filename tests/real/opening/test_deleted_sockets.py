@@ -74,3 +74,18 @@ def test_the_member_restarts_if_its_directory_lock_is_deleted(opened: Opener, di
     lock.unlink()
     until(lock.exists, "the directory is locked again")
     assert first.config.get("k", linearizable=True) == 1
+
+
+@pytest.mark.parametrize("entry_point", ["open", "node"])
+def test_health_is_not_ready_while_a_socket_cannot_be_created_again(
+    opened: Opener, directory: Path, entry_point: str
+) -> None:
+    path = directory / "data" / "attach.sock" if entry_point == "open" else directory / "a.sock"
+    with opened() if entry_point == "open" else coord.Node("a", bind=f"ipc://{path}", registry=None) as here:
+        until(lambda: not here.health().ready(), "ready")
+        (directory / "obstacle").touch()
+        (directory / "obstacle").replace(path)
+        until(lambda: "cannot accept connections" in here.health().ready(), "not ready")
+        assert here.health().alive() == ""
+        path.unlink()
+        until(lambda: not here.health().ready(), "ready again")

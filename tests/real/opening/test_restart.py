@@ -224,7 +224,7 @@ def test_a_first_use_waits_for_another_start_only_until_its_timeout(
         begin_run(backend, timeout)
 
     monkeypatch.setattr(SharedBackend, "begin_run", slow)
-    monkeypatch.setattr(lifecycle, "_START_SECONDS", 0.01)
+    here.default_timeout = 0.01
     with ThreadPoolExecutor(1) as threads:
         started = threads.submit(here.start, 2 * MAX_WAIT)
         assert starting.wait(MAX_WAIT)
@@ -241,8 +241,13 @@ def test_the_wait_for_another_start_counts_toward_the_timeout(
     def fail(backend: SharedBackend, timeout: float) -> None:
         raise coord.Unavailable(f"{timeout:g} s were left")
 
-    here, times = opened(lazy=True), [0.0]
-    monkeypatch.setattr(lifecycle, "clock", lambda: times.pop() if times else 20.0)
+    def clock() -> float:
+        """20 s pass after each thread's first reading."""
+        now, thread.now = getattr(thread, "now", 0.0), 20.0
+        return now
+
+    here, thread = opened(lazy=True, timeout=30.0), threading.local()
+    monkeypatch.setattr(lifecycle, "clock", clock)
     monkeypatch.setattr(SharedBackend, "begin_run", fail)
     with pytest.raises(coord.Unavailable, match="10 s were left"):
         call(here)

@@ -15,6 +15,7 @@ import pytest
 import coord
 import coord.aio
 from cli.harness import output
+from coord.member.clients import subscriptions
 from coord.wire.client_messages import WATCHES_MAX
 from remote.entry_points import address_in, start
 from support.node_group import STEADY
@@ -160,6 +161,8 @@ def test_at_the_limit(limit: str, entry_point: str, directory: str) -> None:
         error = until(lambda: limit in str(found := error_of(refused)) and found, f"an error that names {limit}")
         assert type(error) is kind
         assert here.wait_ready(0)
+        if limit == "max_clients":
+            until(lambda: "max_clients=1" in here.health().ready(), "the member reports that it is full")
         free()
         until(lambda: error_of(refused) is None, "room")
 
@@ -217,3 +220,38 @@ def test_at_max_sessions(entry_point: str, directory: str, monkeypatch: pytest.M
             call()
         with here.election("election").lead(MAX_WAIT):
             pass
+
+
+@pytest.fixture
+def client_without_watches(tmp_path_factory, monkeypatch):
+    """A client whose only allowed watch is taken, and that watch."""
+    monkeypatch.setattr(subscriptions, "WATCHES_MAX", 1)
+    address = f"ipc://{tmp_path_factory.mktemp('w')}/a"
+    with coord.Node("a", bind=address, options=STEADY, registry=None), coord.connect(address, options=STEADY) as client:
+        yield client, client.config.watch("taken")
+
+
+@pytest.mark.parametrize("recipe", ["party", "double barrier"])
+def test_a_recipe_works_again_once_there_is_room_for_its_watch(client_without_watches, recipe):
+    client, watch = client_without_watches
+    enter = client.party("p").join if recipe == "party" else client.double_barrier("b", 1).enter
+    with pytest.raises(coord.QueueFull):
+        enter(MAX_WAIT)
+    until(lambda: client._caller.loop.call(lambda: len(client._caller.loop.engine.watches) == 1, MAX_WAIT))
+    watch.close()
+    assert enter(MAX_WAIT) is not False
+
+
+def test_an_async_watch_works_again_once_there_is_room(client_without_watches):
+    client, taken = client_without_watches
+    client.config["k"] = 1
+
+    async def main():
+        watch = coord.aio.Coordinator(client).config.watch("k")
+        with pytest.raises(coord.QueueFull):
+            await anext(watch)
+        taken.close()
+        assert (await anext(watch)).value == 1
+        watch.close()
+
+    asyncio.run(main())

@@ -102,7 +102,7 @@ class Shards:
             `default_timeout`. A client makes one query per item, so allow more time for many items on a slow network.
         """
         caller, layout = self._caller, self._settings.layout
-        loop = caller.running_loop()
+        timeout, loop = caller.await_start(timeout), caller.running_loop()
         left = partial(seconds_left, loop, caller.deadline(loop, timeout))
         stored = keys.read_plan(self.name, caller.config_as_of(False, left()).range(keys.key_prefix(self.name))[1])
         items = range(layout) if isinstance(layout, int) else caller.config_as_of(False, left()).keys(layout)

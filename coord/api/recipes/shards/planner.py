@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from coord.api.election_term import Term
 from coord.api.hold import requirement
-from coord.api.recipes.reconciler import Command
+from coord.api.recipes.reconciler import RELOAD_SECONDS, Command
 from coord.api.recipes.shards.ownership import ShardSettings, WorkerCandidate
 from coord.api.recipes.shards.plan import plan
 from coord.calls.caller import Caller
@@ -31,8 +31,8 @@ _log = Log("coord.shards")
 #: Rebalancing starts once the set of workers has been stable for the first duration, or at the latest the second
 #: duration after the first change.
 _STABLE_SECONDS, _STABLE_SECONDS_MAX = 3.0, 30.0
-#: Seconds between two checks for locks of an earlier plan, and before a failed watch is opened again.
-_POLL_SECONDS, RETRY_SECONDS = 1.0, 10.0
+#: Seconds between two checks for locks of an earlier plan.
+_POLL_SECONDS = 1.0
 
 
 class Planner(WorkerCandidate):
@@ -150,9 +150,9 @@ class Planner(WorkerCandidate):
     def _source_failed(self, error: CoordError) -> None:
         if self._attached_loop.engine.failure is None and self.wanted:
             _log.error(
-                "Shard set %r cannot read its items, and will retry in %g s: %s", self._shards, RETRY_SECONDS, error
+                "Shard set %r cannot read its items, and will retry in %g s: %s", self._shards, RELOAD_SECONDS, error
             )
-            self._attached_loop.later(RETRY_SECONDS, self._reload)
+            self._attached_loop.later(RELOAD_SECONDS, self._reload)
 
     def _reload(self) -> None:
         self._follow(None)

@@ -9,9 +9,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from coord.api.candidate import CLOSED
-from coord.api.recipes.reconciler import Command, Reconciler
+from coord.api.recipes.reconciler import RELOAD_SECONDS, Command, Reconciler
 from coord.api.recipes.shards.ownership import ItemCandidate, Shard, ShardSettings
-from coord.api.recipes.shards.planner import RETRY_SECONDS, Planner
+from coord.api.recipes.shards.planner import Planner
 from coord.calls.caller import Caller
 from coord.errors import CoordError
 from coord.machine import commands
@@ -207,14 +207,9 @@ class Worker(Reconciler):
         if loop.running and self in self._workers:
             super()._begin(loop)
 
-    def _end(self, error: CoordError) -> None:
-        if self._loop.engine.failure is None and not self._closed:
-            name = self.settings.name
-            _log.error("Shard set %r cannot read its plan, and will retry in %g s: %s", name, RETRY_SECONDS, error)
-            self._loop.later(RETRY_SECONDS, self._reload)
+    def _wants_keys(self) -> bool:
+        return not self._closed
 
-    def _reload(self) -> None:
-        if self._following is not None:
-            self._following.close()
-            self._following = None
-        self._begin(self._loop)
+    def _log_unreadable(self, loop: Loop, error: CoordError) -> None:
+        name = self.settings.name
+        _log.error("Shard set %r cannot read its plan, and will retry in %g s: %s", name, RELOAD_SECONDS, error)

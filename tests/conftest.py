@@ -22,6 +22,7 @@ from support.checkout import TESTS
 from support.parallelism import pytest_xdist_auto_num_workers, pytest_xdist_make_scheduler  # noqa: F401  # hooks
 from support.retries import pytest_runtest_makereport  # noqa: F401  # a hook
 from support.sample_sizes import EXAMPLES, USUAL_EXAMPLES, examples
+from support.waiting import MAX_WAIT
 
 # A busy machine can make any test slow, so there are no deadlines. Examples are fixed, so that a failure is
 # reproducible. `COORD_EXAMPLES` makes them random, and a failure then prints how to reproduce it.
@@ -86,6 +87,19 @@ def rewrite(request: pytest.FixtureRequest) -> bool:
 def log_every_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable log deduplication, or one test's message would be suppressed in the next test."""
     monkeypatch.setattr(logs, "REPEAT_SECONDS", 0.0)
+
+
+@pytest.fixture
+def caplog(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> pytest.LogCaptureFixture:
+    """Make each read of the captured log wait for the records that coord's log thread has not written yet."""
+    handler = pytest.LogCaptureFixture.handler.fget
+
+    def flushed(self: pytest.LogCaptureFixture) -> Any:
+        logs.flush(MAX_WAIT)
+        return handler(self)
+
+    monkeypatch.setattr(pytest.LogCaptureFixture, "handler", property(flushed))
+    return caplog
 
 
 @pytest.fixture(autouse=True)

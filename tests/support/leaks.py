@@ -9,8 +9,11 @@ from __future__ import annotations
 import gc
 import os
 import signal
+import sys
 import threading
 import time
+import traceback
+import weakref
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -27,6 +30,7 @@ GRACE_SECONDS = 30.0
 _OWNER = "LEAK_CHECK_OWNER"
 #: Parts of the command lines of servers that run until the tests end.
 _SERVERS = (b"support.fork_server", b"multiprocessing.resource_tracker", b"multiprocessing.forkserver")
+_COLLECTION = "a garbage collection"
 
 
 class Process(NamedTuple):
@@ -34,6 +38,10 @@ class Process(NamedTuple):
     #: The start time, because process ids are reused.
     started: bytes
     parent: int
+
+
+class _Cycle:
+    """An object that only the garbage collector frees."""
 
 
 class LeakCheck:
@@ -91,7 +99,8 @@ class LeakCheck:
             time.sleep(0.01)
 
     def _record(self, origin: str, owners: set[pytest.FixtureDef]) -> None:
-        running = [one for one in (*_coordinators(), *_threads(), *self._processes()) if one not in self._reported]
+        found = *_coordinators(), *_threads(), *self._processes(), *_collections()
+        running = [one for one in found if one not in self._reported]
         self._origins = {one: self._origins.get(one, (origin, owners)) for one in running}
 
     def _processes(self) -> list[Process]:
@@ -133,6 +142,18 @@ def _threads() -> list[threading.Thread]:
     return [thread for thread in threading.enumerate() if thread.name.startswith("coord")]
 
 
+def _collections() -> list[str]:
+    """Return an entry if another thread is inside a garbage collection.
+
+    If a finalizer hangs there, `gc.collect` does nothing from then on, so no unreferenced client would ever stop.
+    """
+    cycle = _Cycle()
+    cycle.itself, alive = cycle, weakref.ref(cycle)
+    del cycle
+    gc.collect(1)
+    return [] if alive() is None else [_COLLECTION]
+
+
 def _pids() -> set[int]:
     """Return the ids of all processes, or nothing on a system without /proc."""
     return {int(name) for name in (os.listdir("/proc") if os.path.isdir("/proc") else ()) if name.isdigit()}
@@ -150,6 +171,9 @@ def _read(pid: int, name: str) -> bytes:
 
 
 def _describe(leak: Any) -> str:
+    if leak is _COLLECTION:
+        stacks = ("".join(traceback.format_stack(frame, 5)) for frame in sys._current_frames().values())
+        return "\n".join([f"{leak} in one of these threads:", *stacks])
     if isinstance(leak, Process):
         command = _read(leak.pid, "cmdline").replace(b"\0", b" ").decode(errors="replace")
         return f"process {leak.pid} ({command:.200})"
@@ -160,5 +184,5 @@ def _stop(leak: Any) -> None:
     if isinstance(leak, Process):
         with suppress(ProcessLookupError):
             os.kill(leak.pid, signal.SIGKILL)
-    elif not isinstance(leak, threading.Thread):
+    elif not isinstance(leak, threading.Thread | str):
         leak.stop(GRACE_SECONDS)

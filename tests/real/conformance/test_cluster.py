@@ -47,8 +47,13 @@ def test_changes_that_make_no_sense_are_refused(here):
         (lambda: cluster.remove("nobody"), "nobody"),
         (lambda: cluster.replace("nobody", "tcp://127.0.0.1:1"), "nobody"),
     ):
-        with pytest.raises(coord.MembershipError, match=message):
+        # A change is never resent, and a worker moves between its own member and the leader.
+        with pytest.raises((coord.MembershipError, coord.OutcomeUnknown)) as raised:
             change()
+        if raised.type is coord.OutcomeUnknown:
+            with pytest.raises(coord.MembershipError) as raised:
+                change()
+        assert raised.match(message)
     for change in (lambda: cluster.add("a b", "tcp://127.0.0.1:1"), lambda: cluster.add("d", "nowhere")):
         with pytest.raises(coord.ConfigurationError):
             change()

@@ -350,16 +350,18 @@ def test_min_revision(entry, cfg):
     assert cfg.get("k", min_revision=revision, timeout=0 if entry.is_member else None) == 1
     with pytest.raises(coord.Unavailable, match="Timed out waiting for revision" if entry.is_member else None):
         cfg.get("k", min_revision=revision + 10**6, timeout=0.05)
-    got = []
-    reader = threading.Thread(target=lambda: got.append(cfg.get("k", min_revision=revision + 1)))
+    # Other log entries, such as the end of an earlier test's session, have revisions too.
+    got, wanted, written = [], revision + 5, {revision: 1}
+    reader = threading.Thread(target=lambda: got.append(cfg.get("k", min_revision=wanted)))
     reader.start()
-    cfg["k"] = 2
+    while max(written) < wanted:
+        written[cfg.put("k", len(written) + 1)] = len(written) + 1
     reader.join()
-    assert got == [2]
+    assert got[0] >= written[max(each for each in written if each <= wanted)]
     for wrong in ("5", -1, 1.0):
         with pytest.raises(ValueError, match="revision"):
             cfg.get("k", min_revision=wrong)
-    assert cfg["k"] == 2, "the member lives on"
+    assert cfg["k"] == len(written), "the member lives on"
 
 
 def test_the_age_of_plain_reads_is_bounded(cfg):

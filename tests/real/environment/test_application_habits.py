@@ -24,10 +24,6 @@ from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
 
-def threads() -> int:
-    return sum(thread.name.startswith("coord") for thread in threading.enumerate())
-
-
 @pytest.fixture
 def address() -> Iterator[str]:
     """Where a member listens."""
@@ -37,17 +33,16 @@ def address() -> Iterator[str]:
 
 
 def test_an_unreferenced_client_stops(address: str) -> None:
-    before = threads()
     with warnings.catch_warnings(record=True) as said:
         warnings.simplefilter("always")
         config = coord.connect(address).config
+        loop = config._caller.loop
         config["x"] = 1
         gc.collect()
-        assert config["x"] == 1, "what it has made keeps it alive"
-        assert threads() > before
+        assert config["x"] == 1, "a handle keeps its client running"
         del config
-        gc.collect()
-        until(lambda: threads() <= before, "its thread ends")
+        # `gc.collect` does nothing while another thread is collecting.
+        until(lambda: gc.collect() >= 0 and loop.wait_stopped(0), "the client stops")
     assert [warning.category for warning in said] == [ResourceWarning]
 
 

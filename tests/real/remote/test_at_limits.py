@@ -223,10 +223,10 @@ def test_at_max_sessions(entry_point: str, directory: str, monkeypatch: pytest.M
 
 
 @pytest.fixture
-def client_without_watches(tmp_path_factory, monkeypatch):
+def client_without_watches(directory, monkeypatch):
     """A client whose only allowed watch is taken, and that watch."""
     monkeypatch.setattr(subscriptions, "WATCHES_MAX", 1)
-    address = f"ipc://{tmp_path_factory.mktemp('w')}/a"
+    address = address_in(directory)
     with coord.Node("a", bind=address, options=STEADY, registry=None), coord.connect(address, options=STEADY) as client:
         yield client, client.config.watch("taken")
 

@@ -18,16 +18,15 @@ leaks.GRACE_SECONDS = 0.5
 pytest_configure = leaks.register
 """
 SUITE = """
-import subprocess, threading
+import gc, subprocess, tempfile, threading
 import coord, pytest
 
 kept, never = [], threading.Event()
 
 @pytest.fixture(scope="class")
-def address(tmp_path_factory):
-    address = f"ipc://{tmp_path_factory.mktemp('a')}/a"
-    with coord.Node("shared", bind=address, registry=None):
-        yield address
+def address():
+    with tempfile.TemporaryDirectory() as path, coord.Node("shared", bind=f"ipc://{path}/a", registry=None):
+        yield f"ipc://{path}/a"
 
 def test_thread():
     threading.Thread(target=never.wait, name="coord-forgotten", daemon=True).start()
@@ -47,6 +46,23 @@ class TestShared:
 
     def test_last(self, address):
         pass
+
+def test_finalizer():
+    class Hangs:
+        def __del__(self):
+            entered.set()
+            never.wait()
+
+    def collect():
+        gc.disable()
+        garbage = Hangs()
+        garbage.itself = garbage
+        del garbage
+        gc.collect()
+
+    entered = threading.Event()
+    threading.Thread(target=collect, daemon=True).start()
+    entered.wait()
 """
 
 
@@ -58,12 +74,13 @@ def test_a_leak_is_reported_with_the_test_that_caused_it(pytester, monkeypatch):
     pytester.makepyfile(test_suite=SUITE)
     result = pytester.runpytest_subprocess("-p", "no:cacheprovider")
     output = result.stdout.str()
-    result.assert_outcomes(passed=6, errors=4)
+    result.assert_outcomes(passed=7, errors=5)
     assert re.findall(r"ERROR at teardown of (\S+)", output) == [
-        *("test_thread", "test_child", "test_orphan", "TestShared.test_last")
+        *("test_thread", "test_child", "test_orphan", "TestShared.test_last", "test_finalizer")
     ]
     for line in (
         "thread coord-forgotten, started by test_suite.py::test_thread",
+        "in __del__",
         "(sleep 61 ), started by test_suite.py::test_child",
         "(sleep 62 ), started by test_suite.py::test_orphan",
         "coordinator 'forgotten', started by test_suite.py::TestShared::test_client",

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import contextvars
 import functools
 import inspect
 import threading
@@ -170,7 +171,9 @@ class Blocking:
         arguments = [each.target if isinstance(each, Blocking) else each for each in arguments]
         result = loop.call(lambda: method(*arguments, **keywords))
         if name in _DECORATOR_FACTORIES and callable(result):
-            return lambda body: _blocking_function(loop.call(lambda: result(loop.coroutine_function(body))), loop)
+            # A decorator may warn, and a free-threaded Python keeps the warning filters in a context variable.
+            decorate = functools.partial(contextvars.copy_context().run, result)
+            return lambda body: _blocking_function(loop.call(lambda: decorate(loop.coroutine_function(body))), loop)
         return body if takes_function and result is arguments[0] else result
 
     def __enter__(self):

@@ -70,6 +70,7 @@ from coord.wire.client_messages import (
     QueryResponse,
     WatchPosition,
 )
+from coord.wire.frame import may_be_same_group
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
@@ -272,7 +273,7 @@ class RemoteView:
         """Resume `watch` from `position`, in the same way as after switching members. Does not block."""
 
         def begin() -> None:
-            if position.cluster_id != self.remote.identity.cluster_id:
+            if not may_be_same_group(position.cluster_id, self.remote.identity.cluster_id):
                 watch.end(IdentityError("The group has been recreated since this process forked. Open a new watch."))
             else:
                 self._subscribe(watch, position.stream.place, False, None, position.stream)

@@ -100,6 +100,12 @@ class Identity(NamedTuple):
         return f"{self.name}, incarnation {self.incarnation:016x}, cluster_id {self.cluster_id}"
 
 
+def may_be_same_group(first: str, second: str) -> bool:
+    """Compare two values of `cluster_id`. The group number in it is 0 until a new member has learned that number."""
+    unknown = "0" * 16
+    return first == second or (first[:16] == second[:16] and unknown in (first[16:], second[16:]))
+
+
 class Header(NamedTuple):
     """A parsed frame header. Its contents are not validated yet."""
 

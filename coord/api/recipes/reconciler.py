@@ -20,6 +20,7 @@ from coord.errors import CoordError, OutcomeUnknown
 from coord.machine import replies
 from coord.system.logs import Log
 from coord.system.threads import BRIEF_WAIT_SECONDS, copy_error
+from coord.wire.frame import may_be_same_group
 
 if TYPE_CHECKING:
     from coord.engine.loop import Loop
@@ -123,9 +124,10 @@ class Reconciler:
         replica, following = loop.engine, self._following
         if self._busy or self._backing_off or replica.failure is not None or replica.own.leaving:
             return
-        if self._cluster_id != replica.identity.cluster_id:
-            self._cluster_id, self._must_see = replica.identity.cluster_id, 0
+        if not may_be_same_group(self._cluster_id, replica.identity.cluster_id):
+            self._must_see = 0
             self._written.clear()
+        self._cluster_id = replica.identity.cluster_id
         if following is None or following.store is None or not following.includes(self._must_see):
             return
         if not self._condition.acquire(timeout=BRIEF_WAIT_SECONDS):

@@ -183,7 +183,8 @@ def test_an_invalid_zone_is_rejected(tz):
 
 
 def test_every_zone_of_the_database_is_accepted():
-    for tz in zoneinfo.available_timezones() - {"localtime"}:
+    # Some builds of the database include this file, and conda's also has it under "build/etc/".
+    for tz in (tz for tz in zoneinfo.available_timezones() if not tz.endswith("localtime")):
         assert Timetable(60, tz).tz == tz
 
 

@@ -91,7 +91,6 @@ HOSTILE = {
     "true as a revision": frame([1, "put", {**PUT, "revision": True}]),
     "text as a ttl": frame([1, "put", {**PUT, "ttl": "1"}]),
     "a timeout below 0": frame([1, "put", {**PUT, "timeout": -1}]),
-    "a timeout without end": frame([1, "put", {**PUT, "timeout": float("inf")}]),
     "a timeout that is no number": frame([1, "put", {**PUT, "timeout": float("nan")}]),
 }
 

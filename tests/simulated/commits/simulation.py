@@ -21,6 +21,7 @@ from coord.machine.state_snapshot import read_state
 from coord.testing import Group
 from coord.wire import version
 from support.actors import Scheduler
+from support.production import with_follower_commit
 
 GRACE = 1.0
 #: Virtual seconds with faults, in a full and in a short run, and the seconds for recovery afterwards.
@@ -69,7 +70,8 @@ class CommitSimulation:
     def __init__(self, seed, short=False):
         self.short, self.faults_until = short, SHORT_FAULT_SECONDS if short else FAULT_SECONDS
         self.rng = rng = random.Random(seed)
-        self.group = Group(virtual=True, seed=seed, options=OPTIONS).start()
+        with with_follower_commit():
+            self.group = Group(virtual=True, seed=seed, options=OPTIONS).start()
         self.scheduler = Scheduler(self.group)
         self.shared = [Database("stock", "s", False), Database("bills", "b", False), Database("mail", "m", True)]
         markable = rng.random() < 0.7
@@ -145,7 +147,8 @@ class CommitSimulation:
                 if owner is node:
                     connection.close()
             scheduler.sleep(seconds / 2)
-            self.begin(group.restart(node.name))
+            with with_follower_commit():
+                self.begin(group.restart(node.name))
         elif fault == "paused":
             group.pause(node)
             scheduler.paused.add(node)

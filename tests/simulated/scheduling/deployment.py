@@ -11,6 +11,7 @@ from coord.machine.cluster_clock import NANOSECONDS
 from coord.member.jobs import job_summaries
 from coord.raft.batch import encode_entry
 from coord.testing import Group
+from support.production import with_follower_commit
 
 MINUTE, HOUR, DAY = 60, 3600, 86_400
 #: The longest jump in time. Timers run after each, so that they can renew their keys.
@@ -42,7 +43,8 @@ class Deployment:
     are down."""
 
     def __init__(self, start, *, members=3, seed=0):
-        self.group = Group(members=members, virtual=True, seed=seed, options=_OPTIONS).start()
+        with with_follower_commit():
+            self.group = Group(members=members, virtual=True, seed=seed, options=_OPTIONS).start()
         self.names = self.group.names
         self.runs = []
         self._runtime = self.group._runtime
@@ -79,7 +81,8 @@ class Deployment:
         """Kill these workers, or all, and start their members again without schedules."""
         for worker in workers or self.names:
             self.group.kill(worker)
-            self.group.restart(worker)
+            with with_follower_commit():
+                self.group.restart(worker)
 
     def dues(self, name="job"):
         """Return the due time of each call so far."""
@@ -135,7 +138,8 @@ class Deployment:
         if not members_stay:
             self.skip_to(until)
         for name in self.names:
-            self.group.restart(name)
+            with with_follower_commit():
+                self.group.restart(name)
         self.skip_to(until)
 
     def _jump(self, seconds):

@@ -1,0 +1,15 @@
+"""Test groups that commit as real members do."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+from coord.raft.core import Core
+
+
+def with_follower_commit():
+    """Return a context manager in which a `Group` starts members that use follower commit.
+
+    The test kit turns it off for the convenience of applications, but simulations must cover what runs in production.
+    """
+    return patch.object(Core, "disable_follower_commit", lambda core: None)

@@ -104,3 +104,8 @@ def test_workers_join_and_leave(count, steps):
 
 def test_deleting_all_items_empties_the_plan():
     assert plan([], ["a"], {0: "a", 1: "a"}) == {}
+
+
+def test_sets_of_one_item_spread_over_the_workers():
+    owners = Counter(plan([0], ["a", "b", "c"], {}, name=f"topic-{number}")[0] for number in range(300))
+    assert min(owners[worker] for worker in "abc") > 70

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import heapq
 from collections.abc import Iterable, Mapping, Sequence
 
@@ -9,15 +10,22 @@ from coord.wire.shard_layout import Item
 
 
 def plan(
-    items: Sequence[Item], workers: Iterable[str], previous: Mapping[Item, str], *, rebalance: bool = True
+    items: Sequence[Item],
+    workers: Iterable[str],
+    previous: Mapping[Item, str],
+    *,
+    rebalance: bool = True,
+    name: str = "",
 ) -> dict[Item, str]:
     """Assign the items evenly to the workers, moving as few items as possible from their `previous` workers.
 
     The item counts of any two workers differ by at most one. The result is empty if there are no workers.
 
     rebalance: if false, only items without a live worker are assigned, so the result may be uneven.
+    name: the name of the shard set. It breaks ties, so that many small sets do not all prefer the same worker.
     """
-    owned: dict[str, list[Item]] = {worker: [] for worker in sorted(workers)}
+    ranked = sorted(workers, key=lambda worker: hashlib.sha256(f"{name}/{worker}".encode()).digest())
+    owned: dict[str, list[Item]] = {worker: [] for worker in ranked}
     if not owned:
         return {}
     free: list[Item] = []
@@ -30,9 +38,9 @@ def plan(
             limit = share + (rank < remainder)
             free += kept[limit:]
             del kept[limit:]
-    loads = sorted((len(kept), worker) for worker, kept in owned.items())
+    loads = sorted((len(owned[worker]), rank) for rank, worker in enumerate(ranked))
     for item in free:
-        load, worker = loads[0]
-        owned[worker].append(item)
-        heapq.heapreplace(loads, (load + 1, worker))
+        load, rank = loads[0]
+        owned[ranked[rank]].append(item)
+        heapq.heapreplace(loads, (load + 1, rank))
     return {item: worker for worker, kept in owned.items() for item in kept}

@@ -95,7 +95,8 @@ class Planner(WorkerCandidate):
         previous = {} if stored is None else stored.assigned
         # Beyond the limit, the items that have a worker keep their places.
         chosen = sorted(items, key=lambda item: item not in previous)[:ITEMS_MAX]
-        wanted = StoredPlan(layout, plan(chosen, workers, previous, rebalance=stable), len(items) - len(chosen))
+        assigned = plan(chosen, workers, previous, rebalance=stable, name=self._shards)
+        wanted = StoredPlan(layout, assigned, len(items) - len(chosen))
         if wanted == stored:
             self._settled = inputs
             return None

@@ -107,11 +107,14 @@ class Subscription:
 
     async def __aenter__(self: SubscriptionT) -> SubscriptionT:
         try:
-            await self._feed.opened()
+            await self._await_ready()
         except BaseException:
             self.close()
             raise
         return self
+
+    async def _await_ready(self) -> None:
+        await self._feed.opened()
 
     async def __aexit__(self, *exception: object) -> None:
         self.close()

@@ -31,6 +31,9 @@ class Watch(Subscription):
 
     A watch with a callback opens immediately. A watch without a callback opens when it is awaited, entered or first
     iterated, and closes when it is garbage-collected. Cancelling a wait for an event does not lose any events.
+
+    Awaiting or entering a watch with a callback also waits until the callback has handled the existing keys. After
+    `default_timeout` it logs a warning and stops waiting.
     """
 
     def __init__(
@@ -58,6 +61,11 @@ class Watch(Subscription):
             weakref.finalize(self, self._feed.close).atexit = False
         else:
             self._feed.start()
+
+    async def _await_ready(self) -> None:
+        await super()._await_ready()
+        if self._delivery.callback is not None and not await self._delivery.catch_up():
+            _log.warning("The callback of the watch on prefix %r has not caught up with its keys yet.", self.prefix)
 
     def __aiter__(self) -> Watch:
         return self
@@ -98,6 +106,19 @@ class _Delivery:
         #: The call of `on_end`, once it is due.
         self._last: deque[Call] = deque()
 
+    async def catch_up(self) -> bool:
+        """Wait until the callback has no events left. Returns False after `default_timeout`."""
+        if self.feed.closed:
+            return True
+        waiter = TaskWaiter()
+        self.readers.add(waiter)
+        try:
+            self._bridge.callbacks.bind()
+            self._pump.wake()
+            return await waiter.wait(self._bridge.caller.default_timeout)
+        finally:
+            self.readers.discard(waiter)
+
     def _open(self) -> watches.Watch:
         watch = self._watch = self._begin(self._notify)
         watch.drains = self.callback is not None
@@ -130,6 +151,7 @@ class _Delivery:
                 if not isinstance(error, ClosedError):
                     _log.warning("The watch on prefix %r has ended: %s", watch.prefix, error)
                 watch.close()
+            self._wake_readers()
         return self._last.popleft() if self._last else None
 
     async def _invoke(self, fn: Callable[[Any], object], argument: object) -> object:

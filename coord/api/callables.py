@@ -14,11 +14,11 @@ import warnings
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial, update_wrapper
-from inspect import Parameter, Signature, isawaitable, signature
+from inspect import Parameter, Signature, isawaitable, signature, unwrap
 from types import MethodType
 from typing import Any
 
-from coord.system.callbacks import check_callable, check_result, check_sync, implementation, name_of
+from coord.system.callbacks import check_callable, check_result, check_sync, implementation, is_async, name_of
 
 #: The name of a lock or job: a literal string, or a function of the call's arguments.
 Name = str | Callable[..., str]
@@ -54,6 +54,8 @@ class Decorated:
         self._signature_is_exact = not any(hasattr(one, "__wrapped__") for one in (self._fn, implementation(self._fn)))
         if not self._signature_is_exact and _takes_other_positions(self._fn, declared):
             self._injected = dict.fromkeys(self._injected)
+        if asynchronous and decorator != "schedule":  # the timer calls a regular function on its own thread
+            _warn_of_blocking(self._fn, decorator)
         #: The parameters to pass to the name function by keyword; None if it takes the same arguments as the call.
         self._name_parameters: list[str] | None = None
         if callable(name):
@@ -247,6 +249,18 @@ def _takes_other_positions(wrapper: Callable[..., Any], declared: Signature) -> 
     own = _signature(wrapper, follow_wrapped=False).parameters.values()
     kinds = Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD
     return any(one.kind in kinds and one.name not in declared.parameters for one in own)
+
+
+def _warn_of_blocking(fn: Callable[..., Any], decorator: str) -> None:
+    # Moving the call to a thread would break a function that needs the event loop to create its awaitable. A lambda or
+    # a wrapper usually returns a coroutine.
+    inner = unwrap(implementation(fn), stop=is_async)
+    if not is_async(fn) and not is_async(inner) and getattr(inner, "__name__", "") != "<lambda>":
+        warnings.warn(
+            f"{name_of(fn)} is not a coroutine function, so the async {decorator} decorator calls it on the event "
+            f"loop, where it blocks all other tasks. Use `async def`, or `here.sync.{decorator}` if it must block.",
+            stacklevel=4,
+        )
 
 
 def _warn_of_template(name: str, declared: Signature, decorator: str) -> None:

@@ -48,6 +48,7 @@ def open(
     timeout: float = 30.0,
     stop_on_sigterm: bool = False,
     process: str | None = None,
+    serve: bool | None = None,
 ) -> Client:
     """Share one member among the processes on a host, and return a started client.
 
@@ -73,6 +74,9 @@ def open(
         process after 10 s of CPU-bound threads, unless that process could interfere with the application.
     lazy: defer startup until the first use, which then raises any startup errors. This suits modules that are also
         imported by processes that never use the group. Volunteering for an election does not count as a use.
+    serve: whether this process runs schedules, leader hooks and shard functions. With None it does, unless it is known
+        not to be a long-lived worker, like gunicorn's master or a pool process. The environment variable COORD_SERVE
+        (1, 0 or auto) takes precedence.
 
     `start()` does nothing on a running handle. After `stop()`, calling `start()` or entering a `with` statement
     restarts it with a new session. Decorators and handles keep working after a restart, but watches and party
@@ -107,6 +111,7 @@ def open(
         timeout=timeout,
         stop_on_sigterm=stop_on_sigterm,
         process=process,
+        serve=serve,
     )
     return opened if lazy else opened.start(timeout)
 
@@ -128,6 +133,7 @@ class Opened(Client):
         timeout: float = 30.0,
         stop_on_sigterm: bool = False,
         process: str | None = None,
+        serve: bool | None = None,
         **member: Any,
     ) -> None:
         """Create the client. Takes the same arguments as `open`."""
@@ -137,7 +143,10 @@ class Opened(Client):
         shutdown.exit_on_sigterm(stop_on_sigterm)
         if on_fork not in ("raise", "attach"):
             raise ConfigurationError(f'on_fork={on_fork!r}: expected "raise" or "attach"')
+        if serve is not None and not isinstance(serve, bool):
+            raise ConfigurationError(f"serve={serve!r}: expected True, False or None")
         Coordinator.__init__(self, Caller("", config.group, config.options, self.status))
+        self._caller.serving.argument = serve
         self._backend = backend = SharedBackend(
             self, config, mode=mode, healthcheck=healthcheck, cache=cache, process=plain(process)
         )

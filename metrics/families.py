@@ -224,6 +224,7 @@ _ACTIVITY_GAUGES = (
     ("coord_raft_proposals_pending", "Writes on this node that are waiting for a response.", "pending"),
     ("coord_locks_held", "Number of locks and election leaderships held on this node.", "locks_held"),
     ("coord_watchers", "Number of active watches on this node.", "watches"),
+    ("coord_unserved_work", "Work that no process serves, summed over the processes that declare it.", "unserved"),
 )
 
 

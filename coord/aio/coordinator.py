@@ -121,13 +121,15 @@ class Coordinator:
         return self
 
     async def stop(self, timeout: float | None = None) -> None:
-        """Resign from elections, end the session and close all connections. Completes even if the task is cancelled."""
+        """Finish the running work, end the session and close all connections. Completes even if the task is cancelled.
+
+        See `coord.Coordinator.stop` for `timeout`.
+        """
         started = clock()
-        if timeout is None:
-            timeout = coordinators.backend_of(self.sync).stop_seconds
         try:
             await self._bridge.end_work(on_behalf_of_task(self.sync.stop), timeout)
-            await wait_for_recovery(self.transactions, timeout - (clock() - started))
+            seconds = coordinators.backend_of(self.sync).stop_seconds if timeout is None else timeout
+            await wait_for_recovery(self.transactions, seconds - (clock() - started))
         finally:
             self._bridge.release_threads()
 

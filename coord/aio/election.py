@@ -23,7 +23,7 @@ from coord.api.callables import Decorated
 from coord.api.hold import why_not_held
 from coord.api.leadership import Leader, Leadership
 from coord.errors import ClosedError, LeadershipLost, LockTimeout, NotHeld
-from coord.system.callbacks import check_callable, check_result
+from coord.system.callbacks import check_callable, check_result, name_of
 from coord.system.event_loops import Interruption, TaskWaiter, outcome_of, running_event_loop
 from coord.system.threads import Cancellation, waiting_for_task
 
@@ -249,6 +249,7 @@ def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> Callab
             "because its event loop ended. Start and stop the coordinator with `async with`."
         )
 
+    hook.__qualname__ = name_of(fn)  # for log messages
     return hook
 
 

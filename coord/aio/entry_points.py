@@ -131,6 +131,7 @@ def open(
     timeout: float = 30.0,
     stop_on_sigterm: bool = False,
     process: str | None = None,
+    serve: bool | None = None,
 ) -> Coordinator:
     """Return a handle on this host's shared member. This is the async version of `coord.open`.
 
@@ -164,6 +165,7 @@ def open(
         timeout=timeout,
         stop_on_sigterm=stop_on_sigterm,
         process=process,
+        serve=serve,
     )
     coordinator: Coordinator = Coordinator(opened, timeout=timeout)
     return coordinator

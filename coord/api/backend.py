@@ -10,9 +10,6 @@ from typing import Protocol
 from coord.calls.status import Status
 from coord.health import Health
 
-#: The default timeout of `stop`, in seconds, unless the member has to leave an elastic group.
-STOP_SECONDS = 5.0
-
 
 class Backend(Protocol):
     """Connects a coordinator to its group. It gives the `Caller` a running loop and a view of the group's state.
@@ -22,7 +19,7 @@ class Backend(Protocol):
 
     @property
     def stop_seconds(self) -> float:
-        """The default timeout of `stop`."""
+        """The time that `stop` has for closing if it has no timeout and no work is running."""
         ...
 
     @property
@@ -30,7 +27,7 @@ class Backend(Protocol):
 
     def start(self, timeout: float) -> None: ...
 
-    def stop(self, timeout: float) -> None: ...
+    def stop(self, timeout: float | None) -> None: ...
 
     def status(self) -> Status: ...
 

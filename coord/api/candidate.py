@@ -28,7 +28,7 @@ from coord.engine.lease import SUSPENDED as LEASE_SUSPENDED
 from coord.engine.lock_requests import GRANTED, WAITING
 from coord.errors import CoordError, Moved, Unavailable
 from coord.system import forks, logs
-from coord.system.callbacks import check_ignored
+from coord.system.callbacks import check_ignored, name_of
 from coord.system.green_threads import is_gevent_patched
 from coord.system.threads import BRIEF_WAIT_SECONDS, needs_caller
 
@@ -50,6 +50,8 @@ RESIGNED, CLOSED, FAILED = "resigned", "closed", "failed"
 _EXIT_STATUS = 70
 #: Seconds that a candidate waits after a rejection, such as a full queue, before it campaigns again.
 _REFUSED_SECONDS = 1.0
+#: Seconds for which a hook may keep the later hooks waiting before this is logged.
+_BLOCKING_SECONDS = 5.0
 #: Seconds that `on_stuck="abort"` waits for its last message to reach the log.
 _LOG_FLUSH_SECONDS = 1.0
 #: The maximum duration of one wait in seconds, and the value that means no limit.
@@ -111,6 +113,8 @@ class Candidate:
         #: The callback that the session calls when its lease changes.
         self._watcher = partial(self._run_locked, self._lease_changed)
         self.wanted = False
+        #: A thread is in `run` or `lead`.
+        self.occupied = False
         self.term: Term | None = None
         #: The candidate is backing off before it campaigns again.
         self._backing_off = False
@@ -130,6 +134,29 @@ class Candidate:
         if term is None or not term.elected or term.leadership.stopping.is_set() or not term.leadership.held():
             return None
         return term.leadership
+
+    @property
+    def is_served(self) -> bool:
+        """Whether the campaign is background work. `run` and `lead` are calls, so they work in any process."""
+        return bool(self.elected_hooks) and not self.occupied
+
+    @property
+    def _is_paused(self) -> bool:
+        return self.is_served and not self._caller.serving.active
+
+    def serving_changed(self) -> None:
+        self._run_locked(self._withdraw, self.term if self._is_paused else None, RESIGNED, "")
+
+    def unserved(self) -> list[str]:
+        if not self.wanted or not self.is_served:
+            return []
+        lock = self._caller.view.lock(ELECTION + self.name)
+        return [] if lock.holders or lock.queue else [f"election {self.name!r}"]
+
+    def add_elected_hook(self, hook: ElectedHook, *, in_this_term: bool) -> None:
+        self.elected_hooks.append(hook)
+        if (loop := self._loop) is not None and self.wanted and os.getpid() == self._caller.pid:
+            loop.post(partial(self._run_locked, self._hook_added, in_this_term))
 
     def forget_parent(self) -> None:
         """Drop the parent's state in a forked child, but keep the settings and hooks."""
@@ -153,6 +180,7 @@ class Candidate:
         self._loop = loop
         # If the first hook crashes the process, the metrics must already know that this election needs a leader.
         loop.engine.counters.changed(urgent=True)
+        loop.post(partial(self._caller.serving.add, self, loop))
         loop.post(partial(self._run_locked, self._advance))
 
     def _leave_old_loop(self) -> bool:
@@ -177,7 +205,7 @@ class Candidate:
             if term is None:
                 # No request has been sent yet. Keep waiting, unless the candidate is backing off or will never send
                 # one.
-                return self._backing_off or not self.wanted or self.error is not None or None
+                return self._backing_off or not self.wanted or self._is_paused or self.error is not None or None
             return term.elected or request_of(term.leadership).state == WAITING or None
 
         with suppress(Unavailable):
@@ -295,7 +323,7 @@ class Candidate:
                 return
             if not self.wanted:
                 self._unregister()
-            elif not self._backing_off and self.error is None:
+            elif not self._backing_off and self.error is None and not self._is_paused:
                 self.term = self._new_term()
             term = self.term
         if term is not None:
@@ -351,6 +379,13 @@ class Candidate:
         if self.elected_hooks:
             self._run_hooks(term, "", self._call_elected)
 
+    def _hook_added(self, in_this_term: bool) -> None:
+        if self._is_paused:
+            self.serving_changed()
+        elif in_this_term and (term := self.term) is not None and term.elected and not term.ending:
+            self._watch_hook(term)
+            self._begin_work(term)
+
     def _refused(self, term: Term, error: CoordError | None) -> None:
         loop = self._attached_loop
         with self.condition:
@@ -374,7 +409,7 @@ class Candidate:
                 if not term.ending:
                     term.successor = successor
                 self._end_term(term, reason)
-            elif not self.wanted:
+            elif not self.wanted or self._is_paused:
                 self._abandon(term)
         self._advance()
 
@@ -418,6 +453,7 @@ class Candidate:
                 elections.pop(self.name, None)
         finally:
             lock.release()
+        self._caller.serving.discard(self)
         executors, self._executors = self._executors, {}
         for executor in executors.values():
             executor.close()
@@ -491,7 +527,7 @@ class Candidate:
         retire(leadership)
         if term.expired:
             # If only the lease expired, the session may have recovered and still hold the lock.
-            requests.abandon(request_of(leadership))
+            requests.lapse(request_of(leadership))
             self._on_released(term)
         else:
             requests.release(
@@ -541,33 +577,57 @@ class Candidate:
             loop.post(partial(self._run_locked, self._task_done, term))
 
     def _call_elected(self, term: Term) -> None:
-        with self.condition:
-            term.skipped = bool(term.ending) or term.leadership.stopping.is_set()
-        if not term.skipped and not self._call_all(self.elected_hooks, term.leadership):
-            term.failed = True
-            self._attached_loop.post(partial(self._run_locked, self._end_term, term, FAILED))
+        """Call the `on_elected` hooks that this term has not called yet, until one fails or the term is over."""
+        while term.called < len(self.elected_hooks) and not term.failed:
+            with self.condition:
+                if not term.leadership.stopping.is_set() and not term.leadership.held():
+                    # The loop has not noticed yet. The lease may recover, so end the term to get a new one.
+                    self.end_term_soon(self._attached_loop, term)
+                if term.ending or term.leadership.stopping.is_set():
+                    term.skipped = not term.called
+                    return
+                term.hook = hook = self.elected_hooks[term.called]
+                term.called += 1
+            self._watch_hook(term)
+            succeeded, term.hook = self._call_hook(hook, term.leadership), None
+            if not succeeded:
+                term.failed = True
+                self._attached_loop.post(partial(self._run_locked, self._end_term, term, FAILED))
+
+    def _watch_hook(self, term: Term) -> None:
+        if term.hook is not None and term.called < len(self.elected_hooks):
+            self._attached_loop.later(_BLOCKING_SECONDS, partial(self._warn_if_blocking, term, term.called))
+
+    def _warn_if_blocking(self, term: Term, called: int) -> None:
+        if (hook := term.hook) is not None and term.called == called and not term.ending:
+            _log.warning(
+                "%s: the hook %s of election %r has been running for over %g s, so these hooks have not started: %s. "
+                "Hooks run one after another. To run several loops, give each loop its own election.",
+                *(self._attached_loop.name, name_of(hook), self.name, _BLOCKING_SECONDS),
+                ", ".join(map(name_of, self.elected_hooks[called:])),
+            )
 
     def _call_revoked(self, term: Term) -> None:
         if not term.skipped:
             for hook in self.revoked_hooks:
-                self._call_all([hook], term.leadership, term.ending)
+                self._call_hook(hook, term.leadership, term.ending)
 
     def _call_jeopardy(self, term: Term) -> None:
-        if not term.ending:
-            self._call_all(self.jeopardy_hooks, term.leadership)
+        for hook in self.jeopardy_hooks:
+            if term.ending or not self._call_hook(hook, term.leadership):
+                return
 
-    def _call_all(self, hooks: list[Any], *arguments: Any) -> bool:
-        """Call the hooks in order. If one raises an exception, skip the rest and return False."""
-        for hook in hooks:
-            try:
-                check_ignored(hook(*arguments), "an election hook")
-            except KeyboardInterrupt:
-                raise
-            except BaseException:
-                self._handle.failures += 1
-                self._attached_loop.engine.counters.hook_failed()
-                _log.exception("%s: a hook of election %r raised an exception", self._attached_loop.name, self.name)
-                return False
+    def _call_hook(self, hook: Callable[..., object], *arguments: Any) -> bool:
+        """Call `hook`. Return False if it raised an exception."""
+        try:
+            check_ignored(hook(*arguments), "an election hook")
+        except KeyboardInterrupt:
+            raise
+        except BaseException:
+            self._handle.failures += 1
+            self._attached_loop.engine.counters.hook_failed()
+            _log.exception("%s: a hook of election %r raised an exception", self._attached_loop.name, self.name)
+            return False
         return True
 
     def _monitor_stop(self, term: Term) -> None:

@@ -113,19 +113,20 @@ class Coordinator:
         return self
 
     def stop(self, timeout: float | None = None) -> None:
-        """Resign from elections, end the session and close all connections.
+        """Finish the running work, end the session and close all connections. Idempotent.
 
-        A member that runs in this process transfers its leadership and stops. With `coord.open`, another process on the
-        host then takes over the member.
+        First, `stopping` is set for leader hooks and shard functions, and no more jobs start. A member that runs in
+        this process then transfers its leadership and stops. With `coord.open`, another process on the host takes over
+        the member. With `voters=`, stopping the last process on a host also removes the member from the group.
 
-        Idempotent. Returns within about `timeout` seconds. Waiting calls raise an error, and later calls raise
-        `ClosedError`. Locks that are still held are released, so first stop the work that they protect.
+        timeout: how many seconds to wait for running jobs, hooks and shard functions. The call returns at most about a
+            second after that. With None, the work gets 20 s, and closing up to 5 s more, or with `voters=` the rest of
+            the 20 s if that is longer.
 
-        With `voters=`, stopping the last process on a host also removes the member from the group. The default timeout
-        is 20 s in that case, and 5 s otherwise.
+        Waiting calls raise an error, and later calls raise `ClosedError`. Locks that are still held are released, so
+        first stop the work that they protect.
         """
-        backend = backend_of(self)
-        backend.stop(backend.stop_seconds if timeout is None else bounded_timeout(timeout))
+        backend_of(self).stop(None if timeout is None else bounded_timeout(timeout))
 
     def __enter__(self: CoordinatorT) -> CoordinatorT:
         if self._caller.loop is None or self._caller.starter is not None:
@@ -428,7 +429,7 @@ class Coordinator:
         attempts: int | None = None,
         retry: float = 60.0,
     ) -> Callable[[Callable[..., T]], Job[T]]:
-        """Decorate a function to run on a schedule. Each run happens in only one of the processes that declare it.
+        """Decorate a function to run on a schedule. Each run happens in one of the serving processes that declare it.
 
         Does not block, and takes effect once the coordinator has started. Each run has its own thread, and works like a
         call of `once` with the due time as its period key. Runs never overlap, only the latest due time runs, and
@@ -511,7 +512,8 @@ class Coordinator:
     def on_leader(self, fn: Callable[..., T]) -> Callable[..., T]:
         """Campaign in the election named "leader", and call `fn(leadership)` each time this process is elected.
 
-        Use this method as a decorator. Raises TypeError for a coroutine or generator function.
+        Use this method as a decorator. Only a process that serves campaigns. Several functions run one after another,
+        so give each long-running loop its own `election`. Raises TypeError for a coroutine or generator function.
         """
         return elections.on_leader(self._caller, fn)
 

@@ -60,8 +60,9 @@ class Election:
     """A thread-safe candidate for one election. Two candidates exclude each other, even within one process.
 
     Hooks run sequentially on a dedicated thread. The `on_elected` hooks run when a leadership term starts and the
-    `on_revoked` hooks after it ends, each exactly once per term. Both methods can be used as decorators. A hook may run
-    for the whole term, as long as it returns soon after `leadership.stopping` is set.
+    `on_revoked` hooks after it ends, each at most once per term. Both methods can be used as decorators. A hook may run
+    for the whole term, as long as it returns soon after `leadership.stopping` is set. No `on_elected` hook starts after
+    that. A candidate with such hooks campaigns only in a process that serves, or during `run` and `lead`.
 
     If an `on_elected` hook raises an exception, the term ends. Another candidate can then take over, and this candidate
     campaigns again after `session_ttl`. Coroutine and generator functions are rejected with TypeError, and a hook that
@@ -105,8 +106,6 @@ class Election:
         )
         #: `close` was called.
         self._closed = False
-        #: A thread is in `run` or `lead`.
-        self._occupied = False
         #: The coordinator closed this candidate during shutdown. A restart reopens it.
         self._closed_by_stop = False
         #: The candidate campaigns again after each restart of the coordinator.
@@ -119,7 +118,7 @@ class Election:
     def on_elected(self, fn: ElectedHook) -> ElectedHook:
         """Call `fn(leadership)` at the start of each future term. Returns `fn`."""
         check_sync(fn, "on_elected")
-        self._candidate.elected_hooks.append(fn)
+        self._candidate.add_elected_hook(fn, in_this_term=False)
         return fn
 
     def on_revoked(self, fn: RevokedHook) -> RevokedHook:
@@ -163,7 +162,7 @@ class Election:
             if candidate.wanted:
                 return
             candidate.want()
-        self._caller.when_started(candidate.attach, f"election {self.name!r}")
+        self._caller.when_started(candidate.attach, f"election {self.name!r}", served=candidate.is_served)
 
     def resign(self, to: str | None = None) -> bool:
         """Stop leading, and do not campaign again until `volunteer` is called.
@@ -296,11 +295,11 @@ class Election:
         loop.check()
         with self._candidate.condition:
             self._check_open()
-            if self._occupied:
+            if self._candidate.occupied:
                 raise AlreadyHeld(
                     f"This candidate for election {self.name!r} is already in run() or lead(). Use another candidate."
                 )
-            self._occupied = True
+            self._candidate.occupied = True
             self._candidate.want()
         self._candidate.attach(loop)
         return loop
@@ -309,7 +308,7 @@ class Election:
         """Resign and clean up when `run` or `lead` ends for any reason."""
         candidate = self._candidate
         with candidate.condition:
-            self._occupied = False
+            candidate.occupied = False
             term = candidate.term
         if term is not None:
             candidate.leave_body(loop, term)
@@ -394,18 +393,18 @@ class Election:
         `_survives_restart` is set.
         """
         candidate = self._candidate
-        campaigns = candidate.wanted and not self._occupied if forked else self._survives_restart
+        campaigns = candidate.wanted and not candidate.occupied if forked else self._survives_restart
         if forked:
             candidate.forget_parent()
-            self._occupied, self.failures = False, 0
+            self.failures = 0
         candidate.wanted = self._closed_by_stop = False
         if campaigns:
             candidate.want()
-            self._caller.when_started(candidate.attach, f"election {self.name!r}")
+            self._caller.when_started(candidate.attach, f"election {self.name!r}", served=candidate.is_served)
 
-    def _begin_close(self) -> Term | None:
+    def _begin_close(self) -> tuple[Candidate, Term | None]:
         self._closed_by_stop = True
-        return self._candidate.begin_resignation(CLOSED, "")[1]
+        return self._candidate, self._candidate.begin_resignation(CLOSED, "")[1]
 
 
 def check_stopping(stop_timeout: object, on_stuck: object) -> None:
@@ -483,7 +482,8 @@ def on_leader(caller: Caller, fn: Callable[..., T]) -> Callable[..., T]:
     with registering.lock:
         handles = [handle for handle in caller.elections.get(ON_LEADER, ()) if isinstance(handle, _OnLeaderElection)]
     election = handles[0] if handles else _OnLeaderElection(caller, ON_LEADER)
-    election.on_elected(fn)
+    # The first function may have won the election before the module has declared the second.
+    election._candidate.add_elected_hook(fn, in_this_term=True)
     election.volunteer()
     election._keep_across_restarts()
     return fn
@@ -502,17 +502,8 @@ def is_campaigning(election: Election) -> bool:
     return election._candidate.wanted
 
 
-def close_all(caller: Caller, timeout: float) -> bool:
-    """Close every candidate, and block until all leaders have stopped their work and released their locks.
-
-    Returns False if some work is still running after `timeout` seconds, or if the caller is part of that work.
-    """
+def begin_close_all(caller: Caller) -> list[tuple[Candidate, Term | None]]:
+    """Close every candidate without waiting for its work. Returns the candidates with their terms."""
     with registering.lock:
         elections = [election for handles in caller.elections.values() for election in handles]
-    loop = caller.running_loop()
-    deadline = loop.clock() + timeout
-    closing = [(election, election._begin_close()) for election in elections]
-    stopped = True
-    for election, term in closing:
-        stopped &= election._candidate.has_stopped(term, deadline - loop.clock())
-    return stopped
+    return [election._begin_close() for election in elections]

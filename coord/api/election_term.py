@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from coord.api.leadership import Leadership
     from coord.system.scopes import Scope
 
@@ -25,6 +27,9 @@ class Term:
         self.body: Scope | None = None
         #: The term ended before its first hook was called, so no hook is called.
         self.skipped = False
+        #: The number of `on_elected` hooks that have been called, and the one that is running.
+        self.called = 0
+        self.hook: Callable[..., object] | None = None
         #: An `on_elected` hook raised an exception.
         self.failed = False
         self.successor = ""

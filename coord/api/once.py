@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from coord.api.callables import Decorated, Name
 from coord.api.checks import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
-from coord.api.election import close_all
 from coord.api.job_keys import KeyHistory
 from coord.api.job_records import KEEP_SECONDS, NOT_NOW, RECORDS, RETRY_SECONDS, check_key, job_of
 from coord.api.job_rules import Period
@@ -174,28 +173,6 @@ def execute(
         raise
     run.finish(None)
     return job.report(run, result)
-
-
-def end_work(caller: Caller, timeout: float) -> bool:
-    """Prepare a coordinator to stop: leave elections and shards, reject new job runs, and wait for running work.
-
-    Returns False if work is still running after `timeout` seconds, or if the caller is part of that work. The work's
-    lock must then be kept.
-    """
-    loop = caller.running_loop()
-    deadline, jobs = loop.clock() + timeout, caller.jobs
-    with jobs.condition:
-        jobs.stopping = True
-    workers = caller.shard_workers[:]
-    for worker in workers:
-        worker.begin_close()
-    stopped = not caller.elections or close_all(caller, timeout)
-    for worker in workers:
-        stopped &= worker.wait_stopped(deadline)
-    with jobs.condition:
-        if jobs.threads and threading.get_ident() not in jobs.threads:
-            loop.wait_for(jobs.condition, lambda: not jobs.threads, max(0.0, deadline - loop.clock()))
-        return stopped and not jobs.threads
 
 
 @dataclass(slots=True, frozen=True)

@@ -87,9 +87,9 @@ def declare(declared: Schedule, function: Decorated, job: object) -> None:
         start(schedules[declared.name], loop)
 
     if other is None:
-        declared.caller.at_each_start(begin, "schedules")
+        declared.caller.at_each_start(begin, "schedules", served=True)
     else:
         _log.warning(
             "Schedule %r was declared again. The new function %s replaces the old one.", declared.name, function.label
         )
-        declared.caller.when_started(begin, "schedules")
+        declared.caller.when_started(begin, "schedules", served=True)

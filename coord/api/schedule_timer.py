@@ -11,15 +11,20 @@ import math
 from collections import deque
 from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from coord.api.config_map import ConfigMap
 from coord.api.job_records import DONE, GIVEN_UP, RAN
 from coord.api.lock import Lock
 from coord.api.once import execute
 from coord.api.schedule_rules import SchedulePlan
+from coord.calls.config_writes import outcome
+from coord.calls.serving import recycling_postponed
 from coord.errors import CoordError, OutcomeUnknown, QueueFull, Unavailable
+from coord.machine import commands
+from coord.machine.values import encode_value
 from coord.system.logs import Log
-from coord.wire.timetable import period_key
+from coord.wire.timetable import SERVING, period_key
 
 if TYPE_CHECKING:
     from coord.api.hold import Hold
@@ -27,6 +32,7 @@ if TYPE_CHECKING:
     from coord.api.schedule_job import Schedule
     from coord.calls.caller import Caller
     from coord.engine.loop import Loop
+    from coord.engine.proposals import Maker
     from coord.system.threads import Dispatcher
 
 _log = Log("coord.jobs")
@@ -73,12 +79,53 @@ class Timer:
         #: When the next tick is due, and when each problem was last logged, by the loop's clock.
         self._tick_at = math.inf
         self._reported: dict[object, float] = {}
+        #: The session and the number of schedules in this process's `SERVING` key, and when it may next be written.
+        self._announced: tuple[int, int] | None = None
+        self._announce_at = -math.inf
+        self._serving = caller.serving
+        self._serving.add(self, loop)
 
     @property
     def _stopping(self) -> bool:
         return self._jobs.stopping or not self._loop.running
 
+    def unserved(self) -> list[str]:
+        lists = ConfigMap(self._caller).values(SERVING)
+        served = {str(name) for names in lists if isinstance(names, list) for name in names}
+        return [f"schedule {name!r}" for name in self._plans.copy() if name not in served]
+
     # -- on the loop's thread
+
+    def serving_changed(self) -> None:
+        self._tick_in(0.0)
+
+    def _announce(self) -> None:
+        """Keep this process's `SERVING` key up to date. Elections and shards are visible without one."""
+        loop, key = self._loop, SERVING + self._caller.owner
+        wanted = (loop.engine.numbering.session, len(self._plans)) if self._serving.active else None
+        if wanted == self._announced or loop.clock() < self._announce_at or self._stopping:
+            return
+
+        def done(reply: Any) -> None:
+            try:
+                if isinstance(reply, CoordError):
+                    raise reply
+                outcome(reply, self._caller.view.config)
+                self._announced, self._announce_at = wanted, -math.inf
+            except CoordError as error:
+                is_transient = isinstance(error, _TRANSIENT)
+                self._announce_at = loop.clock() + (_POLL_SECONDS if is_transient else _REPORT_SECONDS)
+                if not is_transient and not self._stopping:
+                    _log.warning("Other processes cannot see that %s runs schedules: %s", loop.name, error)
+
+        self._announce_at = math.inf
+        maker: Maker = commands.put if wanted else commands.delete
+        arguments = (key, encode_value(sorted(self._plans)), True) if wanted else (key,)
+        try:
+            if not loop.engine.submit(maker, arguments, done):
+                self._announce_at = -math.inf
+        except CoordError as error:
+            done(error)
 
     def add(self, schedule: Schedule) -> None:
         name = schedule.name
@@ -112,6 +159,7 @@ class Timer:
             self._idle_from = now
             self._idle_until = min((plan.wake_at for plan in self._waiting.values()), default=math.inf)
         self._tick_in(self._idle_until - now)
+        self._announce()
         self._start_checks()
         self._report_long_runs(now)
 
@@ -130,7 +178,7 @@ class Timer:
                 )
 
     def _start_checks(self) -> None:
-        while self._queued and len(self._checking) < _CHECKS_MAX and not self._stopping:
+        while self._queued and len(self._checking) < _CHECKS_MAX and self._serving.active and not self._stopping:
             name = self._queued.popleft()
             self._checking.add(name)
             thread = self._loop.executor(f"schedule {name}")
@@ -206,7 +254,8 @@ class Timer:
             ending = "finished, but could not be recorded, and may be repeated"
 
         def allowed() -> bool:
-            return not self._stopping and plan.may_start(self._loop.wall_clock())
+            stays = stack.enter_context(recycling_postponed())
+            return stays and self._serving.active and not self._stopping and plan.may_start(self._loop.wall_clock())
 
         with ExitStack() as stack:
             try:

@@ -15,6 +15,7 @@ from typing import Any, Literal, NoReturn, Protocol
 
 from coord.calls import steps
 from coord.calls.config_writes import check_max_age, check_revision
+from coord.calls.serving import Serving
 from coord.calls.status import Status
 from coord.engine.conditions import RESPONSE_SECONDS
 from coord.engine.loop import Loop
@@ -57,12 +58,15 @@ class Starter(Protocol):
     def attach_soon(self) -> None:
         """Start connecting in the background if this is a forked child that has not connected yet. Never blocks."""
 
+    def expect_start(self) -> None:
+        """Warn later if this process should serve, but has still not started the coordinator. Never blocks."""
+
     def continue_in_child(self) -> None:
         """Prepare the coordinator to run in a forked child, if it is configured to do so. Called by the fork hook."""
 
 
 class Jobs:
-    """The currently running jobs of `coord.api.once`."""
+    """The currently running jobs of `coord.api.once`, and the state of `coord.api.finishing`."""
 
     def __init__(self) -> None:
         #: Guards the other attributes.
@@ -73,6 +77,10 @@ class Jobs:
         self.executing: set[tuple[str, object]] = set()
         #: The coordinator is stopping, so no new job may start.
         self.stopping = False
+        #: The candidates that were closed for the stop, each with its term.
+        self.closing: list[tuple[Any, Any]] = []
+        #: The stop has already waited as long as it may.
+        self.timed_out = False
 
     @contextmanager
     def awaited(self) -> Iterator[None]:
@@ -128,6 +136,7 @@ class Caller:
         self.runs_schedules = True
         #: False inside `coord.testing.in_memory`, where background recovery must not connect to the databases.
         self.runs_recovery = True
+        self.serving = Serving()
         self._reset()
 
     def rename(self, name: str, owner: str) -> None:
@@ -150,8 +159,9 @@ class Caller:
     def _reset(self) -> None:
         self.pid = os.getpid()
         self.loop: Loop | None = None
-        #: Functions to call once there is a loop, each with its `activity`.
-        self._waiting_for_start: deque[tuple[Callable[[Loop], None], str]] = deque()
+        #: Functions to call once there is a loop, each with its `activity` and `served`.
+        self._waiting_for_start: deque[tuple[Callable[[Loop], None], str, bool]] = deque()
+        self.serving.reset()
         #: The candidates that are campaigning or leading, by election name.
         self.elections: dict[str, list[Any]] = {}
         #: Shared by the recipes of one coordinator: its memberships in parties, by key, and the numbers for its seats.
@@ -167,29 +177,32 @@ class Caller:
         #: See `coord.transactions.ledger`.
         self.ledgers: dict[Loop, Any] = {}
 
-    def when_started(self, act: Callable[[Loop], None], activity: str = "") -> None:
+    def when_started(self, act: Callable[[Loop], None], activity: str = "", *, served: bool = False) -> None:
         """Call `act` with the background loop as soon as the coordinator is running. Does not block.
 
         activity: names the work, such as "election 'leader'", if it must run even when the application makes no calls.
             A forked child attaches in the background for such work.
+        served: the work runs only in a process that serves. See `coord.calls.serving`.
         """
         if self.loop is not None and not self.start_pending:
             act(self.running_loop())
             return
-        self._waiting_for_start.append((act, activity))
+        self._waiting_for_start.append((act, activity, served))
         if self.loop is not None and not self.start_pending:
             self.started()  # another thread has started it meanwhile
         elif self.starter is not None:
             self.starter.attach_soon()
+            if served:
+                self.starter.expect_start()
 
-    def activities(self) -> list[str]:
+    def activities(self, *, served: bool) -> list[str]:
         """Return the names of the activities that are waiting for the coordinator to start. See `when_started`."""
-        return sorted({activity for _, activity in self._waiting_for_start.copy() if activity})
+        return sorted({name for _, name, kind in self._waiting_for_start.copy() if name and kind == served})
 
-    def at_each_start(self, act: Callable[[Loop], None], activity: str = "") -> None:
+    def at_each_start(self, act: Callable[[Loop], None], activity: str = "", *, served: bool = False) -> None:
         """Call `act` like `when_started`, and again after each restart and in each forked child."""
-        self.when_started(act, activity)
-        self.register(_AtEachStart(self, act, activity), keep=True)
+        self.when_started(act, activity, served=served)
+        self.register(_AtEachStart(self, act, activity, served), keep=True)
 
     @property
     def is_deferred(self) -> bool:
@@ -452,9 +465,10 @@ class _AtEachStart:
     caller: Caller
     act: Callable[[Loop], None]
     activity: str
+    served: bool
 
     def _carry_over(self, forked: bool) -> None:
-        self.caller.when_started(self.act, self.activity)
+        self.caller.when_started(self.act, self.activity, served=self.served)
 
 
 class HasCaller(Protocol):

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Protocol
 
+from coord.calls import serving
 from coord.calls.caller import Caller
 from coord.errors import ClosedError, Unavailable
 from coord.system import forks
@@ -38,7 +39,7 @@ class RestartableBackend(Protocol):
     def begin_run(self, timeout: float) -> None:
         """Start a run, and call `Caller.started`. If startup fails, leave nothing running."""
 
-    def end_run(self, timeout: float) -> None:
+    def end_run(self, timeout: float | None) -> None:
         """Stop the current run, if there is one. Idempotent."""
 
     def forget_run(self, forked: bool) -> None:
@@ -79,7 +80,7 @@ class Lifecycle:
     def _forget_threads(self) -> None:
         #: The id of the thread that is starting the coordinator, or 0.
         self._starting = 0
-        self._attaching = False
+        self._attaching = self._expecting = False
         #: The start on first use that is in progress, if any. A dict, so that `setdefault` picks one atomically.
         self._deferred: dict[None, _DeferredStart] = {}
         #: One item for each call of `stop` in progress.
@@ -105,6 +106,7 @@ class Lifecycle:
     def start(self, timeout: float) -> None:
         """Start or restart the coordinator, unless it is running."""
         forks.run_missed_hooks()
+        self._caller.serving.inherited = False
         with self._startup_lock(timeout) as deadline:
             if self._stopped and not self._starting:
                 if not self._stop_ended.wait_for(lambda: not self._stops, deadline - clock()):
@@ -159,7 +161,7 @@ class Lifecycle:
             if self._caller.start_pending and not self._stopped:
                 self._begin(deadline)
 
-    def stop(self, timeout: float) -> None:
+    def stop(self, timeout: float | None) -> None:
         """Stop the coordinator. If another thread is starting it, return immediately and let that thread stop it."""
         forks.run_missed_hooks()
         caller = self._caller
@@ -219,9 +221,9 @@ class Lifecycle:
         inherited = running or self._inherited
         self._reset_run(forked=True)
         caller.start_pending = (caller.start_pending or running) and not self._stopped
-        self._inherited = inherited
+        self._inherited = caller.serving.inherited = inherited
         forks.register(caller)
-        if inherited and caller.activities():
+        if inherited and (caller.activities(served=True) or caller.activities(served=False)):
             forks.call_later_in_child(_ATTACH_DELAY, self._resume_activities)
 
     def attach_soon(self) -> None:
@@ -229,18 +231,36 @@ class Lifecycle:
             self._attaching = True
             threading.Thread(target=self._attach, name=f"coord-attach-{self._caller.name}", daemon=True).start()
 
+    def expect_start(self) -> None:
+        # Elsewhere a handle that is never used is normal, as in a script that only imports the application.
+        if not self._expecting and serving.is_under_gunicorn():
+            self._expecting = True
+            forks.call_later_in_child(serving.UNSERVED_SECONDS, self._warn_if_unstarted)
+
+    def _warn_if_unstarted(self) -> None:
+        caller = self._caller
+        work = caller.activities(served=True)
+        if work and not (self._inherited or self._starting or self._stopped) and serving.gunicorn_worker() is not None:
+            _log.warning(
+                "%s declares %s, but runs none of this work, because its coordinator has not started. Call start() "
+                "when the application is loaded, or remove lazy=True.",
+                *(caller.name, ", ".join(work)),
+            )
+
     def _resume_activities(self) -> None:
-        if not self._caller.start_pending or not (activities := self._caller.activities()):
+        caller = self._caller
+        if not caller.start_pending:
             return
-        if not forks.is_multiprocessing_child():
+        serves = bool(caller.activities(served=True)) and caller.serving.exemption() is None
+        others = caller.activities(served=False)
+        if serves or (others and not forks.is_multiprocessing_child()):
             self.attach_soon()
-        elif not self._starting:
+        elif others and not self._starting:
             # Such a child usually does a task for its parent. It should not become a leader or run the member unasked.
             _log.warning(
                 "%s: background work is paused until this multiprocessing child uses its coord.open handle: %s. "
                 "Call start() in the child to resume the work, or stop() if the child does not need it.",
-                self._caller.name,
-                ", ".join(activities),
+                *(caller.name, ", ".join(others)),
             )
 
     def _attach(self) -> None:

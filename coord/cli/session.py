@@ -56,10 +56,12 @@ def ls(args: argparse.Namespace) -> int:
             ", ".join(row["locks"]) or "-",
             str(row["waiting"]),
             str(row["keys"]),
+            ", ".join(row.get("serves", ())) or "-",  # an older member does not report it
         ]
         for row in found
     ]
-    for line in table(("OWNER", "SESSION", "TTL", "LOCKS", "WAITING", "KEYS"), rows, frozenset(("WAITING", "KEYS"))):
+    columns = "OWNER", "SESSION", "TTL", "LOCKS", "WAITING", "KEYS", "SERVES"
+    for line in table(columns, rows, frozenset(("WAITING", "KEYS"))):
         print(line)
     return OK
 

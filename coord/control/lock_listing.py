@@ -32,6 +32,7 @@ def list_sessions(caller: Caller, timeout: float) -> list[dict[str, Any]]:
             "locks": session.locks,
             "waiting": session.waiting,
             "keys": session.keys,
+            "serves": session.serves,
         }
         for session in sorted(caller.view.sessions(timeout), key=lambda session: (session.owner, session.id))
     ]

@@ -234,6 +234,13 @@ class LockRequests:
         else:
             self._cancel(request)
 
+    def lapse(self, request: LockRequest) -> None:
+        """Like `abandon`, for a hold that is given up because its lease ran out. It counts as a lost lock."""
+        if request.state == HELD:
+            self._lose(request, LAPSED)
+        else:
+            self.abandon(request)
+
     def release(self, request: LockRequest, done: Done, successor: str = "") -> None:
         """Release the lock, and call `done` with the result.
 

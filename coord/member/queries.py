@@ -6,6 +6,7 @@ functions, and only encode them differently. Call them on the loop's thread, unl
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
 from itertools import islice
 from typing import NamedTuple, Protocol
 
@@ -18,7 +19,10 @@ from coord.machine.transaction_table import INTENT
 from coord.member.context import MemberContext
 from coord.member.joining import Joining
 from coord.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
+from coord.security.permissions import ELECTION
+from coord.wire import shard_layout
 from coord.wire.owner_names import shown
+from coord.wire.timetable import SERVING
 
 
 class QueriedMember(MemberContext, Protocol):
@@ -61,6 +65,8 @@ class SessionRow(NamedTuple):
     waiting: int
     #: Number of its ephemeral keys.
     keys: int
+    #: The background work that it takes, such as "schedules", "election leader" or "shards mail".
+    serves: list[str]
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -109,10 +115,19 @@ def sessions(replica: QueriedState, limit: int | None = None) -> list[SessionRow
     for session in islice(machine.sessions.values(), limit):
         held = sorted(name for request, name in session.requests.items() if machine.locks.hold(session.id, request))
         waiting = len(session.requests) - len(held)
-        rows.append(
-            SessionRow(session.id, shown(session.owner), session.ttl / NANOSECONDS, held, waiting, len(session.keys))
-        )
+        owner, serves = shown(session.owner), _served_work(session.requests.values(), session.keys)
+        rows.append(SessionRow(session.id, owner, session.ttl / NANOSECONDS, held, waiting, len(session.keys), serves))
     return rows
+
+
+def _served_work(locks: Iterable[str], keys: Collection[str]) -> list[str]:
+    planner = ELECTION + shard_layout.PLANNER
+    elections = {lock[len(ELECTION) :] for lock in locks if lock.startswith(ELECTION) and not lock.startswith(planner)}
+    return [
+        *(["schedules"] if any(key.startswith(SERVING) for key in keys) else []),
+        *(f"election {name}" for name in sorted(elections)),
+        *(f"shards {name}" for name in shard_layout.names(keys)),
+    ]
 
 
 # ---------------------------------------------------------------------------------------------------------------------

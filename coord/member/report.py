@@ -168,8 +168,8 @@ def _shard_set(summary: ShardSummary) -> dict[str, Any]:
 
 
 def _session(session: queries.SessionRow) -> dict[str, Any]:
-    requests = len(session.locks) + session.waiting
-    return {"owner": session.owner, "ttl": session.ttl, "requests": requests, "keys": session.keys}
+    requests, serves = len(session.locks) + session.waiting, session.serves[:_REQUESTS_MAX]
+    return {"owner": session.owner, "ttl": session.ttl, "requests": requests, "keys": session.keys, "serves": serves}
 
 
 def _registers(paxos: Paxos) -> list[dict[str, Any]]:

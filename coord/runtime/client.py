@@ -10,9 +10,8 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
 
-from coord.api.backend import STOP_SECONDS
+from coord.api import finishing
 from coord.api.coordinator import Coordinator
-from coord.api.once import end_work
 from coord.calls.caller import caller_of
 from coord.calls.lifecycle import Lifecycle
 from coord.calls.remote_view import RemoteView
@@ -49,7 +48,7 @@ GIVE_UP_SECONDS = 5.0
 class ClientBackend:
     """Implements `coord.api.backend.Backend`."""
 
-    stop_seconds = STOP_SECONDS
+    stop_seconds = shutdown.STOP_SECONDS
     #: The address that this client dials without a CURVE key, if any: the socket of a member on the same machine.
     _keyless_peer = ""
     #: Name of the member that the processes of this host share, if they do: see `coord.open`.
@@ -105,7 +104,7 @@ class ClientBackend:
                 f"{self._caller.name!r} is already started. Create a new client if you need a second one."
             )
 
-    def stop(self, timeout: float = 5.0) -> None:
+    def stop(self, timeout: float | None = None) -> None:
         if self._lifecycle is not None:
             self._lifecycle.stop(timeout)
         elif os.getpid() == self._caller.pid:
@@ -129,15 +128,30 @@ class ClientBackend:
             raise
         weakref.finalize(self._caller, _stop_forgotten, weakref.ref(loop)).atexit = False
 
-    def end_run(self, timeout: float) -> None:
-        loop = self._caller.loop
-        if loop is None:
-            return
-        deadline = loop.clock() + timeout
+    @property
+    def _has_work(self) -> bool:
         # After a failed start there is no work yet, and the candidates keep waiting for the next attempt.
-        stopped = self._work_over = self._caller.start_pending or end_work(self._caller, timeout)
+        return self._caller.loop is not None and not self._caller.start_pending
+
+    def begin_finishing(self) -> None:
+        if self._has_work:
+            finishing.begin_finishing(self._caller)
+
+    def finish(self, timeout: float) -> None:
+        if self._has_work:
+            finishing.finish(self._caller, timeout)
+
+    def end_run(self, timeout: float | None) -> None:
+        self._work_over, left = True, self.stop_seconds if timeout is None else timeout
+        if self._has_work:
+            self._work_over, left = finishing.finish_for_stop(self._caller, timeout, self.stop_seconds)
+        self._close(left)
+
+    def _close(self, timeout: float) -> None:
+        if (loop := self._caller.loop) is None:
+            return
         # Work that is still running keeps its lock until the session expires, so that no other process starts it.
-        loop.stop(max(0.0, deadline - loop.clock()), end_session=stopped)
+        loop.stop(timeout, end_session=self._work_over)
         self._stop_metrics()
         shutdown.unregister(self)
 

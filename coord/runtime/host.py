@@ -437,7 +437,8 @@ class Host:
             self._candidate = None
             raise
         self._dying_since = None
-        shutdown.unregister(member)  # it stops after the client of this process, which needs it until then
+        if isinstance(member, HostMember):
+            shutdown.unregister(member)  # it stops after the client of this process, which needs it until then
         with self._changing:
             self._candidate = None
             if not self._leaving.is_set():

@@ -12,10 +12,9 @@ from functools import partial
 from typing import Any
 
 import coord.peer_list as peer_list
-from coord.api.backend import STOP_SECONDS
+from coord.api import finishing
 from coord.api.coordinator import Coordinator, backend_of
 from coord.api.healthcheck import watch_health
-from coord.api.once import end_work
 from coord.backup.automatic import finish_recovery
 from coord.calls.caller import caller_of
 from coord.calls.local_view import LocalView
@@ -72,7 +71,7 @@ _LEAVING = 0.6
 class MemberBackend:
     """Implements `coord.api.backend.Backend`. Subclasses replace the transport, the data directory or the loop."""
 
-    stop_seconds = STOP_SECONDS
+    stop_seconds = shutdown.STOP_SECONDS
     _control: Control
 
     def __init__(
@@ -158,13 +157,21 @@ class MemberBackend:
                 partial(_stop_forgotten, loop, self._control, self._unexpose, self._liveness),
             )
 
-    def stop(self, timeout: float = 5.0) -> None:
+    def begin_finishing(self) -> None:
+        if self._caller.loop is not None:
+            finishing.begin_finishing(self._caller)
+
+    def finish(self, timeout: float) -> None:
+        if self._caller.loop is not None:
+            finishing.finish(self._caller, timeout)
+
+    def stop(self, timeout: float | None = None) -> None:
         loop = self._caller.loop
         if os.getpid() != self._caller.pid or loop is None:
             return
-        deadline = loop.clock() + timeout
         self._control.begin_shutdown()
-        stopped = end_work(self._caller, timeout)
+        stopped, timeout = finishing.finish_for_stop(self._caller, timeout, self.stop_seconds)
+        deadline = loop.clock() + timeout
         if self._unexpose is not None:
             self._unexpose()
         # Work that is still running keeps its lock until the session expires, so that no other process starts it.

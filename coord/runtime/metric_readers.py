@@ -77,8 +77,12 @@ class WorkerReader:
         engine = self._loop.engine
         engine.counters.proposals_given_up = engine.numbering.given_up
         values = {"pending": engine.unanswered, "locks_held": engine.requests.held, "watches": len(engine.watches)}
-        engine.counters.metric_values = values
+        engine.counters.metric_values = values | self._serving_values()
         return engine.counters
+
+    def _serving_values(self) -> dict[str, float]:
+        caller = self._caller()
+        return {"unserved": 0 if caller is None else len(caller.serving.unserved)}
 
 
 class ClientReader(WorkerReader):
@@ -177,5 +181,6 @@ class MemberReader(WorkerReader):
     def current_counters(self) -> Counters:
         counters = self.counters
         counters.proposals_given_up = self._loop.engine.numbering.given_up
-        counters.metric_values, counters.round_trips = metric_values_of(self._loop), round_trips_of(self._loop)
+        counters.metric_values = {**metric_values_of(self._loop), **self._serving_values()}
+        counters.round_trips = round_trips_of(self._loop)
         return counters

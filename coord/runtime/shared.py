@@ -37,9 +37,9 @@ from coord.wire.version import NEWEST
 
 _log = Log("coord.host")
 
-#: The fractions of its `timeout` within which `stop` must transfer leadership and end the session.
+#: The fractions of its time for closing within which `stop` must transfer leadership and end the session.
 _HANDED_OVER, _ENDED = 0.3, 0.8
-#: In an elastic group, half of that timeout is reserved for leaving the group, up to this many seconds.
+#: In an elastic group, half of that time is reserved for leaving the group, up to this many seconds.
 _LEAVE_RESERVE = 10.0
 
 
@@ -162,7 +162,7 @@ class SharedBackend(ClientBackend):
             return True
         return bool(loop.when(lambda: connection.address or selector.refusal, deadline))
 
-    def end_run(self, timeout: float) -> None:
+    def _close(self, timeout: float) -> None:
         host = self._host
         if host is None:
             self._stop_metrics()  # a forked child shows them before it attaches
@@ -173,7 +173,7 @@ class SharedBackend(ClientBackend):
             reserve = min(timeout / 2, _LEAVE_RESERVE) if self.config.voters else (1 - _ENDED) * timeout
             if not self.config.voters:  # an elastic member chooses its successor when it leaves
                 host.hand_over(timeout * _HANDED_OVER)
-            super().end_run(max(0.0, deadline - reserve - clock()))
+            super()._close(max(0.0, deadline - reserve - clock()))
         finally:
             host.stop(max(0.0, deadline - clock()))
             if self._liveness is not None and self._work_over:

@@ -1,8 +1,7 @@
-"""Stops running nodes and clients at process exit, so that other processes need not wait for their sessions to expire.
+"""Stops running nodes and clients at process exit, after their work has finished.
 
-This is only a fallback. It does not run if the process is killed or terminated by an unhandled signal. SIGTERM is
-handled only if the application opts in. If an elected leader's work is still running, its lock is held until it
-expires.
+Other processes then need not wait for their sessions to expire. Nothing runs if the process is killed or terminated by
+an unhandled signal. SIGTERM is handled only if the application opts in.
 """
 
 from __future__ import annotations
@@ -18,13 +17,24 @@ from coord.errors import ConfigurationError
 from coord.system.clock import clock
 from coord.system.forks import WeakOrderedSet
 
-#: Maximum time in seconds by which process exit is delayed, for all objects combined.
-_SECONDS = 2.0
-#: The maximum delay if a member has to leave an elastic group first.
+#: Seconds that an exit, or `stop` without a timeout, waits for running work. With `STOP_SECONDS`, this stays below the
+#: 30 s that gunicorn and Kubernetes allow by default.
+FINISH_SECONDS = 20.0
+#: Seconds that `stop` without a timeout may then take to close, and that an exit may take for all objects combined.
+STOP_SECONDS, _EXIT_SECONDS = 5.0, 2.0
+#: If a member has to leave an elastic group, closing may last until this many seconds after the start of the stop.
 LEAVE_SECONDS = 20.0
+#: Above the priority of all finalizers of `multiprocessing` itself, because the work may need its queues and pools.
+_FINALIZER_PRIORITY = 100
 
 
 class Stoppable(Protocol):
+    def begin_finishing(self) -> None:
+        """Tell the running work to stop, without blocking."""
+
+    def finish(self, timeout: float) -> None:
+        """Wait for the running work."""
+
     def stop(self, timeout: float) -> None: ...
 
 
@@ -46,6 +56,7 @@ def register(obj: Stoppable, *, leaves: bool = False) -> None:
         _pid = os.getpid()
         _started.clear()
         _leaving.clear()
+        _hook_into_child_exit()
     unregister(obj)
     (_leaving if leaves else _started).add(obj)
 
@@ -82,10 +93,45 @@ def _exit(number: int, frame: object) -> None:
     sys.exit(128 + number)
 
 
-def _stop_all() -> None:
+def _hook_into_child_exit() -> None:
+    """Cover the children of `multiprocessing` and Celery, which end with `os._exit` and so skip `atexit`."""
+    if (util := sys.modules.get("multiprocessing.util")) and sys.modules["multiprocessing.process"].parent_process():
+        util.Finalize(None, _stop_after_threads, exitpriority=_FINALIZER_PRIORITY)
+    if signals := sys.modules.get("celery.signals"):
+        signals.worker_process_shutdown.connect(_stop_all, weak=False)
+
+
+def _stop_after_threads() -> None:
+    """Stop all objects once the application's threads have ended. Before Python 3.13, finalizers run earlier."""
+
+    def running() -> list[threading.Thread]:
+        exempt = threading.current_thread(), threading.main_thread()
+        return [each for each in threading.enumerate() if each.is_alive() and not each.daemon and each not in exempt]
+
+    def wait_and_stop() -> None:
+        while threads := running():
+            threads[0].join()
+        _stop_all()
+
+    if running():
+        # Not on this thread: an executor's threads end only after the finalizers have returned.
+        threading.Thread(target=wait_and_stop, name="coord-exit", daemon=False).start()
+    else:
+        _stop_all()
+
+
+def _stop_all(**signal_arguments: object) -> None:
     if _pid != os.getpid():
         return
-    started = clock()
-    for objects, seconds in ((_started, _SECONDS), (_leaving, LEAVE_SECONDS)):
+    started, everything = clock(), _started.all() + _leaving.all()
+    for obj in everything:
+        obj.begin_finishing()
+    for obj in everything:
+        obj.finish(max(0.0, started + FINISH_SECONDS - clock()))
+    now = clock()
+    for objects, deadline in (
+        (_started, now + _EXIT_SECONDS),
+        (_leaving, max(now + STOP_SECONDS, started + LEAVE_SECONDS)),
+    ):
         for obj in objects.all():
-            obj.stop(max(0.0, started + seconds - clock()))
+            obj.stop(max(0.0, deadline - clock()))

@@ -57,8 +57,8 @@ def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
     client.make_restartable(lazy=True, attach=True)
     caller.reset_run(forked=False)
     set_backend(handle, client)
-    background = caller.runs_schedules, caller.runs_recovery
-    caller.runs_schedules = caller.runs_recovery = False
+    background = caller.runs_schedules, caller.runs_recovery, caller.serving.always
+    caller.runs_schedules, caller.runs_recovery, caller.serving.always = False, False, True
     try:
         yield
     finally:
@@ -66,5 +66,5 @@ def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
         caller.reset_run(forked=False)
         caller.rename(name, owner)
         caller.starter = starter
-        caller.runs_schedules, caller.runs_recovery = background
+        caller.runs_schedules, caller.runs_recovery, caller.serving.always = background
         set_backend(handle, backend)

@@ -231,6 +231,7 @@ class RealTimeRuntime:
 
     def start(self, name: str) -> Node:
         node = Node(name, group=GROUP, options=self.options[name])
+        caller_of(node).serving.always = True
         self._members[name] = backend = RealBackend(node, self)
         set_backend(node, backend)
         return node.start()

@@ -380,6 +380,7 @@ class VirtualTimeRuntime:
 
     def start(self, name: str) -> Node:
         self._nodes[name] = node = Node(name, group=self.simulation.group, options=self.simulation.options[name])
+        caller_of(node).serving.always = True
         set_backend(node, VirtualBackend(node, self))
         return node.start()
 

@@ -4,7 +4,7 @@ Workers, metrics and commands all use this module.
 
     coord/shards/NAME/plan              {"layout": count or prefix, "excess": number of keys beyond the limit}
     coord/shards/NAME/items/CHUNK       [[item, worker], ...]; every write of a chunk also writes `plan`
-    coord/shards/NAME/workers/TAG/ID    {"layout": ..., "parent": ...}; ephemeral; TAG is a digest of the layout
+    coord/shards/NAME/workers/TAG/ID    {"layout": ...}; ephemeral; TAG is a digest of the layout
 
 A worker's ID is the owner name of its sessions. The readers skip keys and values that they do not understand.
 """
@@ -46,8 +46,6 @@ class StoredPlan(NamedTuple):
 class StoredWorker(NamedTuple):
     id: str
     layout: Layout
-    #: Identifies the process that forked this worker, or is empty.
-    parent: str
 
 
 def key_prefix(name: str) -> str:
@@ -116,8 +114,8 @@ def read_plan(name: str, rows: Rows) -> StoredPlan | None:
     return StoredPlan(layout, assigned, excess if type(excess) is int else 0)
 
 
-def encode_worker(layout: Layout, parent: str) -> bytes:
-    return encode_value({"layout": layout, "parent": parent})
+def encode_worker(layout: Layout) -> bytes:
+    return encode_value({"layout": layout})
 
 
 def read_workers(name: str, rows: Rows) -> list[StoredWorker]:
@@ -125,7 +123,7 @@ def read_workers(name: str, rows: Rows) -> list[StoredWorker]:
     prefix = worker_prefix(name)
     found = sorted((record.revision, key, record) for key, record in rows if key.startswith(prefix) and record.session)
     return [
-        StoredWorker(key[len(prefix) :].partition("/")[2], fields["layout"], str(fields.get("parent", "")))
+        StoredWorker(key[len(prefix) :].partition("/")[2], fields["layout"])
         for _, key, record in found
         if (fields := _valid_fields(record))
     ]

@@ -19,6 +19,8 @@ from coord.system.strings import plain
 
 #: The prefix of the config keys that describe schedules. The job's name, a slash and a hash of the timetable follow.
 SCHEDULES = "coord/schedule/"
+#: Each process that runs schedules lists their names in an ephemeral key: this prefix, and its session's owner.
+SERVING = "coord/serving/"
 
 _YEAR = 366 * 86_400
 _INTERVAL_MIN, _INTERVAL_MAX = 1, 10 * _YEAR

@@ -18,7 +18,7 @@ from coord.wire.shard_summary import ShardSummary, read_set, summarize_set
 def rows(layout, assigned=None, workers=()):
     plan = {} if assigned is None else shard_layout.encode_plan("mail", StoredPlan(layout, assigned, 0))
     found = [(key, KeyRecord(value, 1, 1, 1, 0, 0, 0)) for key, value in plan.items()]
-    worker = KeyRecord(shard_layout.encode_worker(layout, ""), 1, 1, 1, 7, 0, 0)
+    worker = KeyRecord(shard_layout.encode_worker(layout), 1, 1, 1, 7, 0, 0)
     return found + [(shard_layout.worker_prefix("mail", layout) + id, worker) for id in workers]
 
 

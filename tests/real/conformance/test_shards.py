@@ -156,15 +156,15 @@ def test_stop_hands_the_items_over_without_a_lock_delay(here, other, name):
 
 
 @pytest.mark.only_on("fork")
-def test_a_forked_child_takes_over_the_items_of_its_parent(here, fork, started, name):
+def test_a_forked_child_shares_the_items_with_its_parent(here, fork, started, name):
     started.callback(here.stop)
     worker = Worker(here.shards(name, count=2))
     inherited, parent = worker.wait_for(2), here.name
     fork()
-    until(lambda: all(worker.running[item] is not old for item, old in inherited.items()), "the child's items")
+    until(lambda: any(worker.running[item] is not old for item, old in inherited.items()), "the child's items")
     assert not any(shard.held() for shard in inherited.values())
     assert here.name != parent
-    until(lambda: worker.shards.owners() == {0: here.name, 1: here.name}, "the owners")
+    until(lambda: set(worker.shards.owners().values()) == {parent, here.name}, "the owners")
     assert worker.shards.close()
 
 

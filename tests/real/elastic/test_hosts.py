@@ -193,7 +193,7 @@ def test_a_node_follows_a_group_whose_other_members_are_all_replaced(hosts: Host
 
 SCRIPT = """
 import sys, coord, coord.system.shutdown
-coord.system.shutdown._SECONDS = 0.0
+coord.system.shutdown._EXIT_SECONDS = 0.0
 coord.system.shutdown.LEAVE_SECONDS = 60.0
 here = coord.open("c", **{arguments!r}, options=coord.{options!r}, mode="thread", stop_on_sigterm=True, timeout=60)
 sys.stdin.read()

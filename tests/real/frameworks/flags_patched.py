@@ -22,4 +22,4 @@ def lead(leadership: coord.Leadership) -> None:
     print(f"the work has stopped in {os.getpid()}", flush=True)
 
 
-_leads.wait()
+_leads.wait()  # the master serves only after it has found that no other process does

@@ -73,7 +73,7 @@ def test_fastapi_under_uvicorn(fastapi_app):
 def test_django_under_gunicorn(django_app, flags):
     run("manage.py", "migrate", directory=django_app)
     assert not (django_app / "data").exists()
-    command = ["gunicorn", "wsgi", "--chdir", str(django_app), "--config", str(django_app / "gunicorn.conf.py")]
+    command = ["gunicorn", "wsgi", "--chdir", str(django_app)]
     command += ["--bind", "unix:{socket}", "--workers", "3", *flags]
     # gunicorn creates its control socket in one of these directories.
     variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(django_app))
@@ -117,6 +117,6 @@ def test_a_django_command_declares_no_schedule_and_a_run_closes_its_connection(d
 
 def test_the_guide_quotes_the_examples():
     quoted = [block.partition("\n") for block in blocks(read("integrations")) if block.startswith("# examples/")]
-    assert len(quoted) == 4
+    assert len(quoted) == 3
     for comment, _, code in quoted:
         assert code in (ROOT / comment.removeprefix("# ")).read_text()

@@ -18,14 +18,14 @@ def test_forked_workers_are_added_up_until_all_are_killed():
         page = await_values(observer.scrape, {ITEMS: 60, UNOWNED: 0, OWNED: 60, WAITING: 0, MOVES: 60})
         assert [series for series in page if "name=" in series] == []
 
-        # The child takes over all items, and must not report the counts of its parent again.
+        # The child takes over half of the items, and must not report the counts of its parent again.
         child = parent.call("fork_worker")
         try:
-            await_values(observer.scrape, {ITEMS: 60, UNOWNED: 0, OWNED: 60, WAITING: 0, MOVES: 120})
+            await_values(observer.scrape, {ITEMS: 60, UNOWNED: 0, OWNED: 60, WAITING: 0, MOVES: 90})
         finally:
             os.kill(child, signal.SIGKILL)
         parent.kill()
-        await_values(observer.scrape, {ITEMS: 60, UNOWNED: 60, OWNED: 0, WAITING: 0, MOVES: 120})
+        await_values(observer.scrape, {ITEMS: 60, UNOWNED: 60, OWNED: 0, WAITING: 0, MOVES: 90})
 
         observer.call("remove_plan")
         await_values(observer.scrape, {ITEMS: 0, UNOWNED: 0})

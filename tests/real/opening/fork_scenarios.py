@@ -283,7 +283,7 @@ def a_watch_of_an_earlier_run_does_not_attach_the_child() -> None:
     here.start()
 
     def check() -> None:
-        assert not here._caller.activities()
+        assert not here._caller.activities(served=False)
 
     in_child(check)
 

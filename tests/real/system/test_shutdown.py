@@ -18,7 +18,7 @@ from support.fork_server import run_forked
 BEGIN = """
 import os, signal, sys, threading, time
 import coord, coord.system.shutdown
-coord.system.shutdown._SECONDS = 60.0
+coord.system.shutdown._EXIT_SECONDS = 60.0
 options = coord.Options(wal_segment_bytes=65536, session_ttl=300)
 modes = sys.argv[2:]
 heres = [coord.open(mode, data_dir=os.path.join(sys.argv[1], mode), mode=mode, options=options) for mode in modes]

@@ -264,17 +264,3 @@ def test_a_lock_from_a_session_without_registration_is_not_used(group: Group, mo
         assert len(set(calls)) == 1
     node.config[shard_layout.key_prefix("mail") + "wake"] = None
     group.wait_until(lambda: len(set(calls)) == 2)
-
-
-def test_a_parent_owns_nothing_until_its_workers_have_been_gone_for_a_minute(group: Group) -> None:
-    parent = Recorder(group["a"], count=2)
-    group.wait_until(lambda: len(parent.held) == 2)
-    child = group["b"].shards("mail", count=2)
-    child._parent = caller_of(group["a"]).owner  # as after a fork
-    child.on_assigned(lambda shard: None)
-    group.run(1)
-    assert child.owners() == {0: "b", 1: "b"}
-    child.close()
-    group.run(55)
-    assert not parent.held
-    group.wait_until(lambda: len(parent.held) == 2, 10)

@@ -16,7 +16,6 @@ from coord.api.recipes.shards.worker import Worker
 from coord.calls.caller import Caller, HasCaller, caller_of
 from coord.errors import ClosedError, ConfigurationError
 from coord.machine.commands import KEY_BYTES_MAX
-from coord.system import forks
 from coord.system.callbacks import check_sync
 from coord.wire import shard_layout as keys
 from coord.wire.owner_names import shown
@@ -31,10 +30,7 @@ Function = TypeVar("Function", bound=Callable[[Shard], object])
 class Shards:
     """A thread-safe handle that distributes items evenly among the live workers. Each item has at most one owner.
 
-    A process becomes a worker by calling `on_assigned`. Forked children of a `coord.open` handle continue as workers
-    under their own names. The parent then hands its items over, and becomes a worker again only after it has had no
-    such child for 60 s. A `multiprocessing` child becomes a worker only if it uses the coordinator, and its parent
-    remains a worker.
+    A process that serves becomes a worker by calling `on_assigned`. So do its forked children that serve.
     """
 
     def __init__(
@@ -61,8 +57,6 @@ class Shards:
         self._function: Callable[[Shard], object] | None = None
         self._worker: Worker | None = None
         self._closed = False
-        #: The id of this process, which survives restarts of the coordinator, and the id of the process that forked it.
-        self._process = self._parent = ""
 
     def on_assigned(self, fn: Function) -> Function:
         """Make this process a worker, and call `fn(shard)` on a separate thread for each item assigned to it.
@@ -87,9 +81,9 @@ class Shards:
                 f"Shard set {self.name!r} already has a function in this process. Do all the work for an item in one "
                 "function, or use another name."
             )
-        self._function, self._process = fn, caller.owner
+        self._function = fn
         caller.register(self)
-        caller.when_started(self._start, f"shards {self.name!r}")
+        caller.when_started(self._start, f"shards {self.name!r}", served=True)
         return fn
 
     def owners(self, *, timeout: float | None = None) -> dict[Any, str | None]:
@@ -137,19 +131,16 @@ class Shards:
     def _start(self, loop: Loop) -> None:
         if self._closed or self._function is None:
             return
-        parent = "" if forks.is_multiprocessing_child() else self._parent
-        self._worker = worker = Worker(self._caller, loop, self._settings, self._function, self._process, parent)
+        self._worker = worker = Worker(self._caller, loop, self._settings, self._function)
         if self._closed or self._caller.jobs.stopping:
             worker.begin_close()  # a concurrent `close` or `stop` may have missed it
 
     def _carry_over(self, forked: bool) -> None:
         worker, self._worker = self._worker, None
-        if forked:
-            self._parent, self._process = self._process, self._caller.owner
-            if worker is not None:
-                worker.forget_parent()
+        if forked and worker is not None:
+            worker.forget_parent()
         if not self._closed:
-            self._caller.when_started(self._start, f"shards {self.name!r}")
+            self._caller.when_started(self._start, f"shards {self.name!r}", served=True)
 
 
 def _check_layout(count: int | None, prefix: str | None) -> Layout:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -25,8 +24,6 @@ if TYPE_CHECKING:
 
 _log = Log("coord.shards")
 
-#: Seconds without a forked worker after which its parent works again. Servers replace their workers sooner.
-_CHILDLESS_SECONDS = 60.0
 #: On etcd: the limit on unanswered lock requests, and the seconds between two checks for room.
 _UNANSWERED_MAX, _BATCH_SECONDS = 16, 0.05
 
@@ -38,23 +35,13 @@ class Worker(Reconciler):
     loop's thread.
     """
 
-    def __init__(
-        self,
-        caller: Caller,
-        loop: Loop,
-        settings: ShardSettings,
-        fn: Callable[[Shard], object],
-        process: str,
-        parent: str,
-    ) -> None:
-        """Create a worker. `process` identifies this process, and `parent` identifies the worker that forked it, if
-        any."""
+    def __init__(self, caller: Caller, loop: Loop, settings: ShardSettings, fn: Callable[[Shard], object]) -> None:
         super().__init__(caller, keys.key_prefix(settings.name))
         self.settings, self.function = settings, fn
         self.starter = loop.executor(f"shards {settings.name}")
-        self._loop, self._id, self._process = loop, caller.owner, process
+        self._loop, self._id = loop, caller.owner
         self._key = keys.worker_prefix(settings.name, settings.layout) + self._id
-        self._value = keys.encode_worker(settings.layout, parent)
+        self._value = keys.encode_worker(settings.layout)
         self._planner = Planner(caller, loop, settings, partial(self._advance_soon, loop))
         self._candidates: dict[Item, ItemCandidate] = {}
         #: The plan, and the revisions of the keys that it was read from.
@@ -62,12 +49,19 @@ class Worker(Reconciler):
         self._revisions: list[int] = []
         #: The session in which this worker was last seen registered under a plan with its layout.
         self._admitted: int | None = None
-        #: Until this time, the process leaves the items to its forked workers.
-        self._parent_until = -math.inf
+        #: The keys have been read, and list no worker.
+        self._is_unserved = False
         self._closed = self._batch_pending = False
         self._workers: list[Worker] = caller.shard_workers
         self._workers.append(self)
+        loop.post(partial(caller.serving.add, self, loop))
         self._wake(loop)
+
+    def serving_changed(self) -> None:
+        self._advance(self._loop)
+
+    def unserved(self) -> list[str]:
+        return [f"shards {self.settings.name!r}"] if self._is_unserved and not self._closed else []
 
     def may_work(self, session: int) -> bool:
         """Return whether a lock that was granted in `session` may be used.
@@ -129,7 +123,8 @@ class Worker(Reconciler):
             self._set_plan(keys.read_plan(name, rows))
         workers = keys.read_workers(name, rows)
         self._planner.track(workers)
-        active = not self._is_parent(any(worker.parent == self._process for worker in workers)) and not self._closed
+        self._is_unserved = not workers
+        active = self._caller.serving.active and not self._closed
         # A record of an older session does not count: it is about to be deleted.
         registered = (record := store.get(self._key)) is not None and record.session == session
         self._assign(session if active and registered else None)
@@ -181,25 +176,10 @@ class Worker(Reconciler):
         self._batch_pending = False
         self._advance(self._loop)
 
-    def _is_parent(self, has_children: bool) -> bool:
-        """Return whether this process should take no items because it has forked workers, like a gunicorn master."""
-        if has_children and self._parent_until == -math.inf:
-            _log.info("%s is leaving shard set %r to its forked workers.", self._loop.name, self.settings.name)
-        if has_children:
-            self._parent_until = math.inf
-        elif self._parent_until == math.inf:
-            self._parent_until = self._loop.clock() + _CHILDLESS_SECONDS
-            self._loop.later(_CHILDLESS_SECONDS, partial(self._resume, self._parent_until))
-        return self._parent_until != -math.inf
-
-    def _resume(self, due: float) -> None:
-        if due == self._parent_until:
-            self._parent_until = -math.inf
-            self._advance(self._loop)
-
     def _finish_if_done(self) -> None:
         if self._closed and self._idle and not self._candidates and self in self._workers:
             self._workers.remove(self)
+            self._caller.serving.discard(self)
             self.starter.close()
 
     def _begin(self, loop: Loop) -> None:

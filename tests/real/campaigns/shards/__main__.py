@@ -82,11 +82,6 @@ SCENARIOS = {
         {"count": 64, "workers": [2, 2, 2], "servers": ["gunicorn-preload", "gunicorn"]},
         [start, scenarios.restart_gunicorn_workers],
     ),
-    "preload": Scenario(
-        "12 items; gunicorn --preload forks only after its master has become their owner",
-        {"count": 12, "workers": [0], "servers": ["gunicorn-preload"]},
-        [scenarios.preload],
-    ),
 }
 
 

@@ -15,6 +15,7 @@ def main() -> None:
     application = Application()
     die_with(application.settings["parent"])
     signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+    os.environ["COORD_SERVE"] = "0"
     if application.preloaded:
         application.start()
     master, workers = os.getpid(), set()
@@ -23,6 +24,7 @@ def main() -> None:
         for _ in range(missing):
             if (pid := os.fork()) == 0:
                 die_with(master)
+                os.environ["COORD_SERVE"] = "1"
                 if not application.preloaded:
                     application.start()
                 signal.sigwait([signal.SIGTERM])

@@ -1,6 +1,6 @@
 """The acceptance scenarios of shards, on real processes. Each fails at a violation and returns measurements.
 
-Times are measured and never asserted. All scenarios except `start` and `preload` continue with a running fleet.
+Times are measured and never asserted. All scenarios except `start` continue with a running fleet.
 """
 
 from __future__ import annotations
@@ -177,17 +177,6 @@ def change_count(fleet: ShardedFleet, count: int) -> Results:
     last_old = max(run.ended for run in fleet.journal.runs if run.layout != count)
     first_new = min(run.started for run in fleet.journal.started_after(started) if run.layout == count)
     return {"between the layouts (s)": round(first_new - last_old, 2), "even after (s)": _last_start(fleet, started)}
-
-
-def preload(fleet: ShardedFleet) -> Results:
-    """Start one preloading master without workers. It owns all items, and must give them up when it forks."""
-    pod = fleet.start()
-    count = fleet.settings["shards"]["count"]
-    fleet.wait(lambda: not fleet.workers() and len(fleet.journal.active) == count, "the master to own all items")
-    started = clock()
-    fleet.add_worker(pod)
-    fleet.add_worker(pod)
-    return _after_changes(fleet, started)
 
 
 def restart_gunicorn_workers(fleet: ShardedFleet) -> Results:

@@ -1,0 +1,8 @@
+"""The entry point for Dramatiq."""
+
+import dramatiq
+from dramatiq.brokers.stub import StubBroker
+
+import serving.worker  # noqa: F401
+
+dramatiq.set_broker(StubBroker(middleware=[]))

@@ -1,0 +1,113 @@
+"""Hooks, decorators and watches that must not leave work out silently."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import warnings
+
+import pytest
+
+import coord
+import coord.aio
+from coord.api import candidate
+from coord.calls.caller import caller_of
+from coord.contrib.asgi import with_lifespan
+from coord.testing import Group
+from support.waiting import MAX_WAIT, until
+
+
+@pytest.mark.parametrize("asynchronous", [False, True])
+def test_a_hook_that_blocks_later_hooks_is_named_and_they_never_start(monkeypatch, caplog, asynchronous):
+    monkeypatch.setattr(candidate, "_BLOCKING_SECONDS", 0.1)
+    started = []
+
+    def orders(leadership):
+        started.append("orders")
+        leadership.stopping.wait()
+
+    def refunds(leadership):
+        started.append("refunds")
+
+    with coord.Node(registry=None) as node:
+        here = coord.aio.Coordinator(node) if asynchronous else node
+        here.on_leader(orders)
+        until(lambda: started)
+        here.on_leader(refunds)
+        until(lambda: ".orders of election 'leader' has been running" in caplog.text and ".refunds." in caplog.text)
+    assert started == ["orders"]
+
+
+def test_a_function_that_is_declared_after_the_election_runs_in_that_term():
+    first, second = threading.Event(), threading.Event()
+    with coord.Node(registry=None) as node:
+        node.on_leader(lambda leadership: first.set())
+        assert first.wait(MAX_WAIT)
+        until(lambda: not caller_of(node).elections["leader"][0]._candidate.term.tasks)
+        node.on_leader(lambda leadership: second.set())
+        assert second.wait(MAX_WAIT)
+
+
+def test_a_leadership_whose_lease_runs_out_is_logged_and_counted_once(caplog):
+    with Group(virtual=True) as group:
+        node = group["a"]
+        election = node.election("work")
+        election.volunteer()
+        group.wait_until(lambda: election.is_leader)
+        group.partition(["a"], ["b", "c"])
+        group.wait_until(lambda: not election.is_leader)
+        group.run(1)
+        assert sum(caller_of(node).loop.engine.counters.locks_lost.values()) == 1
+        group.run(60)
+        group.heal()
+        group.wait_until(lambda: election.is_leader)
+        assert sum(caller_of(node).loop.engine.counters.locks_lost.values()) == 1
+    assert "lost leadership" in caplog.text
+
+
+@pytest.mark.parametrize(("decorator", "keywords"), [("locked", {}), ("once", {"key": "k"}), ("leader_only", {})])
+def test_an_async_decorator_warns_about_a_function_that_would_block_the_loop(decorator, keywords):
+    decorate = getattr(coord.aio.Node(), decorator)("name", **keywords)
+
+    def endpoint(): ...
+
+    async def coroutine(): ...
+
+    with pytest.warns(UserWarning, match=f"endpoint is not a coroutine function.*here.sync.{decorator}") as caught:
+        decorate(endpoint)
+    assert caught[0].filename == __file__
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        decorate(coroutine)
+        decorate(lambda: coroutine())
+
+
+def test_entering_a_watch_waits_for_the_existing_keys(directory):
+    async def main():
+        seen = []
+
+        async def slow(event):
+            await asyncio.sleep(0.01)
+            seen.append(event.key)
+
+        async with coord.aio.open(data_dir=directory, registry=None) as here:
+            for key in "abc":
+                await here.config.put(key, 1)
+            async with here.config.watch(callback=slow), here.config.watch("empty/", callback=slow):
+                assert seen == ["a", "b", "c"]
+
+    asyncio.run(main())
+
+
+def test_a_coordinator_that_cannot_start_fails_the_lifespan(directory):
+    (directory / "file").touch()
+    app, sent = with_lifespan(None, coord.aio.open(data_dir=directory / "file", registry=None)), []
+
+    async def receive():
+        return {"type": "lifespan.startup"}
+
+    async def send(message):
+        sent.append(message["type"])
+
+    asyncio.run(app({"type": "lifespan"}, receive, send))
+    assert sent == ["lifespan.startup.failed"]

@@ -1,0 +1,145 @@
+"""The overrides, the reports about work without a server, and the ways in which a process finishes."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+from prometheus_client import CollectorRegistry
+
+import coord
+from coord.calls import serving
+from coord.calls.caller import caller_of
+from frameworks.server import Server, run
+from support.waiting import until
+
+
+def declare(here):
+    """Declare one piece of each kind of work, and return the set of those that have run."""
+    ran = set()
+    here.schedule("job", 1)(lambda: ran.add("job"))
+    here.on_leader(lambda leadership: ran.add("leader"))
+    here.shards("items", count=1).on_assigned(lambda shard: ran.add("shard") or shard.stopping.wait())
+    return ran
+
+
+@pytest.mark.parametrize(
+    ("argument", "variable", "serves"),
+    [(None, "", True), (False, "", False), (True, "0", False), (False, "1", True), (False, "auto", True)],
+)
+def test_the_variable_overrides_the_argument(directory, monkeypatch, argument, variable, serves):
+    monkeypatch.setenv("COORD_SERVE", variable)
+    with coord.open(data_dir=directory, registry=None, serve=argument) as here:
+        here.on_leader(lambda leadership: None)
+        # It queues behind the first candidate, if that one campaigns.
+        other = here.election("leader")
+        try:
+            with other.lead(timeout=0):
+                assert not serves
+        except coord.LockTimeout:
+            assert serves
+
+
+def test_invalid_settings_are_rejected(directory, monkeypatch):
+    with pytest.raises(coord.ConfigurationError, match="serve='no'"):
+        coord.open(data_dir=directory, serve="no")
+    monkeypatch.setenv("COORD_SERVE", "off")
+    with pytest.raises(coord.ConfigurationError, match="COORD_SERVE='off'"):
+        coord.open(data_dir=directory)
+
+
+def test_work_without_a_server_is_reported_until_it_has_one(directory, monkeypatch, caplog):
+    monkeypatch.setattr(serving, "UNSERVED_SECONDS", 0.5)
+    registry = CollectorRegistry()
+
+    def unserved():
+        samples = (sample for family in registry.collect() for sample in family.samples)
+        return sum(sample.value for sample in samples if sample.name == "coord_unserved_work")
+
+    with coord.open(data_dir=directory, registry=registry, serve=False) as script:
+        ran = declare(script)
+        until(lambda: "No process serves election 'leader', schedule 'job', shards 'items'" in caplog.text)
+        until(lambda: unserved() == 3)
+        assert script.leader_only("calls")(lambda: "still work")() == "still work"
+        with coord.open(data_dir=directory, registry=None) as worker:
+            served = declare(worker)
+            until(lambda: len(served) == 3 and unserved() == 0)
+    assert not ran
+
+
+def test_a_process_hands_its_work_over_when_it_stops_serving(directory, monkeypatch):
+    with coord.open(data_dir=directory, registry=None) as here:
+        ran = declare(here)
+        until(lambda: len(ran) == 3 and here.config.keys("coord/serving/"))
+        monkeypatch.setenv("COORD_SERVE", "0")
+        until(lambda: not here.config.keys("coord/serving/") and here.election("leader").leader() is None)
+        until(lambda: here.shards("items", count=1).owners() == {0: None})
+
+
+def script(directory, source, *arguments):
+    (directory / "script.py").write_text(source)
+    return run("script.py", *arguments, directory=directory)
+
+
+def test_a_pool_process_takes_work_that_only_it_declares(directory):
+    source = """
+import logging, multiprocessing, sys, threading
+import coord
+
+def task():
+    logging.basicConfig(stream=sys.stdout)
+    elected = threading.Event()
+    with coord.open(data_dir="data") as here:
+        here.on_leader(lambda leadership: elected.set())
+        print(elected.wait(60), flush=True)
+
+with multiprocessing.get_context("fork").Pool(1) as pool:
+    pool.apply(task)
+"""
+    output = script(directory, source)
+    assert "now runs its background work, although it is a pool process" in output
+    assert "True" in output.split()
+
+
+@pytest.mark.parametrize("thread", ["", "thread"])
+def test_a_forked_child_finishes_its_work_after_its_own_threads(directory, thread):
+    source = """
+import multiprocessing, sys, threading, time
+import coord
+
+def child():
+    here, elected = coord.open(data_dir="data"), threading.Event()
+    here.on_leader(lambda leadership: (elected.set(), leadership.stopping.wait(), print("stopped", flush=True)))
+    elected.wait(60)
+    if sys.argv[1]:
+        threading.Thread(target=lambda: (time.sleep(0.5), here.config.put("a", 1), print("used", flush=True))).start()
+
+process = multiprocessing.get_context("fork").Process(target=child)
+process.start()
+process.join()
+"""
+    assert script(directory, source, thread).split() == ["used"] * bool(thread) + ["stopped"]
+
+
+def test_a_gunicorn_worker_reports_a_lazy_handle_that_nothing_starts(directory):
+    pytest.importorskip("gunicorn")
+    config = directory / "config.py"
+    config.write_text("from coord.calls import serving\nserving.UNSERVED_SECONDS = 0.5\n")
+    command = "gunicorn", "serving.application:wsgi", "-c", str(config), "-b", "unix:{socket}"
+    with Server(directory, *command, variables=dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory))) as server:
+        until(lambda: "but runs none of this work, because its coordinator has not started" in server.log())
+
+
+@pytest.mark.parametrize("voters", [None, 3])
+def test_stop_gives_a_job_the_whole_timeout_and_reports_it(directory, caplog, voters):
+    address = f"ipc://{directory}/member"
+    elastic = {"bind": address, "seeds": [address], "voters": voters} if voters else {}
+    with coord.open("a", data_dir=directory / "data", registry=None, **elastic) as here:
+        # A real run would first have to wait until the new elastic group grants locks.
+        jobs = caller_of(here).jobs
+        jobs.threads.append(0)
+        jobs.executing.add(("once:slow", 0))
+        began = time.monotonic()
+        here.stop(timeout=1)
+        assert time.monotonic() - began >= 1
+    assert "these jobs did not finish within 1 s and may run again elsewhere: slow" in caplog.text

@@ -12,6 +12,21 @@ from typing import Literal
 
 from coord.errors import ConfigurationError
 
+#: Listed because `Options.__module__` is "coord", so tools would no longer find the class here.
+__all__ = [
+    "COMMAND_MARGIN_BYTES",
+    "FRAME_MARGIN_BYTES",
+    "GIB",
+    "KEY_BYTES_MAX",
+    "KIB",
+    "MIB",
+    "VALUE_BYTES_MAX",
+    "ConfigurationError",
+    "Options",
+    "check_member",
+    "for_member",
+]
+
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 #: The maximum size of a config key in UTF-8 bytes. It is not configurable.
 KEY_BYTES_MAX = 512

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Generator
+from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -103,11 +103,14 @@ class Subscription:
         self._feed.close()
 
     def __await__(self: SubscriptionT) -> Generator[Any, None, SubscriptionT]:
-        return self.__aenter__().__await__()
+        return self._await_or_close(self._feed.opened).__await__()
 
     async def __aenter__(self: SubscriptionT) -> SubscriptionT:
+        return await self._await_or_close(self._await_ready)
+
+    async def _await_or_close(self: SubscriptionT, wait: Callable[[], Awaitable[object]]) -> SubscriptionT:
         try:
-            await self._await_ready()
+            await wait()
         except BaseException:
             self.close()
             raise

@@ -32,8 +32,8 @@ class Watch(Subscription):
     A watch with a callback opens immediately. A watch without a callback opens when it is awaited, entered or first
     iterated, and closes when it is garbage-collected. Cancelling a wait for an event does not lose any events.
 
-    Awaiting or entering a watch with a callback also waits until the callback has handled the existing keys. After
-    `default_timeout` it logs a warning and stops waiting.
+    Entering a watch with `async with` also waits until its callback has handled the existing keys. After
+    `default_timeout` it logs a warning and stops waiting. Awaiting a watch does not wait for the callback.
     """
 
     def __init__(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import threading
 from contextlib import suppress
-from functools import partial
 
 import pytest
 
@@ -125,7 +124,7 @@ def test_a_job_that_loses_its_lock_is_not_recorded_as_done(here, other, name, lo
 def test_names_and_keys_may_contain_slashes(here):
     runs, config = [], sync(here).config
     for name, key in (("a", "b/c"), ("a/b", "c"), ("a", "b"), ("ä b", "50 %/ü")):
-        assert here.once(name, key=key)(partial(runs.append, (name, key))).run().outcome == "ran"
+        assert here.once(name, key=key)(lambda run=(name, key): runs.append(run)).run().outcome == "ran"
     assert sorted((record.name, record.key) for record in records(config)) == sorted(runs)
     assert [record.key for record in records(config, "a")] == ["b", "b/c"]
 

@@ -151,7 +151,8 @@ class Candidate:
         if not self.wanted or not self.is_served:
             return []
         lock = self._caller.view.lock(ELECTION + self.name)
-        return [] if lock.holders or lock.queue else [f"election {self.name!r}"]
+        owners = {each.owner for each in lock.holders} | {each.owner for each in lock.queue}
+        return [] if owners - {self._caller.owner} else [f"election {self.name!r}"]
 
     def add_elected_hook(self, hook: ElectedHook, *, in_this_term: bool) -> None:
         self.elected_hooks.append(hook)

@@ -90,7 +90,7 @@ class Timer:
         return self._jobs.stopping or not self._loop.running
 
     def unserved(self) -> list[str]:
-        lists = ConfigMap(self._caller).values(SERVING)
+        lists = (names for key, names in ConfigMap(self._caller).items(SERVING) if key != SERVING + self._caller.owner)
         served = {str(name) for names in lists if isinstance(names, list) for name in names}
         return [f"schedule {name!r}" for name in self._plans.copy() if name not in served]
 

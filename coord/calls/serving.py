@@ -9,6 +9,7 @@ from __future__ import annotations
 import gc
 import math
 import os
+import random
 import sys
 import weakref
 from collections.abc import Iterator
@@ -49,6 +50,8 @@ class Exemption(NamedTuple):
     #: If its work has had no server for this many seconds, the process serves after all. Earlier releases let every
     #: process serve, so a program may have declared its work only there.
     fallback_after: float = math.inf
+    #: Whether the fallback ends once other processes serve all of the work.
+    hands_back: bool = False
 
 
 class Work(Protocol):
@@ -58,7 +61,7 @@ class Work(Protocol):
         """Start or stop the work. Runs on the loop's thread."""
 
     def unserved(self) -> list[str]:
-        """Return a description of each part of the work that no process in the group serves. May block."""
+        """Return a description of each part of the work that no other process serves. May block."""
 
 
 class Serving:
@@ -140,14 +143,15 @@ class Serving:
     def _refresh(self, loop: Loop) -> None:
         self._apply(loop)
         self._keep_awake(loop)
-        if not self.active and (self._work or self.unserved) and loop.clock() >= self._check_at:
+        checks = not self.active or (self._waived is not None and self._waived.hands_back)
+        if checks and (self._work or self.unserved) and loop.clock() >= self._check_at:
             self._check_at, thread = math.inf, loop.executor("serving")
             thread.run(partial(self._check, loop, list(self._work)))
             thread.close()
 
     def _check(self, loop: Loop, work: list[Work]) -> None:
         """Look for work without a server. Runs on a separate thread, because the queries block."""
-        unserved = []
+        unserved = None
         try:
             unserved = sorted({part for each in work for part in each.unserved()})
         except CoordError as error:
@@ -155,13 +159,19 @@ class Serving:
         finally:
             loop.post(partial(self._checked, loop, unserved))
 
-    def _checked(self, loop: Loop, unserved: list[str]) -> None:
+    def _checked(self, loop: Loop, unserved: list[str] | None) -> None:
+        """Act on the result of `_check`, which is None if the check failed."""
         now, exemption = loop.clock(), self._exemption
-        self._check_at = now if unserved else now + _CHECK_SECONDS
+        # The jitter keeps two processes from handing the work back to each other at the same moment.
+        self._check_at = now + _CHECK_SECONDS * random.SystemRandom().uniform(0.5, 1.0)
+        if exemption is None and unserved == []:
+            self._waived = None
+            self._apply(loop)
         if exemption is None or not unserved:
             self._unserved_since = math.inf
             self._set_unserved(loop, [])
             return
+        self._check_at = now
         self._unserved_since = min(self._unserved_since, now)
         arguments = ", ".join(unserved), loop.name, exemption.reason
         if now >= self._unserved_since + exemption.fallback_after:
@@ -197,7 +207,7 @@ def _gunicorn_master() -> Exemption | None:
         if getattr(arbiter, "pid", os.getpid()) == os.getpid():
             # The reasons differ so that a fallback during a slow preload ends when the workers start.
             reason = "it is gunicorn's master" if arbiter.WORKERS else "gunicorn's master has no workers yet"
-            return Exemption(reason, UNSERVED_SECONDS)
+            return Exemption(reason, UNSERVED_SECONDS, hands_back=True)
     return None
 
 

@@ -5,7 +5,10 @@ import time
 from pathlib import Path
 
 import coord
+from coord.calls import serving
 
+# On a busy machine, the workers may take longer to start than a master normally waits for them.
+serving.UNSERVED_SECONDS = float(os.environ.get("UNSERVED_SECONDS", 300))
 DATA = Path(os.environ["DATA"])
 here = coord.open(data_dir=DATA, on_fork="attach", lazy=True, registry=None)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from types import SimpleNamespace
 
 import pytest
 from prometheus_client import CollectorRegistry
@@ -67,6 +68,22 @@ def test_work_without_a_server_is_reported_until_it_has_one(directory, monkeypat
     assert not ran
 
 
+def test_a_gunicorn_master_serves_only_until_a_worker_does(directory, monkeypatch):
+    monkeypatch.setattr(serving, "UNSERVED_SECONDS", 0.5)
+    monkeypatch.setattr(serving, "_CHECK_SECONDS", 0.2)
+    monkeypatch.setattr(serving, "is_under_gunicorn", lambda: True)
+    monkeypatch.setattr(serving, "_instances", lambda _, name: [SimpleNamespace(WORKERS={1})] * (name == "Arbiter"))
+    with coord.open(data_dir=directory, registry=None, process="master") as master:
+        ran = declare(master)
+        until(lambda: len(ran) == 3)
+        term = master.election("leader").leader().token
+        time.sleep(2)  # it must not take itself for another server
+        assert master.election("leader").leader().token == term
+        with coord.open(data_dir=directory, registry=None, serve=True) as worker:
+            served = declare(worker)
+            until(lambda: len(served) == 3 and not caller_of(master).serving.active)
+
+
 def test_a_process_hands_its_work_over_when_it_stops_serving(directory, monkeypatch):
     with coord.open(data_dir=directory, registry=None) as here:
         ran = declare(here)
@@ -123,10 +140,10 @@ process.join()
 
 def test_a_gunicorn_worker_reports_a_lazy_handle_that_nothing_starts(directory):
     pytest.importorskip("gunicorn")
-    config = directory / "config.py"
-    config.write_text("from coord.calls import serving\nserving.UNSERVED_SECONDS = 0.5\n")
-    command = "gunicorn", "serving.application:wsgi", "-c", str(config), "-b", "unix:{socket}"
-    with Server(directory, *command, variables=dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory))) as server:
+    variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory)) | {"UNSERVED_SECONDS": "0.5"}
+    with Server(
+        directory, "gunicorn", "serving.application:wsgi", "-b", "unix:{socket}", variables=variables
+    ) as server:
         until(lambda: "but runs none of this work, because its coordinator has not started" in server.log())
 
 

@@ -55,7 +55,11 @@ def pids(server, *kinds):
 
 
 def serving(server):
-    rows = json.loads(run("-m", "coord", "session", "ls", "-d", str(server.data), "-o", "json"))
+    try:
+        rows = json.loads(run("-m", "coord", "session", "ls", "-d", str(server.data), "-o", "json"))
+    except AssertionError as error:  # the member has not started, or is moving to another worker
+        print(error)
+        return {}
     return {int(row["owner"].rpartition("-")[2]): row["serves"] for row in rows if row["serves"]}
 
 

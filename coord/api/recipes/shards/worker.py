@@ -49,7 +49,7 @@ class Worker(Reconciler):
         self._revisions: list[int] = []
         #: The session in which this worker was last seen registered under a plan with its layout.
         self._admitted: int | None = None
-        #: The keys have been read, and list no worker.
+        #: The keys have been read, and list no other worker.
         self._is_unserved = False
         self._closed = self._batch_pending = False
         self._workers: list[Worker] = caller.shard_workers
@@ -123,7 +123,7 @@ class Worker(Reconciler):
             self._set_plan(keys.read_plan(name, rows))
         workers = keys.read_workers(name, rows)
         self._planner.track(workers)
-        self._is_unserved = not workers
+        self._is_unserved = len(workers) <= (store.get(self._key) is not None)
         active = self._caller.serving.active and not self._closed
         # A record of an older session does not count: it is about to be deleted.
         registered = (record := store.get(self._key)) is not None and record.session == session

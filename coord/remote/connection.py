@@ -305,6 +305,9 @@ class MemberConnection:
         if self._owner.counters.dropped(error.reason):
             _log.warning("%s: dropped a frame: %s (only the first occurrence is logged)", self.identity.name, error)
         if error.reason == "cluster":
+            if address == self.selector.attached_address:
+                # The member's Welcome was read after the connection to its successor had been made.
+                self._detach("a member of another group has taken the address", first=address)
             self.foreign_addresses.add(address)
             self.selector.failed(
                 address, "the member belongs to another group, or the group was recreated", self._owner.now

@@ -88,8 +88,12 @@ def test_coroutine_function_runs_on_the_event_loop(use, hidden):
             await asyncio.sleep(0)
             loops.put_nowait(asyncio.get_running_loop())
 
+        # Only once: the coroutine of a call during the shutdown may never be awaited, which Python warns about.
+        unused = [fn]
         async with one() as here:
-            finish = await USES[use](here, (lambda *arguments: fn(*arguments)) if hidden else fn)
+            finish = await USES[use](
+                here, (lambda *arguments: unused.pop()(*arguments) if unused else None) if hidden else fn
+            )
             assert await loops.get() is asyncio.get_running_loop()
             if callable(finish):
                 finish()

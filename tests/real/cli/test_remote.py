@@ -67,8 +67,8 @@ def test_member_only_commands_and_unreachable_endpoints_are_errors(
     assert "Run this command on a member's machine, with --data-dir" in error_line(2, "session", "ls", *at)
     assert "--endpoints cannot be combined with --data-dir" in error_line(2, "get", "k", *at, "-d", str(workdir))
     monkeypatch.setattr(remote, "_START_SECONDS_MIN", 0.5)
-    nobody = next(free_addresses())
-    assert nobody in error_line(3, "get", "k", "--endpoints", nobody, "--timeout", "0")
+    absent = next(free_addresses())
+    assert absent in error_line(3, "get", "k", "--endpoints", absent, "--timeout", "0")
 
 
 def test_with_keys(address: str, workdir: Path) -> None:

@@ -39,7 +39,7 @@ def test_sigterm_ends_a_node_that_is_waiting_for_its_address(workdir):
 
 
 def test_the_timeout_limits_the_search_for_a_member(workdir):
-    assert "within 2.5 s" in error_line(3, "get", "k", "--timeout", "2.5", "--endpoints", f"ipc://{workdir}/nobody")
+    assert "within 2.5 s" in error_line(3, "get", "k", "--timeout", "2.5", "--endpoints", f"ipc://{workdir}/absent")
 
 
 def test_a_timeout_may_be_longer_than_an_hour(workdir, start_node):

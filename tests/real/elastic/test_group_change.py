@@ -12,7 +12,10 @@ from typing import Any
 import pytest
 
 import coord
+from coord.calls.caller import caller_of
 from coord.cli.main import main
+from coord.wire.client_codec import encode
+from coord.wire.client_messages import HELLO, Busy
 from support.ports import free_port
 from support.waiting import until
 
@@ -83,3 +86,20 @@ def test_a_new_group_ends_watches_and_restores_memberships(client: coord.Client,
         until(lambda: list(node.party("workers").members().values()) == ["here"])
         until(node.election("e").leader)
         client.stop()
+
+
+def test_a_frame_of_another_group_from_the_attached_address_detaches_the_client(client, port, tmp_path) -> None:
+    """The client may have missed the end of the old connection, and would otherwise wait for three pings."""
+    with member(port, tmp_path / "a"):
+        client.start(60).config["key"] = 1
+        loop = caller_of(client).running_loop()
+        connection = loop.engine.connection
+
+        def receive() -> str | None:
+            successor = connection.identity._replace(name="a", group_number=connection.identity.group_number ^ 2)
+            frame = encode(successor, connection.identity.name, Busy("query", 0, HELLO))
+            connection.receive(connection.selector.attached_address, frame)
+            return connection.selector.attached_address
+
+        assert loop.call(receive, 60) is None
+        assert client.config.get("key", linearizable=True) == 1

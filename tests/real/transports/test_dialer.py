@@ -17,7 +17,7 @@ from coord.errors import ConfigurationError
 from coord.transports.base import DOWN, GONE, UP, Arrival, Transport
 from coord.transports.dialer import Dialer
 from coord.transports.memory import MemoryNetwork, MemoryTransport
-from coord.transports.router import REPLIES_QUEUED
+from coord.transports.router import FLOOD_AFTER, REPLIES_QUEUED
 from coord.transports.zeromq import ZeroMQTransport
 from support.transport_harness import READY_DEALER, Member, handshake, poll_for, until
 from support.waiting import MAX_WAIT
@@ -349,7 +349,9 @@ def test_a_flood_of_large_frames_is_dropped(start: Make) -> None:
                 assert time.monotonic() < deadline, "nothing is thrown away"
                 honest += client.transport.send("server", b"honest")
                 client.transport.poll(0.0)
-                server.iterate(0.02, limit=80)  # as a slow host would
+                # A receiver that never pauses can keep up with a sender that gets little CPU time.
+                time.sleep(FLOOD_AFTER)
+                server.iterate(limit=80)
                 server.arrived = [arrival for arrival in server.arrived if len(arrival[1]) < 100]
         finally:
             ended.set()

@@ -26,6 +26,7 @@ def options() -> argparse.Namespace:
     parser.add_argument("--disks", choices=[SLOW, INSTANT], default=INSTANT, help="see exhaustive.scope")
     parser.add_argument("--stickiness", action="store_true", help="voters may also refuse because they hear a leader")
     parser.add_argument("--small-appends", action="store_true", help="one batch in each append")
+    parser.add_argument("--change", action="append", default=[], help='a membership change, such as "remove c"')
     parser.add_argument("--joined", action="store_true", help="two messages may arrive within one iteration")
     parser.add_argument(
         "--old-messages", action="store_true", help="they still arrive in newer terms; many more states"
@@ -49,6 +50,7 @@ def scope_of(given: argparse.Namespace) -> Scope:
         stickiness=given.stickiness,
         small_appends=given.small_appends,
         joined=given.joined,
+        changes=tuple(given.change),
         old_messages=given.old_messages,
         harm_only=given.harm_only,
         opening=tuple(words.strip() for words in given.opening.split(";") if words.strip()),

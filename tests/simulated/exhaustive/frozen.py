@@ -17,16 +17,18 @@ What is abstracted:
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from functools import cache
 from typing import Any, NamedTuple
 
+from coord.raft.batch import MEMBERSHIP as MEMBERSHIP_KIND
 from coord.raft.batch import Batch, encode_entry, make_batch
 from coord.raft.commit_notices import Notices
 from coord.raft.core import Core, InitialState
 from coord.raft.election_state import ElectionState
 from coord.raft.leader_state import LeaderState
-from coord.raft.membership import MemberRecord, Membership
+from coord.raft.membership import MemberRecord, Membership, read_membership
 from coord.raft.messages import (
     Append,
     AppendResponse,
@@ -39,6 +41,9 @@ from coord.raft.messages import (
     ReadRequest,
     ReadResponse,
     Send,
+    TimeoutNow,
+    TransferRefused,
+    Unknown,
     VoteRequest,
     VoteResponse,
 )
@@ -47,6 +52,8 @@ from coord.raft.progress import Progress
 from coord.raft.read_index import Reader
 from coord.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
 from coord.raft.settings import RaftSettings
+from coord.raft.state import on_membership_committed
+from coord.raft.transfers import Transfer
 from coord.wire.version import NEWEST
 
 NAMES = ("a", "b", "c")
@@ -56,14 +63,14 @@ NOW = 1000.0
 LATE = 10.0
 #: Of one life of a follower's reads to the next.
 READ_IDS_PER_START = 1000
-#: The group knows itself: no membership entry is ever written, a leader's first entry is a no-op.
+#: The initial membership. It has every incarnation, so a leader's first entry is a no-op.
 MEMBERSHIP = Membership(
     {name: MemberRecord(f"ipc://{name}", position) for position, name in enumerate(NAMES, 1)}, 7, protocol=NEWEST
 )
 INCARNATIONS = {name: record.incarnation for name, record in MEMBERSHIP.members.items()}
 
-#: (kind, term, first, count)
-FrozenBatch = tuple[int, int, int, int]
+#: (kind, term, first, count). A membership entry has its payload in place of the kind.
+FrozenBatch = tuple[int | bytes, int, int, int]
 FrozenLog = tuple[FrozenBatch, ...]
 #: (class, field, ...)
 FrozenMessage = tuple[Any, ...]
@@ -97,6 +104,9 @@ class FrozenProgress(NamedTuple):
     sent_commit: int
     sent_round: int
     acked_round: int
+    round_target: int
+    caught_up: bool
+    declined: int
 
 
 class FrozenReign(NamedTuple):
@@ -111,6 +121,10 @@ class FrozenReign(NamedTuple):
     #: (log index, sender) of uncommitted proposals of followers.
     forwarded: tuple[tuple[int, str], ...]
     announced: int
+    #: The removed members that have yet to be notified.
+    removed: frozenset[str]
+    #: (target, notified) of a leadership transfer.
+    transfer: tuple[str, bool] | None
 
 
 class FrozenCore(NamedTuple):
@@ -133,6 +147,9 @@ class FrozenCore(NamedTuple):
     forwarded: tuple[int, tuple[int, ...], tuple[tuple[int, tuple[int, ...]], ...]]
     saved: tuple[int, str]
     in_flight: tuple[FrozenPersist, ...]
+    provisional_senders: frozenset[str]
+    #: It has stopped after its removal.
+    halted: bool
 
 
 class FrozenDisk(NamedTuple):
@@ -175,16 +192,13 @@ KNOWN_FIELDS: dict[type, set[str]] = {
         *FrozenProgress._fields,
         *(
             "contact",
-            "declined",
             "deferred_to",
             "deferred_until",
             "disk_slow",
             "snapshot_index",
             "offered_at",
-            "round_target",
             "round_started_at",
             "round_trip",
-            "caught_up",
             "leave_by",
         ),
     },
@@ -219,11 +233,24 @@ class FixedChance:
 @cache
 def thaw_batch(frozen: FrozenBatch) -> Batch:
     kind, term, first, count = frozen
+    if isinstance(kind, bytes):
+        return make_batch(MEMBERSHIP_KIND, term, first, 0, [encode_entry(kind)], 1)
     return make_batch(kind, term, first, 0, [encode_entry(b"")] * count, count)
 
 
 def freeze_log(batches: list[Batch]) -> FrozenLog:
-    return tuple((batch.kind, batch.term, batch.first, batch.last - batch.first + 1) for batch in batches)
+    return tuple((_kind_of(batch), batch.term, batch.first, batch.last - batch.first + 1) for batch in batches)
+
+
+def _kind_of(batch: Batch) -> int | bytes:
+    return bytes(next(batch.payloads())) if batch.kind == MEMBERSHIP_KIND else batch.kind
+
+
+@cache
+def membership_at(log: FrozenLog, index: int) -> Membership:
+    """Return the membership that is in effect at `index`."""
+    payloads = [kind for kind, _, first, _ in log if isinstance(kind, bytes) and first <= index]
+    return read_membership(payloads[-1]) if payloads else MEMBERSHIP
 
 
 def thaw_log(frozen: FrozenLog) -> list[Batch]:
@@ -252,7 +279,7 @@ _FIELDS = {
     kind: tuple(kind.__dataclass_fields__)
     for kind in (
         *(VoteRequest, VoteResponse, AppendResponse, Heartbeat, HeartbeatResponse),
-        *(LeaderPersisted, ReadRequest, ReadResponse),
+        *(LeaderPersisted, ReadRequest, ReadResponse, TimeoutNow, TransferRefused, Unknown),
     )
 }
 
@@ -285,6 +312,8 @@ def freeze(core: Core, disk: FrozenDisk) -> Local:
         (forwarded.number, tuple(forwarded._gathering), asked),
         (core.writes.saved.term, core.writes.saved.vote),
         tuple(_freeze_persist(core, *waiting) for waiting in core.writes.in_flight),
+        frozenset(core.provisional_senders),
+        bool(core.halted),
     )
     return Local(core.name, frozen, disk)
 
@@ -300,12 +329,11 @@ def _check_constants(core: Core) -> None:
         core.election.vetoes,
         core.pull,
     )
-    places = (core.provisional_senders, core.removed)
-    changing = (*places, core.chunk_throttle.waiting, core.election.expect, core.election.needed)
+    changing = (core.chunk_throttle.waiting, core.election.expect, core.election.needed)
     assert not any(unused + changing), f"not in the scope of this search: {unused}, {changing}"
     assert core.snapshot is None and core.older_snapshot is None and log.base == 0, "a snapshot"
-    assert core.history.latest is MEMBERSHIP and core.membership_committed == 0, "a membership"
-    assert not core.damage and not core.lone and not core.withdrawn, "damage"
+    assert core.membership_committed == core.history.at(core.commit)[0], "not between two iterations"
+    assert not core.damage and not core.withdrawn, "damage"
     assert core.handed == core.applied == core.commit, "not between two iterations"
     pending = (core._out, core.writes.reset, core.writes.truncate, core.writes.appended, core.writes.deferred_sends)
     assert not any(pending), f"not between two iterations: {pending}"
@@ -314,15 +342,8 @@ def _check_constants(core: Core) -> None:
 
 
 def _check_leader_constants(leading: LeaderState) -> None:
-    unused = (
-        leading.proposed,
-        leading.transfer_state,
-        leading.removed_members,
-        leading.awaited,
-        leading.requested_changes,
-    )
+    unused = (leading.proposed, leading.awaited, leading.requested_changes)
     assert not any(unused), f"not in the scope of this search: {unused}"
-    assert leading.lease_after_index == 0, "a lease"
     for progress in leading.progress.values():
         assert not progress.disk_slow and not progress.snapshot_index, "a slow disk or a snapshot"
 
@@ -343,6 +364,7 @@ def _freeze_persist(core: Core, persist: Persist, made: float, epoch: int, last_
 
 
 def _freeze_reign(core: Core) -> FrozenReign:
+    transfer = core.leading.transfer_state
     return FrozenReign(
         core.leading.term_start,
         core.leading.rounds.newest,
@@ -352,6 +374,8 @@ def _freeze_reign(core: Core) -> FrozenReign:
         tuple((number, index, tuple(readers)) for number, index, readers in core.leading.reads._confirming),
         tuple(core.leading.notices.forwarded),
         core.leading.announced,
+        frozenset(core.leading.removed_members),
+        transfer and (transfer.target, transfer.notified),
     )
 
 
@@ -377,6 +401,8 @@ def thaw(local: Local, settings: RaftSettings) -> Core:
     for seq, persist in enumerate(frozen.in_flight, start=1):
         core.writes.in_flight.append((_thaw_persist(seq, persist), NOW, int(persist.current), persist.last_index))
     core.writes.seq = len(frozen.in_flight)
+    core.provisional_senders = {name: INCARNATIONS[name] for name in sorted(frozen.provisional_senders)}
+    core.halted = core.removed if frozen.halted else ""
     core.output_ready = True  # nothing is left to take between two iterations
     if frozen.reign is not None:
         _thaw_reign(core, frozen.reign)
@@ -390,6 +416,9 @@ def start(name: str, disk: FrozenDisk, settings: RaftSettings, number: int = 0) 
     core = Core(name, INCARNATIONS[name], settings, FixedChance(number), begin, NOW)
     # The state is rebuilt by applying again what is known to be committed, which changes nothing outside.
     core.handed = core.applied = core.commit
+    for index, membership in core.history.between(0, core.commit):
+        core.membership_committed = index
+        on_membership_committed(core, index, membership)
     return core
 
 
@@ -408,7 +437,11 @@ def _thaw_reign(core: Core, reign: FrozenReign) -> None:
         notices=Notices(core.settings.commit_pause),
         lease_not_before=0.0,
         announced=reign.announced,
+        removed_members={name: INCARNATIONS[name] for name in sorted(reign.removed)},
     )
+    if reign.transfer is not None:
+        core.leading.transfer_state = Transfer(reign.transfer[0], NOW)
+        core.leading.transfer_state.notified = reign.transfer[1]
     core.leading.notices.forwarded.extend(reign.forwarded)
     for name, frozen in sorted(reign.progress):
         core.leading.progress[name] = progress = Progress(frozen.next, NOW)
@@ -433,8 +466,13 @@ def forget_times(core: Core) -> None:
     if core.leading is not None:
         core.leading.heartbeat_due = NOW + core.settings.heartbeat
         core.leading.rounds._times = [NOW] * len(core.leading.rounds._times)
-        for progress in core.leading.progress.values():
-            progress.contact = NOW
+        core.leading.woke_at = -math.inf
+        for name, progress in core.leading.progress.items():
+            progress.contact = progress.round_started_at = NOW
+            if name in core.leading.removed_members:
+                progress.leave_by = NOW + core.settings.election_timeout[1]
+        if core.leading.transfer_state is not None:
+            core.leading.transfer_state.deadline = NOW + core.settings.election_timeout[0]
     core.writes.in_flight = deque((persist, NOW, epoch, last) for persist, _, epoch, last in core.writes.in_flight)
 
 

@@ -12,9 +12,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from typing import Any
+from unittest import mock
 
+from coord.raft import membership_changes
 from coord.raft.batch import Batch, encode_entry
 from coord.raft.core import Core
+from coord.raft.membership import DEMOTE, MemberChange, placeholder_of
 from coord.raft.messages import (
     Append,
     AppendResponse,
@@ -46,6 +49,7 @@ from exhaustive.frozen import (
     freeze,
     freeze_log,
     freeze_message,
+    membership_at,
     start,
     thaw,
     thaw_message,
@@ -53,8 +57,8 @@ from exhaustive.frozen import (
 from exhaustive.scope import FREE, INSTANT, REAL, Scope
 
 #: ("timeout",), ("pre-vote",), ("beat",), ("propose",), ("forward", sender), ("read", id), ("sync", count),
-#: ("crash", kept), ("deliver", late, (sender, message), ...), with more than one message when they arrive within one
-#: iteration, or ("cut short", input): the process ends with the iteration, before the disk has written anything.
+#: ("change", kind, name), ("crash", kept), ("deliver", late, (sender, message), ...), with more than one message when
+#: they arrive within one iteration, or ("cut short", input): the process ends before the disk has written anything.
 Input = tuple[Any, ...]
 #: (place of the member, input): one step of a trace.
 Step = tuple[int, Input]
@@ -85,6 +89,8 @@ class Iteration:
     won: bool = False
     committed: bool = False
     log_changed: bool = False
+    #: The member's last state, if it committed entries and then crashed. Its messages may carry that commit index.
+    before_crash: Local | None = None
 
     @property
     def claims(self) -> bool:
@@ -97,6 +103,7 @@ class Iteration:
             or self.won
             or self.committed
             or self.log_changed
+            or self.before_crash
         )
 
 
@@ -128,7 +135,10 @@ class Process:
             self._take_in(given[1] if given[0] == "cut short" else given)
             self._work()
             if given[0] == "cut short":
+                if core.commit > before.core.commit:
+                    self._made.before_crash = freeze(core, self.disk)
                 self._restart()
+                self._work()
             elif self._scope.disk_answers == INSTANT:
                 while self.core.writes.in_flight:
                     self.core.persisted(NOW, self._sync(len(self.core.writes.in_flight)))
@@ -158,9 +168,14 @@ class Process:
         elif kind == "beat":
             core.tick(NOW + core.settings.heartbeat)
         elif kind == "pre-vote":
-            # Whose it is does not matter: with its own, it is a majority.
-            other = next(name for name in NAMES if name != core.name)
-            core.step(NOW, other, INCARNATIONS[other], VoteResponse(core.term + 1, True, True))
+            for other in core.membership.electorate():
+                if other != core.name and core.role == PRE_CANDIDATE:
+                    core.step(NOW, other, INCARNATIONS[other], VoteResponse(core.term + 1, True, True))
+        elif kind == "change":
+            # Forced changes include all others. Three members allow a demotion only with a lower minimum.
+            change = MemberChange(*given[1:], core.history.latest_index, learner=given[1] == DEMOTE, force=True)
+            with mock.patch.object(membership_changes, "VOTERS_MIN", 1):
+                core.change_members(NOW, change)
         elif kind == "propose":
             require(core.propose(NOW, [encode_entry(b"")]), "a leader refuses a proposal")
         elif kind == "forward":
@@ -200,7 +215,9 @@ class Process:
         """Can it never vote for another in `term`? So it is when the disk knows this vote; or a newer term, as when it
         heard of that within the iteration of its vote."""
         before = self._votes.setdefault(term, vote)
-        return before == vote and ((term, vote) in self._durable or self.disk.hard_state[0] > term)
+        # A vote for a member that is being removed is stored under its placeholder's ID.
+        stored = {(term, vote), (term, placeholder_of(vote, INCARNATIONS[vote]))}
+        return before == vote and (not stored.isdisjoint(self._durable) or self.disk.hard_state[0] > term)
 
     def _promise(self, condition: object, wrong: str) -> None:
         """Breaking it does no harm by itself."""
@@ -234,7 +251,9 @@ class Process:
                 elif isinstance(command, Apply):
                     self._apply(command.batches)
                 elif isinstance(command, Halt):
-                    raise Violation(f"halts: {command.reason}")
+                    committed = core.history.at(core.commit)[1]
+                    require(core.name not in committed.members, f"halts: {command.reason}")
+                    core.writes.in_flight.clear()  # the process ends
 
     def _apply(self, batches: list[Batch]) -> None:
         require(batches[0].first == self.core.applied + 1, f"applies {batches[0]!r} after {self.core.applied}")
@@ -316,14 +335,23 @@ def inputs(local: Local, scope: Scope, reads: int) -> list[Input]:
     """What may happen to this member besides messages and crashes; `reads` were asked before."""
     core = local.core
     found: list[Input] = []
-    if core.role == LEADER or core.term < scope.terms:
+    if core.halted:
+        return found
+    if core.reign is None:
+        times_out = core.term < scope.terms
+    else:  # a sole voter does not step down, so its timeout only starts another round
+        is_sole_voter = membership_at(core.log, log_end(core.log)).quorums == ((local.name,),)
+        times_out = not is_sole_voter or core.reign.rounds < scope.rounds
+    if times_out:
         found.append(("timeout",))
     if core.role == PRE_CANDIDATE and scope.pre_votes == FREE:
         found.append(("pre-vote",))
     if core.reign is not None:
         if core.reign.rounds < scope.rounds:
             found.append(("beat",))
-        if log_end(core.log) < scope.entries:
+        if log_end(core.log) < scope.entries and scope.changes:
+            found += [("change", *change.split()) for change in scope.changes]
+        elif log_end(core.log) < scope.entries:
             senders = [name for name in NAMES if name != local.name]
             found += [("forward", name) for name in senders] if scope.forwarded else [("propose",)]
     if reads < scope.reads:

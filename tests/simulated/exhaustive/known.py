@@ -7,11 +7,17 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from exhaustive.mutants import FOLLOWER_AHEAD, FORWARDED_SLOWLY, TWO_LEAD
+from exhaustive.mutants import CHANGING, FOLLOWER_AHEAD, FORWARDED_SLOWLY, ROUND_TRIP, TWO_LEAD, WITH_LEARNER
 from exhaustive.scope import FREE, INSTANT, REAL, SLOW, Scope, disk_of
 from exhaustive.search import Outcome
 
 QUICK = Scope(pre_votes=INSTANT, disk_answers=INSTANT)
+
+
+def _joint(scope: Scope, change: str, **limits: int) -> Scope:
+    """Return a scope that starts once the joint membership of `change` has committed."""
+    return replace(scope, changes=(change,), opening=(*scope.opening, f"a starts {change}", *ROUND_TRIP), **limits)
+
 
 #: One scope of each kind, for pytest.
 SMALL: dict[str, tuple[Scope, int]] = {
@@ -41,6 +47,10 @@ SMALL: dict[str, tuple[Scope, int]] = {
         7508,
     ),
     "a follower commits, on slow disks": (FORWARDED_SLOWLY, 604),
+    "the end of a promotion": (_joint(WITH_LEARNER, "promote c", terms=1), 52),
+    "the end of a demotion, and a crash": (_joint(CHANGING, "demote c", terms=1, crashes=1), 2159),
+    "the end of a removal, and another leader": (_joint(CHANGING, "remove c"), 5512),
+    "the end of the leader's removal, and another leader": (_joint(CHANGING, "remove a"), 15211),
 }
 #: For ``python tests exhaustive --known``.
 LARGE: dict[str, tuple[Scope, int]] = {

@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from typing import Any
 
-from coord.raft import election, follower, follower_commit, leader, quorum
+from coord.raft import election, follower, follower_commit, leader, membership_changes, quorum
 from coord.raft.core import Core
 from exhaustive.scope import INSTANT, REAL, SLOW, Scope, disk_of
 from simulation.rewrite import Edit, rewritten
@@ -72,6 +72,13 @@ FORWARDED_SLOWLY = replace(
 )
 #: "b" has committed its proposal, and "a" has not.
 FOLLOWER_AHEAD = replace(FORWARDED, opening=(*FORWARDED.opening, "a serves b", "a > b"))
+ROUND_TRIP = ("a > b", "b > a", "a > c", "c > a")
+#: "a" leads three voters, and may change the membership once. Any member may campaign once.
+CHANGING = replace(FORWARDED, terms=2, forwarded=False)
+#: "c" has become a learner, and all members know it. It may be promoted again.
+WITH_LEARNER = replace(
+    CHANGING, entries=4, changes=("promote c",), opening=(*CHANGING.opening, "a starts demote c", *ROUND_TRIP * 3)
+)
 #: As in figure 8 of the paper: in term 1 only "a" got its entry, in term 2 only "b"; then both come back.
 _FIGURE_8 = Scope(
     terms=4,
@@ -285,5 +292,25 @@ MUTANTS = [
         "reads miss what a follower has committed",
         ((leader, "replicate_all", "core.commit_bound", "core.commit"),),
         replace(FOLLOWER_AHEAD, rounds=2, reads=1),
+    ),
+    Mutant(
+        "a learner counts towards the commit quorum",
+        ((leader, "advance_commit", "core.quorums", "(tuple(core.membership.members),)"),),
+        replace(CHANGING, changes=("demote c",)),
+        harm=False,
+    ),
+    Mutant(
+        "a joint membership commits without the outgoing voters",
+        ((leader, "advance_commit", "core.quorums", "core.quorums[:1]"),),
+        WITH_LEARNER,
+        harm=False,
+    ),
+    Mutant(
+        "membership changes overlap, and commit without the outgoing voters",
+        (
+            (membership_changes, "begin", "index > core.commit or membership.outgoing", "False"),
+            (leader, "advance_commit", "core.quorums", "core.quorums[:1]"),
+        ),
+        replace(CHANGING, entries=3, changes=("demote b", "demote c")),
     ),
 ]

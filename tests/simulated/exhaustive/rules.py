@@ -11,10 +11,8 @@ from functools import cache
 from typing import NamedTuple
 
 from coord.raft.roles import LEADER
-from exhaustive.frozen import NAMES, FrozenLog, Local
+from exhaustive.frozen import FrozenLog, Local, membership_at
 from exhaustive.iteration import Iteration, log_end, log_term, require
-
-MAJORITY = len(NAMES) // 2 + 1
 
 
 class History(NamedTuple):
@@ -38,9 +36,11 @@ def check_group(iteration: Iteration, group: Sequence[Local], history: History, 
         for other in group:
             same = other.name != local.name and other.core.role == LEADER and other.core.term == local.core.term
             require(not same, f"{other.name} and {local.name} both lead term {local.core.term}")
+    if iteration.before_crash is not None:
+        history = _committed(iteration.before_crash, group, history, harm_only)
     if iteration.committed:
         history = _committed(local, group, history, harm_only)
-    if iteration.won or iteration.committed:
+    if iteration.won or iteration.committed or iteration.before_crash:
         for other in group:
             _leader_is_complete(other, history)
     if not harm_only:
@@ -75,9 +75,10 @@ def _committed(local: Local, group: Sequence[Local], history: History, harm_only
         f"{local.name} is in term {core.term}, and commits {index} of term {term} by counting",
     )
     holders = [other.name for other in group if _same_up_to(other.disk.log, core.log, index)]
-    require(
-        len(holders) >= MAJORITY or harm_only, f"{local.name} commits {index}, which only the disks of {holders} hold"
-    )
+    # Scopes with changes have no proposals, so no later membership is appended before this entry commits.
+    quorums = membership_at(core.log, index).quorums
+    has_quorum = all(2 * len({*holders} & {*voters}) > len(voters) for voters in quorums)
+    require(has_quorum or harm_only, f"{local.name} commits {index}, which only the disks of {holders} hold")
     new = [(log_term(core.log, place) or 0, core.term) for place in range(len(known) + 1, index + 1)]
     return history._replace(committed=(*known, *new))
 

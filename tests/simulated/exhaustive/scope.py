@@ -42,6 +42,8 @@ class Scope:
     small_appends: bool = False
     #: Proposals come from followers, which may then commit them before the leader does.
     forwarded: bool = False
+    #: The membership changes that a leader may start instead of taking a proposal, such as "remove c".
+    changes: tuple[str, ...] = ()
     #: Two messages may also arrive within one iteration.
     joined: bool = False
     #: Do messages of an older term than their receiver has on disk still arrive? If not, many fewer states remain, of
@@ -56,7 +58,7 @@ class Scope:
     disks: tuple[FrozenDisk, ...] = (FrozenDisk((0, ""), (), 0),) * len(NAMES)
     #: What happens first, so that the search begins deeper: "a stands", "a beats", "a proposes", "a syncs" (all that
     #: waits is on disk), "a > b" (b hears all that a has said to it since it last did), "a serves b" (a takes a
-    #: proposal of b), "a crashes" (and loses its unsynced writes).
+    #: proposal of b), "a crashes" (and loses its unsynced writes), "a starts demote c" (a membership change).
     opening: tuple[str, ...] = ()
 
     def settings(self) -> RaftSettings:
@@ -71,6 +73,7 @@ class Scope:
         parts += [
             name for name in ("stickiness", "small_appends", "forwarded", "joined", "harm_only") if getattr(self, name)
         ]
+        parts += self.changes
         if not self.old_messages:
             parts.append("old messages are lost")
         if len(set(self.disks)) > 1:

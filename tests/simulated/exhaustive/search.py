@@ -15,7 +15,7 @@ never: so loss, reordering and any number of repetitions need no steps of their 
 - *Dead letters.* An answer of an older term than its receiver's disk knows is dropped, if indeed it does nothing to it
   now. A test compares with a search that drops nothing: the same groups of members are reached.
 - *Names.* States that differ only in who is called what are one (`frozen.rename`), as the core does not care about
-  names; a test holds that.
+  names; a test holds that. Membership entries contain names, so scopes with `changes` keep all states apart.
 - *Iterations are atomic* (`iteration`), and a crashed member restarts immediately: downtime only delays messages.
 
 Breadth first, so the first violation found has the shortest trace, up to those free answers.
@@ -498,7 +498,7 @@ class Search:
 
     def _best_orders(self, group: tuple[int, ...]) -> tuple[list[int], tuple[int, ...]]:
         images = []
-        for order, places in enumerate(ORDERS):
+        for order, places in enumerate(ORDERS[:1] if self.scope.changes else ORDERS):
             moved = [0 for _ in PLACES]
             for place in PLACES:
                 moved[places[place]] = self._image_of_member(group[place], order)

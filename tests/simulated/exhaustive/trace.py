@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from coord.raft.membership import read_membership
 from coord.raft.messages import Append, Heartbeat
 from exhaustive.frozen import NAMES, FrozenLog, FrozenMessage, Local, freeze, start
 from exhaustive.iteration import Input, Iteration, Process, Step, Violation, deliveries, require
@@ -64,8 +65,8 @@ class Trace:
             for sender, receiver, message in list(self.said):
                 if (sender, receiver) == (name, to) and (sender, message) not in heard:
                     self._step((NAMES.index(to), ("deliver", True, (sender, message))), free=False)
-        elif what == "serves":
-            self._step((NAMES.index(name), ("forward", *more)), free=False)
+        elif what in ("serves", "starts"):
+            self._step((NAMES.index(name), ("forward" if what == "serves" else "change", *more)), free=False)
         else:
             place = NAMES.index(name)
             waiting = len(self.group[place].core.writes.in_flight)
@@ -189,6 +190,7 @@ def _describe_input(given: Input) -> str:
         "beat": "sends its heartbeats",
         "propose": "takes a proposal",
         "forward": f"takes a proposal of {given[-1]}",
+        "change": f"is asked to {' '.join(map(str, given[1:]))}",
         "read": f"is asked for read {given[-1]}",
         "sync": f"has its oldest {given[-1]} writes on disk",
         "crash": f"crashes, the oldest {given[-1]} of the waiting writes being on disk; starts again",
@@ -205,7 +207,10 @@ def _describe_message(message: FrozenMessage) -> str:
 
 
 def _log(log: FrozenLog) -> str:
-    """The terms of its entries, as in the paper."""
-    return (
-        "[" + " ".join(f"{first}:t{term}" + ("" if count == 1 else f"x{count}") for _, term, first, count in log) + "]"
-    )
+    """The terms of its entries, as in the paper, and the voters of each membership."""
+    return "[" + " ".join(_describe_batch(*batch) for batch in log) + "]"
+
+
+def _describe_batch(kind: int | bytes, term: int, first: int, count: int) -> str:
+    voters = f"({'+'.join(map(''.join, read_membership(kind).quorums))})" if isinstance(kind, bytes) else ""
+    return f"{first}:t{term}{voters}" + ("" if count == 1 else f"x{count}")

@@ -54,6 +54,8 @@ for _signal, _handler in ((signal.SIGINT, signal.default_int_handler), (signal.S
 _COMPILED = ""
 if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):
     _COMPILED = os.environ["PYTHONPYCACHEPREFIX"] = tempfile.mkdtemp(prefix="coord-test-compiled-")
+# The tests may run in a container, where every single-member group would log a warning.
+os.environ["COORD_SINGLE_MACHINE"] = "1"
 
 
 def pytest_configure(config: pytest.Config) -> None:

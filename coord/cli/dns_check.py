@@ -41,7 +41,9 @@ def check_dns(setup: MemberSetup, running: Mapping[str, str], timeout: float) ->
         )
     host = own_address(given) or local_address(listed)
     if host is None or endpoint_of(host, seeds.port) not in listed:
-        why = "A process that DNS does not list can join a group, but cannot bootstrap one or become a voter."
+        why = (
+            "A process that DNS does not list can join a group, but cannot bootstrap one. A virtual IP does not count."
+        )
         return Finding(
             "dns", WARNING, f"{found}. This machine{f' ({host})' * bool(host)} is not listed", why, _LIST_ALL
         )

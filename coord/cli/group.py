@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import argparse
 import time
+from typing import Any
 
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, table
 from coord.cli.status import UNKNOWN, for_json
 from coord.cli.stopped import reader_of
-from coord.control.errors import NO_QUORUM, OK, CommandError
+from coord.control.client import ControlClient
+from coord.control.errors import NO_QUORUM, OK, USAGE, CommandError
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -37,9 +39,19 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     parser.set_defaults(func=transfer)
 
 
+def _group_status(client: ControlClient) -> dict[str, Any]:
+    """Return the node's status. Raises CommandError if the node has not joined its elastic group."""
+    reply: dict[str, Any] = client.call("status")
+    if reply.get("spare"):
+        raise CommandError(reply["waiting"], USAGE)
+    if reply.get("waiting"):
+        raise CommandError(f"{reply['name']!r} has not joined its group: {reply['waiting']}", NO_QUORUM)
+    return reply
+
+
 def members(args: argparse.Namespace) -> int:
     with reader_of(args) as client:
-        reply = client.call("status")
+        reply = _group_status(client)
     if args.output == "json":
         print_json(for_json(reply)["members"])
         return OK
@@ -54,7 +66,7 @@ def members(args: argparse.Namespace) -> int:
 
 def leader(args: argparse.Namespace) -> int:
     with client_of(args) as client:
-        reply = client.call("status")
+        reply = _group_status(client)
     name = reply["leader"]
     if name is None:
         raise CommandError(

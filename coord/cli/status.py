@@ -183,6 +183,9 @@ def _print(replies: Sequence[Reply], form: str) -> None:
 
 
 def _lines(replies: Sequence[Reply]) -> list[str]:
+    waiting = [printable(f"{reply['name']}: {reply['waiting']}") for reply in replies if reply.get("waiting")]
+    if all(reply.get("spare") for reply in replies):
+        return waiting
     # The node with the highest term knows the newest leader, and the leader knows most about the other members.
     best = max(replies, key=lambda reply: (reply["term"], reply["role"] == "leader"))
     quorum = "quorum yes" if best["quorum_ok"] else style("quorum NO", f"{BOLD};{RED}")
@@ -191,7 +194,7 @@ def _lines(replies: Sequence[Reply]) -> list[str]:
     return [
         f"group {printable(best['group'])}  leader {best['leader'] or 'none'}  {quorum}  commit {best['commit_index']}",
         *table(_HEADER, rows, _NUMBERS, _colour_of),
-        *(printable(f"{reply['name']}: {reply['waiting']}") for reply in replies if reply.get("waiting")),
+        *waiting,
     ]
 
 

@@ -65,7 +65,8 @@ def _status(request: ControlRequest) -> dict[str, Any]:
     if not status["members"]:  # never true of a stopped member's stored state, which has no loop
         engine = request.caller.running_loop().engine
         if isinstance(engine, Replica) and engine.elastic is not None:
-            status["waiting"] = request.node.health().ready()
+            notice = request.spare_notice()
+            status["waiting"], status["spare"] = notice or request.node.health().ready(), bool(notice)
     return status
 
 

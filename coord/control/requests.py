@@ -18,8 +18,11 @@ from coord.control.lock_listing import has_quorum
 from coord.control.protocol import ITEM, VERSION, BadControlFrame, send_frame
 from coord.control.stored_state import StoredView
 from coord.errors import CoordError, Unavailable
+from coord.member.replica import Replica
 
 _ROWS_PER_ITEM = 100
+#: The operations that describe the host, and so also work on a spare.
+_ABOUT_HOST = ("status", "settings")
 
 
 class ControlRequest(NamedTuple):
@@ -43,6 +46,18 @@ class ControlRequest(NamedTuple):
         """Send `rows` as a series of response items, with up to `size` rows per item."""
         for start in range(0, len(rows), size):
             self.send(rows[start : start + size])
+
+    def spare_notice(self) -> str:
+        """Return why this host cannot run commands if it is a spare of an elastic group, and otherwise ""."""
+        loop = self.caller.loop
+        if loop is None or not isinstance(replica := loop.engine, Replica) or not replica.discovery.spare:
+            return ""
+        seeds = replica.seeds.dns or ",".join(replica.discovery.member_addresses())
+        return (
+            "This host is a spare, so it has no copy of the group's data. Its workers use the members. Run the command "
+            f"on a member's host, or replace --data-dir with --endpoints {seeds} --group {self.node.group}"
+            f"{' --key FILE' if self.encrypted else ''}."
+        )
 
     def exit_code(self, error: CoordError) -> int:
         """Return the exit code for `error`, distinguishing a lost quorum from a timeout."""
@@ -88,6 +103,8 @@ class ControlOperation:
                 f"The {self.name} operation needs a member. Run this command on a member's machine, with --data-dir.",
                 USAGE,
             )
+        if self.name not in _ABOUT_HOST and (notice := request.spare_notice()):
+            raise CommandError(notice, USAGE)
         return self.function(request, **arguments)
 
 

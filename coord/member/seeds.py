@@ -10,6 +10,7 @@ from typing import NamedTuple
 from coord.raft.bootstrap import BootstrapRecord
 from coord.storage.bootstrap_record import load_bootstrap_record, save_bootstrap_record
 from coord.storage.directory import DataDirectory
+from coord.storage.listed_members import load_listed_members, save_listed_members
 from coord.storage.promise import Promise, load_promise, save_promise
 from coord.storage.seen_group import has_seen_group, record_seen_group
 
@@ -42,12 +43,15 @@ class Seeds(NamedTuple):
     #: Returns the latest answer without blocking, and schedules a refresh: about once a second if the argument
     #: (`urgent`) is true, otherwise rarely.
     dns: Callable[[bool], DnsAnswer] | None = None
-    #: Whether this host has seen the elastic group since its start, and the function that records that on disk.
+    #: Whether this data directory has seen an elastic group, and the function that records that on disk.
     seen_group: bool = False
     record_seen_group: Callable[[], None] = lambda: None
     #: The promise for a recovery on this member's disk, and the function that replaces it.
     promise: Promise = Promise()
     keep_promise: Callable[[Promise], None] = lambda promise: None
+    #: The incarnations of the members that DNS has listed, and the function that replaces them on disk.
+    listed: frozenset[int] = frozenset()
+    keep_listed: Callable[[frozenset[int]], None] = lambda listed: None
 
     def stored_in(self, directory: DataDirectory) -> Seeds:
         """Return a copy of these settings that loads and saves its state in `directory`. Raises StorageError if the
@@ -55,8 +59,10 @@ class Seeds(NamedTuple):
         return self._replace(
             record=load_bootstrap_record(directory),
             keep_record=partial(save_bootstrap_record, directory),
-            seen_group=self.voters > 0 and has_seen_group(directory.files, directory.path),
+            seen_group=has_seen_group(directory.files, directory.path),
             record_seen_group=partial(record_seen_group, directory.files, directory.path),
             promise=load_promise(directory.files, directory.path, directory.identity),
             keep_promise=partial(save_promise, directory),
+            listed=load_listed_members(directory) if self.recover else frozenset(),
+            keep_listed=partial(save_listed_members, directory),
         )

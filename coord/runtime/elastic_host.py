@@ -10,15 +10,12 @@ from __future__ import annotations
 import random
 import threading
 import time
-from contextlib import suppress
 
 from coord.errors import CoordError
 from coord.runtime import presence
 from coord.runtime.helper import Helper
 from coord.runtime.host import Host, HostSelector
 from coord.storage.directory import is_locked
-from coord.storage.files import OsFiles
-from coord.storage.seen_group import forget_seen_group, has_seen_group
 from coord.system.clock import clock
 from coord.system.logs import blocking_logger
 from coord.system.spawn import SpawnError
@@ -46,19 +43,8 @@ class ElasticHost(Host):
 
     def start(self, timeout: float) -> None:
         deadline = clock() + timeout
-        self._forget_group_if_first()
         super().start(timeout)
         self._presence = presence.Presence(self._path, deadline - clock())
-
-    def _forget_group_if_first(self) -> None:
-        """Forget the previous group if no other process on this host is using the data directory.
-
-        This lets the host bootstrap a new group after all of its processes have restarted.
-        """
-        files, path = OsFiles(), self._path
-        with suppress(OSError):  # the host then keeps waiting for the group, which is safe
-            if has_seen_group(files, path) and not is_locked(path) and not presence.is_in_use(path):
-                forget_seen_group(files, path)
 
     def begin_stop(self) -> None:
         self._stopping = True

@@ -41,6 +41,7 @@ from coord.runtime.member_config import (
     check_members,
     check_seeding,
     sort_peers,
+    warn_about_container,
     warn_about_even_size,
     warn_about_listener,
 )
@@ -140,6 +141,8 @@ class MemberBackend:
                 raise Unavailable(
                     f"member {self.name!r} was not ready within {timeout:g} s. Its first write has not completed."
                 )
+            if directory and isinstance(directory.files, OsFiles) and member_of(loop).core.lone and not self._seeds:
+                warn_about_container(self.name, self._real_data_dir())
             member_of(loop).counters.insecure = self._exposed
             self._unexpose = self._expose(loop)
             if self._healthcheck is not None:

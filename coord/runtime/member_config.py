@@ -19,8 +19,9 @@ from coord.raft.membership import is_long, is_name, membership_of
 from coord.raft.membership_changes import fits
 from coord.runtime.dns_seeds import DnsSeeds, parse_dns
 from coord.security.keys import Keys, check_keys
+from coord.system.containers import ephemeral_platform
 from coord.system.logs import Log
-from coord.system.strings import split_list
+from coord.system.strings import split_list, variable
 from coord.transports.address import has_same_port_or_path, is_ephemeral_port, is_local, parse_bind, parse_peer
 
 _log = Log("coord.host")
@@ -33,6 +34,8 @@ DESCRIPTORS = 100
 VOTERS = (3, 5, 7)
 #: A generated name has at most 63 characters, so that it is not a long name (see `is_long`).
 _HOST_NAME_MAX, _SUFFIX_BYTES = 54, 4
+#: The environment variable that silences `warn_about_container`.
+_SINGLE_MACHINE = "COORD_SINGLE_MACHINE"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -284,6 +287,18 @@ def warn_about_listener(name: str, bind: str, dialled: str, clients: int, *, ins
             "%s: port %d is in the ephemeral range, so an outgoing connection may be using it when this member "
             "restarts. Choose a lower port, or add it to net.ipv4.ip_local_reserved_ports.",
             *(name, port),
+        )
+
+
+def warn_about_container(name: str, directory: str) -> None:
+    """Warn if a single-member group keeps its data in a directory that belongs to one container."""
+    if (variable(_SINGLE_MACHINE) or "").lower() not in ("1", "true") and (platform := ephemeral_platform(directory)):
+        _log.warning(
+            "%s: this container runs a group of its own on %s, and data_dir %s is not a persistent volume. Other "
+            "replicas do not share its locks or leader, so every job runs once per replica, and each release deletes "
+            "the data. To connect the replicas, pass seeds= and voters= (see docs/operations/kubernetes.md). For a "
+            "single replica, mount a volume, or set %s=1 to silence this warning.",
+            *(name, platform, directory, _SINGLE_MACHINE),
         )
 
 

@@ -1,7 +1,7 @@
 """Manages the "seen group" marker file. A host writes this file when it discovers an elastic group but is not a member.
 
-Such a host must not help to bootstrap another group. The file preserves this information when the member moves to
-another process on the host, and when a removed member restarts without its data.
+Such a host must not help to bootstrap another group, even after a restart: the group may only be stopped, with its data
+on the volume of a machine that DNS does not list yet. The file is therefore never deleted.
 """
 
 from __future__ import annotations
@@ -21,9 +21,3 @@ def record_seen_group(files: Files, path: str) -> None:
     if not has_seen_group(files, path):
         files.close(files.create(f"{path}/{SEEN_GROUP}", 0))
         files.sync_directory(path)
-
-
-def forget_seen_group(files: Files, path: str) -> None:
-    """Delete the marker file. Call this after all processes on the host have restarted. May raise OSError."""
-    if has_seen_group(files, path):
-        files.unlink(f"{path}/{SEEN_GROUP}")

@@ -96,6 +96,7 @@ def shell_variables(directory: Path) -> dict[str, str]:
     plain = {name: value for name, value in os.environ.items() if not name.startswith("COORD_")}
     return {
         **plain,
+        "COORD_SINGLE_MACHINE": "1",
         "PATH": f"{programs}:{os.environ['PATH']}",
         "PYTHONPATH": str(Path(coord.__file__).parent.parent),
     }

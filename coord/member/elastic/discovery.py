@@ -76,8 +76,8 @@ class ElasticDiscovery(Discovery):
         problem = self.seed_list.problem(replica.now)
         return (
             f"this host has seen the group before, but no member is responding{f', and {problem}' if problem else ''}. "
-            "It will not bootstrap a second group. If all members are gone, stop all hosts and start new hosts, which "
-            "will bootstrap an empty group"
+            "It will not bootstrap a second group. Start a member that has the data. To start an empty group instead, "
+            "stop all hosts and start them with empty data directories"
         )
 
     def _make_bootstrap(self) -> Bootstrap:
@@ -145,7 +145,10 @@ class ElasticDiscovery(Discovery):
         if self._polls_leader_only():
             return SeedStatus.MEMBER, self._leader
         if self._bootstrap.group_exists:
-            return SeedStatus.UNAVAILABLE, "has seen a group and will not bootstrap a new group until it is restarted"
+            return (
+                SeedStatus.UNAVAILABLE,
+                "has seen a group and will not bootstrap a new group with this data directory",
+            )
         return super()._without_group()
 
     def _on_response(self, sender: Identity, message: SeekResponse) -> None:

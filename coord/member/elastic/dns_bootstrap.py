@@ -80,7 +80,15 @@ class DnsBootstrap(Bootstrap):
         replica, seed_list, expect = self._replica, self._seed_list, self._seeds.expect
         if problem := seed_list.problem(replica.now) or self._not_empty():
             return problem
-        processes = {seed.identity for seed in self.empty_seeds().values()}
+        empty = self.empty_seeds()
+        processes = {seed.identity for seed in empty.values()}
+        if len(processes) == 1 and (forwarded := next(iter(empty.values())).address) not in empty:
+            # Each process behind a load balancer could find only itself, and would bootstrap its own group.
+            return (
+                f"DNS lists {', '.join(empty)}, which forwards connections to {forwarded}. Virtual IPs are not "
+                "supported. Use a name that lists every process (Kubernetes: clusterIP: None; Swarm: tasks.SERVICE), "
+                "or pass advertise= if the listed address belongs to this machine alone"
+            )
         if replica.identity not in processes:
             return f"DNS does not list this member's address {self._address} yet"
         name, count = Counter(identity.name for identity in processes).most_common(1)[0]

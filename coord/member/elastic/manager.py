@@ -48,7 +48,7 @@ class ElasticManager:
         self._driver = RoleDriver(
             replica, seeds, replica.discovery.seed_list, self._departures, replica.registers.changes
         )
-        self.recovery = Recovery(replica, group, address, seeds)
+        self.recovery = Recovery(replica, group, address, seeds, replica.discovery.seed_list)
         #: When the leader next runs the policy. An idle leader runs it with each heartbeat, so no timer is needed.
         self._policy_at = -math.inf
         #: While this member is leaving, the time since which a majority of the voters has been known to be down.

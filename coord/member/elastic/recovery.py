@@ -20,9 +20,11 @@ from typing import Protocol
 
 from coord.errors import CoordError, StorageError, Unavailable
 from coord.machine.state_machine import Machine
+from coord.member.elastic.listed_members import ListedMembers
 from coord.member.elastic.survivor_scan import EXPECTED_TIMEOUTS, Response, ScanContext, SurvivorScan
 from coord.member.refusals import Refusals
 from coord.member.replay import Replayed
+from coord.member.seed_list import SeedList
 from coord.member.seeds import Seeds
 from coord.raft.quorum import majority
 from coord.storage.promise import Promise
@@ -56,10 +58,11 @@ class Recovery:
     """Responds to recovery probes, and takes part in automatic recovery if `Seeds.recover` is set. Nothing runs while
     the group has a leader."""
 
-    def __init__(self, replica: RecoveryContext, group: str, address: str, seeds: Seeds) -> None:
+    def __init__(self, replica: RecoveryContext, group: str, address: str, seeds: Seeds, seed_list: SeedList) -> None:
         self._replica, self._group, self._address, self._seeds = replica, group, address, seeds
         self._promise = seeds.promise
         self._dns = seeds.dns if seeds.recover else None
+        self._listed = ListedMembers(replica, seeds, seed_list)
         #: Since when this member has belonged to a group and had no leader.
         self._lost_at: float | None = None
         self._scan: SurvivorScan | None = None
@@ -92,6 +95,8 @@ class Recovery:
         replica = self._replica
         shortest, longest = replica.options.election_timeout
         dialled = self.dialled
+        if self._dns is not None:
+            self._listed.update()
         if not self._is_lost():
             self._lost_at, self._scan, self._due, self._why = None, None, math.inf, ""
         elif self._lost_at is None:
@@ -220,7 +225,7 @@ class Recovery:
         own = self._replica.identity
         if self._has_quorum(others):
             return "a majority of the voters is running and may still elect a leader"
-        if refusal := self._refusal():
+        if refusal := self._may_run_unlisted(others) or self._refusal():
             return f"{refusal}. Restart the missing voters with their data, or run `coord recover`"
         if self._promise.candidate != own.incarnation and not self._make_promise(own, self._promise.serial + 1):
             return ""
@@ -244,8 +249,20 @@ class Recovery:
         free = [one.sender for one in others if not one.report.serial]
         if not self._promise.serial:
             free.append(self._replica.identity)
-        names = {one.name for one in free if core.membership.has(one.name, one.incarnation)}
-        return all(len(names.intersection(voters)) >= majority(len(voters)) for voters in core.quorums)
+        return self._is_quorum({one.name for one in free if core.membership.has(one.name, one.incarnation)})
+
+    def _may_run_unlisted(self, others: Sequence[Response]) -> str:
+        """Return why the old group may have continued on members that DNS omits, or "" if it cannot have."""
+        core = self._replica.core
+        silent = core.membership.members.keys() - {core.name, *(one.sender.name for one in others)}
+        # The silent voters may have passed their votes to a silent learner before they were deleted.
+        unlisted = silent & self._listed.never_listed()
+        if not unlisted or not self._is_quorum(silent):
+            return ""
+        return f"DNS has never listed {', '.join(sorted(unlisted))}, so the group may still be running there"
+
+    def _is_quorum(self, names: set[str]) -> bool:
+        return all(len(names.intersection(voters)) >= majority(len(voters)) for voters in self._replica.core.quorums)
 
     def _refusal(self) -> str:
         """Return the reason why this member's state must not be recovered automatically, or "" if it may be."""

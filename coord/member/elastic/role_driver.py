@@ -6,7 +6,7 @@ Each decision is made from the current state, so a step that is rejected or lost
 from __future__ import annotations
 
 from coord.member.elastic.departures import Departures
-from coord.member.elastic.roles import TRANSFER, MemberAssessment, RoleStep, lacks_voters, next_step
+from coord.member.elastic.roles import TRANSFER, VOTE_MOVES_AFTER, MemberAssessment, RoleStep, next_step
 from coord.member.joining import JoinContext
 from coord.member.roster_changes import RosterChanges
 from coord.member.seed_list import SeedList
@@ -76,10 +76,8 @@ class RoleDriver:
         # Lookups fail while the name server is down, and at interpreter exit on Python 3.12, which starts no threads.
         listed = self._seed_list.addresses if answer.error else answer.addresses
         members = [member._replace(listed=records[member.name].address in listed) for member in members]
-        waits_for_dns = any(member.is_fit and not member.voter and not member.listed for member in members)
         # New hosts cannot find a group that DNS omits. It must find and probe them before they bootstrap another.
-        is_hidden = bool(listed) and not any(member.listed for member in members)
-        if is_hidden or (waits_for_dns and lacks_voters(members, self._seeds.voters)):
+        if listed and not any(member.listed for member in members):
             dns(True)
         return members
 
@@ -107,7 +105,18 @@ class RoleDriver:
             responsive=self._is_responsive(name, progress) and not has_placeholder,
             caught_up=core.check_caught_up(name) and has_own_entry and not progress.disk_slow,
             declines=progress.declined >= _TRANSFERS_MAX,
+            missing=member.voter and self._is_missing(name, progress),
         )
+
+    def _is_missing(self, name: str, progress: Progress) -> bool:
+        core = self._replica.core
+        assert core.leading is not None
+        # Time since the last response would also count a pause of this leader, during which it sent no heartbeats.
+        sent_at = core.leading.rounds.sent_at(progress.acked_round + 1)
+        limit = VOTE_MOVES_AFTER * self._replica.options.election_timeout[1]
+        if sent_at is None or self._is_responsive(name, progress):
+            return False
+        return core.now >= max(sent_at, progress.contact) + limit
 
     def _is_responsive(self, name: str, progress: Progress) -> bool:
         core = self._replica.core

@@ -1,5 +1,8 @@
 """The role policy of an elastic group: a pure function that chooses the leader's next membership change.
 
+Moving a vote is cheap and reversible, so any caught-up learner takes over as soon as a voter is leaving or has missed a
+few heartbeats. A healthy voter keeps its vote, because the newest members may belong to a release that will crash.
+
 The voter count falls below its earlier value only because a voter leaves cleanly, or because it is above the target.
 Removing dead voters without successors would shrink the quorum unnoticed.
 """
@@ -17,8 +20,10 @@ from coord.raft.quorum import majority
 TRANSFER = "transfer"
 #: How many members a group admits beyond its voters.
 EXTRA_MEMBERS = 4
-#: How long a voter may be unresponsive before it is replaced, and a learner before it is removed. Both are multiples of
-#: the maximum election timeout.
+#: How long a heartbeat may be unanswered before the vote moves, in multiples of the maximum election timeout.
+VOTE_MOVES_AFTER = 1 / 3
+#: How long a member may be unresponsive before it is presumed dead, and before it is removed even if the group has
+#: room for it. Both are multiples of the maximum election timeout.
 VOTER_SILENCE, LEARNER_SILENCE = 2, 10
 
 
@@ -29,11 +34,11 @@ class Leaving(IntEnum):
     """
 
     NO = 0
-    #: It waits for a successor that is still joining, catching up or missing from DNS.
+    #: It waits for a successor that is still joining or catching up.
     PATIENT = 1
     #: The group shrinks if no successor is ready.
     URGENT = 2
-    #: As the last voter, it accepts a successor that DNS does not list.
+    #: As the last voter, it no longer waits for a host that has yet to join.
     FINAL = 3
 
 
@@ -59,6 +64,8 @@ class MemberAssessment(NamedTuple):
     declines: bool = False
     #: How many voters the group had at its last response. A higher count now means that it has a successor.
     voters_then: int = 0
+    #: A voter that has left a heartbeat unanswered for `VOTE_MOVES_AFTER`.
+    missing: bool = False
 
     @property
     def is_silent(self) -> bool:
@@ -66,7 +73,7 @@ class MemberAssessment(NamedTuple):
 
     @property
     def stays(self) -> bool:
-        return not self.leaving and not self.is_silent
+        return not self.leaving and not self.missing and not self.is_silent
 
     @property
     def is_fit(self) -> bool:
@@ -97,29 +104,30 @@ def next_step(members: Sequence[MemberAssessment], leader: str, target: int, spa
         return None
     expected = spares or any(learner.stays for learner in learners)
     return (
-        _remove_replaced(voters, leader, target)
+        _retire_replaced(voters, leader, target)
         or _promote(voters, learners, target)
         or _transfer(voters, leader)
-        or _remove_silent_learner(voters, learners, target)
+        or _remove_silent_learner(voters, learners, target, spares)
         or _shrink(voters, leader, expected)
         or _demote_surplus(voters, leader, target)
     )
 
 
-def lacks_voters(members: Sequence[MemberAssessment], target: int) -> bool:
+def _lacks_voters(members: Sequence[MemberAssessment], target: int) -> bool:
     """Return whether the group has fewer than `target` voters, not counting voters that are stopping or
     unresponsive."""
     return sum(member.voter and member.stays for member in members) < target
 
 
-def _remove_replaced(voters: list[MemberAssessment], leader: str, target: int) -> RoleStep | None:
-    """Return a step that removes an unresponsive or stopping voter.
-
-    The voter's replacement must already be promoted.
-    """
+def _retire_replaced(voters: list[MemberAssessment], leader: str, target: int) -> RoleStep | None:
+    """Return a step that takes the vote from an unresponsive or stopping voter whose replacement has been promoted."""
     for voter in voters:
         if voter.is_silent and len(voters) > min(target, voter.voters_then) and _has_quorum_without(voters, voter):
             return RoleStep(REMOVE, voter.name, "the voter is unresponsive and has been replaced")
+    for voter in voters:
+        # It may only be paused, so it keeps its data and can continue as a learner.
+        if voter.missing and len(voters) > target and _has_quorum_without(voters, voter):
+            return RoleStep(DEMOTE, voter.name, "the voter has missed heartbeats and has been replaced")
     for voter in voters:
         if voter.leaving and voter.name != leader and len(voters) > target and _has_quorum_without(voters, voter):
             return RoleStep(REMOVE, voter.name, "the voter is stopping and has been replaced")
@@ -127,16 +135,12 @@ def _remove_replaced(voters: list[MemberAssessment], leader: str, target: int) -
 
 
 def _promote(voters: list[MemberAssessment], learners: list[MemberAssessment], target: int) -> RoleStep | None:
-    if not lacks_voters(voters, target):
-        return None
     fit = [learner for learner in learners if learner.is_fit]
-    for learner in fit:
-        if learner.listed:
-            return RoleStep(PROMOTE, learner.name, f"fewer than {target} voters would remain")
-    if fit and len(voters) == 1 and voters[0].leaving == Leaving.FINAL:
-        # Learners cannot elect a leader, so the group would be lost with its last voter.
-        return RoleStep(PROMOTE, fit[0].name, "the last voter is stopping, and no learner listed in DNS is ready")
-    return None
+    if not fit or not _lacks_voters(voters, target):
+        return None
+    # DNS answers are cached for longer than a rollout takes, so being listed is only a preference.
+    chosen = max(fit, key=lambda learner: learner.listed)
+    return RoleStep(PROMOTE, chosen.name, f"fewer than {target} voters would remain")
 
 
 def _transfer(voters: list[MemberAssessment], leader: str) -> RoleStep | None:
@@ -150,10 +154,10 @@ def _transfer(voters: list[MemberAssessment], leader: str) -> RoleStep | None:
 
 
 def _remove_silent_learner(
-    voters: list[MemberAssessment], learners: list[MemberAssessment], target: int
+    voters: list[MemberAssessment], learners: list[MemberAssessment], target: int, spares: bool
 ) -> RoleStep | None:
     is_full = len(voters) + len(learners) >= target + EXTRA_MEMBERS
-    blocks_successor = is_full and lacks_voters(voters, target)
+    blocks_successor = is_full and (spares or _lacks_voters(voters, target))
     for learner in learners:
         if learner.silence >= LEARNER_SILENCE or (learner.is_silent and blocks_successor):
             return RoleStep(REMOVE, learner.name, "the learner is unresponsive")

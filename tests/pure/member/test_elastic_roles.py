@@ -13,8 +13,9 @@ from coord.raft.membership import DEMOTE, PROMOTE, REMOVE
 from coord.raft.quorum import majority
 
 MARKS = {
-    # Silent for less than the limit for voters, for that limit, and for the limit for learners.
-    "~": {"silence": 1.9, "responsive": False},
+    # Late, missing for a few heartbeats, silent for the limit for voters, and for the limit for learners.
+    "~": {"silence": 0.3, "responsive": False},
+    "*": {"silence": 0.5, "responsive": False, "missing": True},
     "-": {"silence": 2.0, "responsive": False},
     "x": {"silence": 10.0, "responsive": False},
     "1": {"leaving": Leaving.PATIENT},
@@ -40,7 +41,7 @@ def parse(group):
 def apply(members, step):
     if step.kind == REMOVE:
         return [member for member in members if member.name != step.name]
-    change = {"voter": step.kind == PROMOTE, "promoting": False}
+    change = {"voter": step.kind == PROMOTE, "promoting": False, "missing": False}
     return [member._replace(**change) if member.name == step.name else member for member in members]
 
 
@@ -91,7 +92,12 @@ def test_cases_of_go_dqlite(group, spares, steps, after):
 CASES = {
     "at rest": ("A B C d e", 3, 0, ""),
     "growth prefers the newest": ("A b c d", 3, 0, "promote d, promote c"),
-    "unfit learners are not promoted": ("A b< c? d~ e1", 3, 0, "remove e"),
+    "unfit learners are not promoted": ("A b< d~ e1", 3, 0, "remove e"),
+    "a listed learner is preferred": ("A B c d?", 3, 0, "promote c"),
+    "a missing voter's vote moves": ("A B C* d?", 3, 0, "promote d, demote c"),
+    "a missing voter without a successor keeps its vote": ("A B C* d<", 3, 0, ""),
+    "a missing voter goes before a leaving one": ("A B1 C* d e", 3, 0, "promote e, demote c, promote d, remove b"),
+    "a silent learner makes room for a spare": ("A B C d e f g-", 3, 1, "remove g"),
     "a pending promotion is awaited": ("A B c^ d", 3, 0, ""),
     "a stalled promotion is not awaited": ("A B c^~ d", 3, 0, "promote d"),
     "a short silence changes nothing": ("A B C~ d", 3, 0, ""),
@@ -101,13 +107,12 @@ CASES = {
     "a learner may be silent for longer": ("A B C d-", 3, 0, ""),
     "a silent learner makes room for a successor": ("A B C- d- e- f- g-", 3, 1, "remove g, promote v, remove c"),
     "a leaving voter waits for a learner": ("A B C1 d<", 3, 0, ""),
-    "a leaving voter waits for DNS": ("A B C1 d?", 3, 0, ""),
+    "a leaving voter does not wait for DNS": ("A B C1 d?", 3, 0, "promote d, remove c"),
     "a leaving voter waits for a spare": ("A B C1 d1 e1 f1 g1", 3, 1, "remove g, remove f, remove e, remove d, "
                                           "promote v, remove c"),
-    "an urgent voter does not wait": ("A B C2 d?", 3, 0, "remove c"),
-    "only the last voter accepts an unlisted learner": ("A B C3 d?", 3, 0, "remove c"),
-    "the last voter waits for DNS": ("A2 b?", 3, 0, ""),
-    "the last voter finally accepts an unlisted learner": ("A3 b?", 3, 0, "promote b, transfer b, remove a"),
+    "an urgent voter does not wait": ("A B C2 d<", 3, 0, "remove c"),
+    "an urgent voter does not shrink the group beside a learner": ("A B C3 d?", 3, 0, "promote d, remove c"),
+    "the last voter accepts an unlisted learner": ("A1 b?", 3, 0, "promote b, transfer b, remove a"),
     "all voters leave": ("A1 B1 C1 d e f", 3, 0, "promote f, remove c, promote e, remove b, promote d, transfer f, "
                          "remove a"),
     "all members leave": ("A1 B1 C1 d1", 3, 0, "remove d, remove c, remove b"),
@@ -132,7 +137,9 @@ def test_steps(group, target, spares, steps):
 def small_groups():
     for leader in ("A", "A1", "A3"):
         for size in range(5):
-            for others in combinations_with_replacement(["V", "V~", "V-", "V1", "V2", "l", "l?", "l<", "lx"], size):
+            for others in combinations_with_replacement(
+                ["V", "V~", "V*", "V-", "V1", "V2", "l", "l?", "l<", "lx"], size
+            ):
                 names = ("BCDE"[at] if word[0] == "V" else "bcde"[at] for at, word in enumerate(others))
                 yield " ".join([leader, *(name + word[1:] for name, word in zip(names, others, strict=True))])
 
@@ -153,7 +160,9 @@ def test_no_step_ends_the_majority_or_shrinks_it_without_a_clean_stop(target):
         floor = min(target, voters) if not any(member.leaving for member in members) else 1
         while (step := next_step(members, "a", target)) is not None and step.kind != TRANSFER:
             (chosen,) = (member for member in members if member.name == step.name)
-            assert step.kind != PROMOTE or (chosen.is_fit and (chosen.listed or group.startswith("A3"))), group
+            assert step.kind != PROMOTE or chosen.is_fit, group
+            if any(member.is_fit and not member.voter for member in members):
+                assert "no replacement" not in step.reason, group
             assert step.kind != REMOVE or not chosen.stays, group
             assert step.kind != DEMOTE or step.name != "a", group
             members = apply(members, step)

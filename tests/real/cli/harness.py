@@ -29,7 +29,7 @@ from support.waiting import MAX_WAIT, until
 QUICK = "heartbeat=0.05 election_timeout=[0.5,1.0]"
 #: Leadership moves only if the leader is stopped or asked to transfer it. Neither waits for a timeout.
 STEADY = "heartbeat=0.3 election_timeout=[5.0,8.0] session_ttl=20.0 disk_stall_timeout=300.0"
-_SETTINGS = [name for name in os.environ if name.startswith("COORD_")]
+_SETTINGS = [name for name in os.environ if name.startswith("COORD_") and name != "COORD_SINGLE_MACHINE"]
 
 
 def environment(**more: str) -> dict[str, str]:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import coord
-from cli.harness import run, run_process
+from cli.harness import error_line, run, run_process
 from coord.calls.caller import Caller, caller_of
 from coord.cli.remote import InProcessConnection, attach
 from coord.machine import commands
@@ -79,3 +79,4 @@ def test_status_shows_what_a_new_process_waits_for(tmp_path):
             lambda: "a: this member is waiting" in run("status", "-d", str(tmp_path)).stdout,
             "the status has the reason",
         )
+        assert "has not joined its group: this member is waiting" in error_line(3, "members", "-d", str(tmp_path))

@@ -16,12 +16,13 @@ from typing import Any
 import pytest
 
 import coord
+from cli.harness import error_line, run
 from coord.runtime import elastic_host, presence
 from coord.runtime.host import attach_address
 from coord.storage.directory import read_identity
 from coord.storage.files import OsFiles
 from coord.storage.retirement import PREVIOUS
-from coord.storage.seen_group import has_seen_group, record_seen_group
+from coord.storage.seen_group import has_seen_group
 from elastic.fleet import python_environment
 from support.ports import free_port
 from support.waiting import until
@@ -116,16 +117,17 @@ def test_open_returns_before_the_group_exists_and_reports_why(hosts: Hosts) -> N
     until(lambda: events == ["key"] and not first.health().ready() and not second.health().ready())
 
 
-def test_a_host_forgets_its_group_only_when_all_its_processes_restart(hosts: Hosts) -> None:
-    path = str(hosts.directory / "a")
-    first = hosts.open("a", "ab")
-    record_seen_group(OsFiles(), path)
-    second = hosts.open("a", "ab")
-    assert has_seen_group(OsFiles(), path)
-    second.stop(60)
-    first.stop(60)
-    first.start(60)
-    assert not has_seen_group(OsFiles(), path)
+def test_a_directory_that_has_left_its_group_waits_for_it_after_a_restart(hosts: Hosts) -> None:
+    a, b = hosts.ready("a", "b")
+    wait_voters(a, "ab")
+    a.config["key"] = 1
+    a.stop(60)
+    b.stop(60)
+    a = hosts.open("a")
+    until(lambda: "has seen the group before" in a.health().ready())
+    b.start(60)
+    until(lambda: not a.health().ready())
+    assert a.config["key"] == 1
 
 
 def test_a_node_takes_its_generated_name(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,6 +147,10 @@ def test_a_spare_works_as_a_client_and_joins_when_there_is_room(hosts: Hosts) ->
     assert "s" not in members(a)
     assert {spare.home, runner.home} <= set("abcdefg")
     assert runner.status().role == "client"
+    for command in ("members", "leader", "history", "get key", "put key 1", "ls", "lock ls", "session ls"):
+        assert "--endpoints" in error_line(2, *command.split(), "-d", str(hosts.directory / "s")), command
+    status = run("status", "-d", str(hosts.directory / "s")).stdout
+    assert "is a spare" in status and "quorum" not in status
     hold = spare.lock("l").acquire(timeout=60)
     with coord.connect(hosts.arguments("s")["bind"], options=OPTIONS, registry=None, timeout=60) as outsider:
         assert outsider.home in set("abcdefg")

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from coord.engine.lock_requests import HELD, LockRequest
 from coord.raft.batch import MEMBERSHIP, Batch
-from coord.raft.membership import Membership, placeholder_name, read_membership
+from coord.raft.membership import Membership, read_membership
 from coord.testing.process import SimProcess, Watcher
 
 if TYPE_CHECKING:
@@ -51,6 +52,8 @@ class Checkers(Watcher):
         #: Set by scenarios in which DNS omits running members, or a group recovers: a new group may then start while
         #: members of an earlier one run.
         self.allow_second_group = False
+        #: The smallest committed set of voters. A scenario may reset it.
+        self.fewest_voters = math.inf
         #: Every fencing token, in the order of the grants.
         self.tokens: list[int] = []
         #: Granted requests that were not released. Those of killed pods stay, because `held()` is true in a worker
@@ -97,10 +100,7 @@ class Checkers(Watcher):
         if membership.outgoing:
             return
         before, group.voters = group.voters, frozenset(membership.voters)
-        for name in group.voters - before:
-            # The last voter accepts any successor before it stops.
-            listed = sim.zone.ever_listed(membership.members[placeholder_name(name)].address)
-            self.require(listed or before & sim.left_cleanly, f"unlisted voter: {name}")
+        self.fewest_voters = min(self.fewest_voters, len(group.voters))
         dropped = sorted(before - group.voters)
         group.successors += (len(group.voters - before) if before else 0) - len(dropped)
         # A voter that stops cleanly may take a silent one with it, if the rest would otherwise have no majority.

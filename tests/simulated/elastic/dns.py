@@ -20,6 +20,8 @@ class Zone:
         self._history: list[tuple[float, frozenset[str]]] = [(-math.inf, frozenset())]
         #: While this is not empty, every lookup fails with it.
         self.error = ""
+        #: If set, the name server refreshes its answer only at multiples of this many seconds.
+        self.cache = 0.0
 
     @property
     def addresses(self) -> frozenset[str]:
@@ -31,11 +33,9 @@ class Zone:
     def remove(self, address: str) -> None:
         self._history.append((self._timeline.now, self.addresses - {address}))
 
-    def ever_listed(self, address: str) -> bool:
-        return any(address in addresses for _, addresses in self._history)
-
     def at(self, time: float) -> frozenset[str]:
-        """Return the addresses that were listed at `time`."""
+        """Return the addresses that the name server returned at `time`."""
+        time -= time % self.cache if self.cache else 0.0
         return next(addresses for since, addresses in reversed(self._history) if since <= time)
 
 

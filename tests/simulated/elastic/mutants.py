@@ -11,6 +11,7 @@ from coord.member.bootstrap import Bootstrap
 from coord.member.elastic import roles
 from coord.member.elastic.discovery import ElasticDiscovery
 from coord.member.elastic.dns_bootstrap import DnsBootstrap
+from coord.member.elastic.role_driver import RoleDriver
 from coord.member.elastic.spares import Spares
 from coord.member.leader_tasks import LeaderTasks
 from coord.member.seed_list import DnsSeedList
@@ -51,7 +52,7 @@ MUTANTS = {
         _TWO_GROUPS,
         Edit(ElasticDiscovery, "_on_group_found", "self._bootstrap.group_exists = True", "pass"),
     ),
-    "a spare forgets the group when its member moves": Mutant(
+    "a spare forgets the group when it restarts": Mutant(
         "stranded_spares",
         _TWO_GROUPS,
         Edit(ElasticDiscovery, "_on_group_found", "self._seeds.record_seen_group()", "pass"),
@@ -75,7 +76,7 @@ MUTANTS = {
     "a silent voter is removed without a successor": Mutant(
         "no_successor",
         _SHRINKING,
-        Edit(roles, "_remove_replaced", "len(voters) > min(target, voter.voters_then)", "True"),
+        Edit(roles, "_retire_replaced", "len(voters) > min(target, voter.voters_then)", "True"),
     ),
     "a silent voter is removed like a learner": Mutant(
         "no_successor", _SHRINKING, Edit(roles, "_remove_silent_learner", "in learners:", "in learners + voters:")
@@ -88,8 +89,31 @@ MUTANTS = {
     "a needed voter is demoted": Mutant(
         "no_successor", _SHRINKING, Edit(roles, "_demote_surplus", "<= target", "< target")
     ),
-    "a learner that DNS omits is promoted": Mutant(
-        "no_successor", "unlisted voter", Edit(roles, "_promote", "if learner.listed:", "if True:")
+    "a missing voter is demoted without a successor": Mutant(
+        "no_successor", _SHRINKING, Edit(roles, "_retire_replaced", "missing and len(voters) > target", "missing")
+    ),
+    "a promotion waits for DNS": Mutant(
+        "stale_dns_rollout",
+        "too few voters",
+        Edit(roles, "_promote", "if learner.is_fit", "if learner.is_fit * learner.listed"),
+    ),
+    "a vote moves only when the voter is presumed dead": Mutant(
+        "no_grace_rollout", "slow replacement", Edit(RoleDriver, "_is_missing", "VOTE_MOVES_AFTER *", "2 *")
+    ),
+    "a vote moves after one late response": Mutant(
+        "brief_pauses",
+        "churn",
+        Edit(RoleDriver, "_member", "self._is_missing(name, progress)", "core.now > progress.contact + 0.6"),
+    ),
+    "the newest members get the votes": Mutant(
+        "crashing_release",
+        "a vote moved",
+        Edit(
+            roles,
+            "_promote",
+            "not _lacks_voters(voters, target)",
+            "len(voters) > target or fit[0].name[-1] < voters[-1].name[-1]",
+        ),
     ),
     "one member too many is admitted": Mutant(
         "scaling", "too many members", Edit(Spares, "has_room_for", "< self._members_max", "<= self._members_max")

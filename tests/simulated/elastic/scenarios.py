@@ -97,6 +97,94 @@ def rollouts(run: Run) -> Results:
     return {"longest write (s)": sim.workload.longest_write, "longest stop (s)": longest_stop}
 
 
+def _require_three_voters(sim: ElasticSimulation) -> None:
+    sim.checkers.require(sim.checkers.fewest_voters >= 3, f"too few voters: {sim.checkers.fewest_voters}")
+
+
+def stale_dns_rollout(run: Run) -> Results:
+    """Roll out while DNS answers come from a 30 s cache. The group must keep three voters."""
+    sim = run.sim(recover=run.seed % 2 == 1)
+    _serve(sim, 3)
+    sim.zone.cache = 30.0
+    # The cached answer must have the first pods.
+    sim.run(30.0 - sim.now % 30.0 + sim.rng.uniform(0, 10))
+    for _ in range(run.size(1, 20)):
+        _roll_out(sim)
+    sim.wait_until_settled()
+    sim.finish()
+    _require_kept_holds(sim)
+    _require_three_voters(sim)
+    return {"longest write (s)": sim.workload.longest_write}
+
+
+def stop_first_rollout(run: Run) -> Results:
+    """Stop each pod before its successor starts, as with `maxSurge: 0`. DNS may be stale."""
+    sim = run.sim()
+    rng = sim.rng
+    _serve(sim, rng.choice((3, 3, 5)))
+    lag = rng.choice((0.0, 5.0))
+    for _ in range(run.size(1, 20)):
+        for old in rng.sample(sim.running(), len(sim.running())):
+            sim.terminate(old)
+            _wait_for_exit(sim, [old])
+            new = sim.add_pod(listed_after=lag)
+            sim.wait_for(lambda new=new: new.ready, f"{new} to be ready")
+    sim.wait_until_settled()
+    sim.finish()
+    _require_kept_holds(sim)
+    return {"longest write (s)": sim.workload.longest_write}
+
+
+def no_grace_rollout(run: Run) -> Results:
+    """Kill the old pods 3 s apart, once their successors are ready. DNS may not list the successors yet."""
+    sim = run.sim(notice=1.0)
+    rng = sim.rng
+    _serve(sim, 3)
+    lag = rng.choice((0.0, 30.0))
+    for _ in range(run.size(2, 20)):
+        old, surge = rng.sample(sim.running(), 3), rng.choice((1, 3))
+        for number, pod in enumerate(old):
+            new = sim.deploy(surge if number % surge == 0 else 0, listed_after=lag)
+            sim.wait_for(lambda new=new: all(each.ready for each in new), f"{new} to be ready")
+            sim.kill_pod(pod)
+            sim.run(3.0)
+            sim.checkers.require(len(sim.voter_pods()) >= 3, f"slow replacement: the vote of {pod} has not moved")
+    sim.wait_until_settled()
+    sim.finish()
+    _require_three_voters(sim)
+    return {"longest write (s)": sim.workload.longest_write}
+
+
+def crashing_release(run: Run) -> Results:
+    """Three new pods catch up and then crash together. They must not have received a vote."""
+    sim = run.sim()
+    _serve(sim, 3)
+    new = sim.deploy(3)
+    sim.wait_until_settled()
+    sim.run(sim.rng.uniform(0, 15))
+    for pod in new:
+        sim.kill_pod(pod)
+    sim.checkers.require(len(sim.voter_pods()) == 3, "a vote moved without a reason")
+    sim.wait_until_settled()
+    sim.finish()
+    return {"longest write (s)": sim.workload.longest_write}
+
+
+def brief_pauses(run: Run) -> Results:
+    """Pause followers for less than a second, and the leader for a little longer. No vote may move."""
+    sim = run.sim(options=OPTIONS, notice=float(run.seed % 2))
+    _serve(sim, 5)
+    leader = sim.leader()
+    changed_at = leader.replica.core.history.latest_index
+    for _ in range(run.size(8, 100)):
+        pod = sim.rng.choice(sim.voter_pods())
+        sim.pause(pod.name, 1.1 if pod is sim.leader() else sim.rng.uniform(0.3, 0.9))
+        sim.run(sim.rng.uniform(1.5, 2.5))
+    sim.checkers.require(leader.replica.core.history.latest_index == changed_at, "churn: the membership has changed")
+    sim.finish()
+    return {"longest write (s)": sim.workload.longest_write}
+
+
 def client_holds(run: Run) -> Results:
     """A client holds the lock while every member is replaced. It must keep the lock."""
     sim = run.sim()
@@ -183,7 +271,7 @@ def kills(run: Run) -> Results:
 
 
 def no_successor(run: Run) -> Results:
-    """Kill a voter of a group without learners. It must stay a voter until DNS lists a successor."""
+    """Kill a voter of a group without learners. It must stay a voter until it has a successor."""
     sim = run.sim(voters=(3, 5)[run.seed % 2])
     sim.reuse_addresses = False
     sim.deploy(sim.voters)
@@ -303,10 +391,10 @@ def stranded_spares(run: Run) -> Results:
     spares = sim.deploy(3)
     sim.wait_for(lambda: all(pod.replica.discovery.spare for pod in spares), "three spares")
     sim.partition(spares)
-    moves = sim.rng.random() < 0.5
+    restarts = sim.rng.random() < 0.5
     for pod in spares:
         pod.resolver.visible = {each.address for each in spares}
-        if moves:  # another process of the host takes over
+        if restarts:
             sim.kill(pod.name, power=False)
             sim.start_pod(pod)
     sim.run(25)
@@ -471,6 +559,11 @@ SCENARIOS: dict[str, Callable[[Run], Results]] = {
     scenario.__name__: scenario
     for scenario in (
         rollouts,
+        stale_dns_rollout,
+        stop_first_rollout,
+        no_grace_rollout,
+        crashing_release,
+        brief_pauses,
         client_holds,
         unlisted_rollout,
         scaling,

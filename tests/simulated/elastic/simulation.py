@@ -25,7 +25,7 @@ from coord.member.replica import Replica
 from coord.member.seeds import Seeds
 from coord.options import Options
 from coord.storage.directory import open_directory
-from coord.storage.seen_group import forget_seen_group, record_seen_group
+from coord.storage.seen_group import record_seen_group
 from coord.testing.disk import DATA, SimDisk
 from coord.testing.hardware import Hardware, StartArguments
 from coord.testing.network import NetworkConditions, between
@@ -202,7 +202,6 @@ class ElasticSimulation(Simulation):
             return
         self.kill(pod.name)
         pod.rejoining = False
-        forget_seen_group(self.disks[pod.name], DATA)
         self.timeline.after(after, self._delete if pod.terminating else self.start_pod, pod)
 
     def partition(self, some: Iterable[Pod], others: Iterable[Pod] | None = None) -> None:

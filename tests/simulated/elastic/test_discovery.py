@@ -306,19 +306,47 @@ def test_a_spare_refers_a_joiner_to_the_leader():
     sim.wait_for(lambda: pod.replica.discovery.spare, "it to reach the leader")
 
 
-def test_spares_do_not_bootstrap_until_their_hosts_are_restarted():
+def test_spares_do_not_bootstrap_even_after_a_restart():
     sim, members, spares = with_spares(3)
     for pod in members:
         sim.kill_pod(pod)
     for pod in spares:
-        # The member moves to another process of the host.
-        sim.kill(pod.name)
-        sim.start_pod(pod)
+        sim.restart(pod)
     new = sim.add_pod()
     assert_waits(sim, spares[0], "this host has seen the group before", seconds=40)
     assert f"{spares[0].address}: has seen a group" in why(new)
     for pod in spares:
-        sim.restart(pod)
+        sim.kill_pod(pod)
+    sim.deploy(2)
+    sim.wait_until_settled()
+
+
+@pytest.mark.parametrize("expect", [1, 3])
+def test_no_group_is_bootstrapped_behind_a_virtual_ip(expect):
+    sim = ElasticSimulation(1, expect=expect)
+    pod, place_at = sim.create_pod(listed_after=math.inf), sim.place_at
+    sim.place_at = lambda address: pod.name if address == SILENT else place_at(address)
+    sim.zone.add(SILENT)
+    sim.start_pod(pod)
+    assert_waits(sim, pod, f"DNS lists {SILENT}, which forwards connections to {pod.address}. Virtual IPs are not")
+
+
+def test_new_pods_do_not_bootstrap_while_a_cached_answer_omits_every_voter():
+    sim, old = settled(3, expect=1)
+    sim.run(100 - sim.now)
+    sim.zone.cache = 100.0
+    voters = sim.deploy(3)
+    sim.wait_until_settled()
+    for pod in old:
+        sim.terminate(pod)
+    sim.wait_until_settled()
+    new = [sim.create_pod() for _ in range(3)]
+    sim.partition(voters, new)
+    for pod in new:
+        sim.start_pod(pod)
+    sim.run(120)
+    assert len(groups(sim)) == 1
+    sim.heal()
     sim.wait_until_settled()
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import random
 from functools import partial
 
@@ -11,6 +12,7 @@ import pytest
 from coord.backup import automatic
 from coord.machine import commands
 from coord.machine.roster import Roster, Seat
+from coord.member.elastic.listed_members import ListedMembers
 from coord.member.elastic.recovery import Recovery
 from coord.member.elastic.survivor_scan import SurvivorScan
 from coord.raft.batch import encode_entry
@@ -139,6 +141,46 @@ def test_no_recovery_while_dns_lists_a_missing_voter():
     pods = sim.running()
     (survivor,) = lose_majority(sim, unlisted_after=LONG + 1)
     assert_waits(sim, survivor, f"no response from {min(pod.address for pod in pods if pod is not survivor)}")
+    assert_recovers(sim, keys(survivor))
+
+
+@pytest.mark.parametrize("voting", [True, False])
+def test_no_recovery_while_members_that_dns_never_listed_may_be_running(voting):
+    sim = serving()
+    alone, *old = sim.running()
+    unlisted = sim.deploy(2, listed_after=math.inf)
+    sim.wait_until_settled()
+    if not voting:
+        sim.partition([alone])
+        sim.run(6)
+    for pod in old:
+        sim.terminate(pod)
+    sim.wait_for(lambda: all(pod.ended_at for pod in old) and sim.leader(), "the votes to move")
+    sim.partition([alone])
+    sim.restart(alone)
+    sim.run(20)
+    assert_waits(sim, alone, "DNS has never listed")
+    assert sim.leader() in unlisted
+
+
+def test_a_restarted_survivor_knows_that_dns_listed_the_lost_voters():
+    sim = serving()
+    (survivor,) = lose_majority(sim)
+    kept = keys(survivor)
+    sim.restart(survivor)
+    assert_recovers(sim, kept)
+
+
+def test_one_of_two_voters_recovers_even_if_dns_never_listed_the_other():
+    sim = ElasticSimulation(1, expect=1, recover=True)
+    sim.checkers.allow_second_group = True
+    survivor = sim.add_pod()
+    sim.wait_until_settled()
+    sim.workload.start()
+    unlisted = sim.add_pod(listed_after=math.inf)
+    sim.wait_until_settled()
+    sim.run(3)
+    sim.kill_pod(unlisted)
     assert_recovers(sim, keys(survivor))
 
 
@@ -383,6 +425,14 @@ MUTANTS = {
     "a silent address is ignored": (
         Edit(SurvivorScan, "incomplete_reason", "if silent:", "if False:"),
         test_no_recovery_while_dns_lists_a_missing_voter,
+    ),
+    "an unlisted voter is taken for dead": (
+        Edit(Recovery, "_lead", "self._may_run_unlisted(others) or ", ""),
+        partial(test_no_recovery_while_members_that_dns_never_listed_may_be_running, True),
+    ),
+    "a restart forgets which members were listed": (
+        Edit(ListedMembers, "update", "self._keep(self._incarnations)", "pass"),
+        test_a_restarted_survivor_knows_that_dns_listed_the_lost_voters,
     ),
     "only the latest DNS answer counts": (
         Edit(SurvivorScan, "update", "now < at + self._expected_seconds", "False"),

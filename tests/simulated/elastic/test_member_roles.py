@@ -66,19 +66,26 @@ def test_a_new_member_is_ready_only_with_the_data():
 
 @pytest.mark.parametrize("voters", [3, 5])
 def test_a_dead_voter_is_replaced_by_the_newest_learner(voters):
-    sim = settled(3, voters=voters, expect=3)
-    if voters == 3:
-        sim.add_pod()
-        sim.wait_until_settled()
+    sim = settled(voters + 1, voters=voters)
     leader, dead = sim.leader(), followers(sim)[0]
-    sim.kill_pod(dead)
-    sim.run(1)
     newest = sim.add_pod()
-    sim.run(4)
-    assert dead.member in membership(sim).voters
-    sim.wait_until_settled(10)
+    sim.run(15)  # until the leader's DNS answer lists it
+    sim.kill_pod(dead)
+    assert 1 < sim.wait_for(lambda: dead.member not in membership(sim).voters, "the vote to move") < 2.5
     assert newest.member in membership(sim).voters
+    sim.wait_until_settled(30)
     assert (leader.replica.counters.promotions, leader.replica.counters.removals) == (1, 1)
+
+
+def test_a_paused_voter_continues_as_a_learner_and_its_vote_moves_only_once():
+    sim = settled(4)
+    leader, paused = sim.leader(), followers(sim)[0]
+    for _ in range(3):
+        sim.pause(paused.name, 4.0)
+        sim.run(10)
+    counters = leader.replica.counters
+    assert (counters.promotions, counters.demotions, counters.removals) == (1, 1, 0)
+    assert paused.ready and not paused.rejoining and paused.member not in membership(sim).voters
 
 
 def test_a_dead_learner_is_removed_after_30_s():
@@ -89,13 +96,11 @@ def test_a_dead_learner_is_removed_after_30_s():
     assert 29 < sim.wait_until_settled() < 32
 
 
-def test_a_learner_is_promoted_only_once_dns_lists_it():
+def test_a_learner_is_promoted_before_dns_lists_it():
     sim = settled(1, expect=1)
-    pod = sim.add_pod(listed_after=20)
-    sim.run(19)
-    assert pod.ready
-    assert pod.member not in membership(sim).voters
+    pod = sim.add_pod(listed_after=math.inf)
     sim.wait_until_settled(4)
+    assert pod.member in membership(sim).voters
 
 
 @pytest.mark.parametrize("seed", seed_parameters(1, 3))
@@ -149,7 +154,7 @@ def test_a_rollout_survives_while_dns_omits_every_new_pod():
         sim.wait_for(lambda new=new: new.ready, "the new pod")
         stop(sim, [old])
         assert old.replica.core.removed
-    assert len(membership(sim).voters) == 1
+    assert sim.checkers.fewest_voters == 3
     sim.finish()
 
 
@@ -172,8 +177,10 @@ def test_a_member_without_a_majority_gives_up_before_its_timeout():
 
 def test_an_announcement_expires_if_the_member_restarts():
     sim = settled(3)
-    sim.add_pod(listed_after=math.inf)
+    learner = sim.add_pod()
     sim.wait_until_settled()
+    sim.pause(learner.name, 10.0)  # the voter waits for this successor
+    sim.run(1.2)
     pod = followers(sim)[0]
     sim.call(pod.process, pod.replica.elastic.leave)
     sim.run(1)

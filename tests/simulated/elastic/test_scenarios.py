@@ -15,7 +15,7 @@ FIRST_SEEDS = {
     "a majority of the answer is a quorum": 1,
     "a proposer ignores an accepted membership": 3,
     "a needed voter is demoted": 1,
-    "a learner that DNS omits is promoted": 1,
+    "a missing voter is demoted without a successor": 1,
     "the wait ends before the epoch's minute": 3,
     "the wait has no margin for clock skew": 4,
     "the wait is shorter than session_ttl": 1,

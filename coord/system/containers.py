@@ -1,0 +1,61 @@
+"""Detects a directory that belongs to one container, so that replicas do not share it and a release deletes it."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from typing import NamedTuple
+
+#: A variable that each platform sets in its containers.
+_PLATFORMS = {
+    "K_SERVICE": "Cloud Run or Knative",
+    "CLOUD_RUN_JOB": "Cloud Run",
+    "KUBERNETES_SERVICE_HOST": "Kubernetes",
+    "ECS_CONTAINER_METADATA_URI_V4": "ECS",
+    "NOMAD_ALLOC_ID": "Nomad",
+    "FLY_MACHINE_ID": "Fly.io",
+    "RENDER_INSTANCE_ID": "Render",
+    "RAILWAY_REPLICA_ID": "Railway",
+    "DYNO": "Heroku",
+}
+#: Container runtimes set no variable, but create these files.
+_MARKERS = {"/.dockerenv": "Docker", "/run/.containerenv": "Podman"}
+_MOUNTS = "/proc/self/mountinfo"
+_EPHEMERAL_TYPES = ("overlay", "fuse.fuse-overlayfs", "tmpfs")
+
+
+class _Mount(NamedTuple):
+    #: The mounted directory within its file system.
+    source: str
+    path: str
+    kind: str
+
+
+def ephemeral_platform(directory: str, environment: Mapping[str, str] = os.environ) -> str:
+    """Return the name of the container platform if `directory` is not on a persistent volume, and otherwise ""."""
+    platform = next((name for variable, name in _PLATFORMS.items() if environment.get(variable)), "")
+    runtime = next((name for marker, name in _MARKERS.items() if os.path.exists(marker)), "")
+    if not (platform or runtime) or (mount := _mount_of(os.path.realpath(directory))) is None:
+        return platform
+    if mount.kind in _EPHEMERAL_TYPES or "/kubernetes.io~empty-dir/" in mount.source:
+        return platform or runtime
+    # A marker proves less than a variable: it also exists on a virtual machine whose disk was built from an image.
+    # Heroku has no volumes.
+    return platform if mount.path == "/" or platform == "Heroku" else ""
+
+
+def _mount_of(directory: str) -> _Mount | None:
+    try:
+        with open(_MOUNTS, "rb") as file:
+            lines = [line.split(b" ") for line in file]
+        mounts = [_Mount(_path(line[3]), _path(line[4]), _path(line[line.index(b"-") + 1])) for line in lines]
+    except (OSError, ValueError, IndexError):
+        return None
+    above = [mount for mount in mounts if f"{directory}/".startswith(f"{mount.path.rstrip('/')}/")]
+    # A later mount hides an earlier one at the same path.
+    return max(reversed(above), key=lambda mount: len(mount.path), default=None)
+
+
+def _path(field: bytes) -> str:
+    return os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda escape: bytes([int(escape[1], 8)]), field))

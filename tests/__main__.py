@@ -29,7 +29,7 @@ COMMANDS = {
     "opening": "processes that share a member, with repeated kills of the process that runs it",
     "deployed": "three hosts with keys, forked workers and cached clients, under partitions, resets, kills and pauses",
     "rollouts": "elastic groups of real processes: roll-outs, scaling, killed voters, stale DNS",
-    "kubernetes": "the Kubernetes guide's application, rolled out in network namespaces with gunicorn and dnsmasq",
+    "kubernetes": "the Kubernetes guide's application, on a real cluster: rollouts, drains, killed nodes, scaling",
     "sharded": "shards on forked workers with keys: kills, pauses, gunicorn, roll-outs, and the time without an owner",
     "starved": "the write latency of a group whose leader runs in a CPU-bound application",
     "hostile": "a group with keys under ten attacks",
@@ -42,7 +42,7 @@ _MODULES = {
     "sharded": "campaigns.shards",
     "mutants": "simulation.mutant_search",
     "rollouts": "elastic.rollouts",
-    "kubernetes": "elastic.kubernetes",
+    "kubernetes": "k8s",
 }
 
 

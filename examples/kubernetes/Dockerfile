@@ -5,3 +5,5 @@ RUN pip install --no-cache-dir /src flask gunicorn
 WORKDIR /app
 COPY examples/kubernetes/*.py ./
 USER 1000
+# gunicorn creates its control socket in the home directory.
+ENV HOME=/tmp

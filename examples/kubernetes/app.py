@@ -11,15 +11,14 @@ log = logging.getLogger("orders")
 app = Flask(__name__)
 
 
-@app.get("/readyz")
-def readyz():
-    problem = here.health().ready()
-    return (problem, 503) if problem else "ready"
+@app.get("/")
+def home():
+    return "orders"  # still served while the group is down
 
 
 @app.put("/settings/<name>")
 def put_setting(name):
-    return {"revision": here.config.put(f"settings/{name}", request.get_data(as_text=True))}
+    return {"revision": here.config.put(f"settings/{name}", request.get_data(as_text=True), timeout=2)}
 
 
 @app.post("/export")
@@ -29,7 +28,7 @@ def export():
         return {"error": "the export lock is not available"}, 409
     with hold:
         log.info("export %d started", hold.token)
-        here.config["export/token"] = hold.token  # your work goes here
+        here.config.put("export/token", hold.token, timeout=2)  # your work goes here
         log.info("export %d finished", hold.token)
         return {"token": hold.token}
 

@@ -5,7 +5,7 @@ metadata: {name: orders-coord}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app: orders}
+  selector: {coord-group: orders}  # only pods that run a member have this label
   ports: [{name: coord, port: 7400}]
 ---
 # Web requests use this Service, which lists only ready pods.
@@ -21,31 +21,35 @@ kind: Deployment
 metadata: {name: orders}
 spec:
   replicas: 3
+  minReadySeconds: 10
   strategy:  # never Recreate, which loses the group's data
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   selector: {matchLabels: {app: orders}}
   template:
-    metadata: {labels: {app: orders}}
+    metadata: {labels: {app: orders, coord-group: orders}}
     spec:
-      terminationGracePeriodSeconds: 60  # 30 s for gunicorn's workers, then 20 s to leave the group
+      terminationGracePeriodSeconds: 70  # preStop, then 30 s for gunicorn's workers, then 20 s to leave the group
       securityContext: {runAsUser: 1000, fsGroup: 1000}
       topologySpreadConstraints:  # a lost node should take only one voter
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
+          whenUnsatisfiable: ScheduleAnyway
           labelSelector: {matchLabels: {app: orders}}
           matchLabelKeys: [pod-template-hash]
       containers:
         - name: app
           image: example.com/orders:1
-          command: [gunicorn, --preload, --workers=2, --bind=0.0.0.0:8000, "app:app"]
+          command: [gunicorn, --preload, --workers=2, --threads=8, --bind=0.0.0.0:8000, "app:app"]
           env:
             - {name: STATE_DIRECTORY, value: /state/coord}
             - {name: COORD_SECRET, valueFrom: {secretKeyRef: {name: orders, key: coord}}}
           ports: [{containerPort: 8000}, {containerPort: 7400}, {containerPort: 9464}]
-          livenessProbe: {httpGet: {path: /livez, port: 9464}, periodSeconds: 10, failureThreshold: 6}
-          readinessProbe: {httpGet: {path: /readyz, port: 8000}, periodSeconds: 2, timeoutSeconds: 3}
+          resources: {requests: {cpu: 100m, memory: 200Mi}}
+          startupProbe: {httpGet: {path: /readyz, port: 9464}, periodSeconds: 2, timeoutSeconds: 3, failureThreshold: 1800}
+          readinessProbe: {tcpSocket: {port: 8000}, periodSeconds: 2, timeoutSeconds: 3}
+          livenessProbe: {httpGet: {path: /livez, port: 9464}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+          lifecycle: {preStop: {sleep: {seconds: 15}}}
           volumeMounts: [{name: state, mountPath: /state}]
       volumes:
         - {name: state, emptyDir: {}}  # survives a restart of the container

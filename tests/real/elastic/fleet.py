@@ -1,6 +1,6 @@
 """The part of Kubernetes that elastic groups depend on: pods that are started, probed, listed in DNS and stopped.
 
-`elastic.loopback` runs the pods on loopback addresses, and `elastic.kubernetes` in network namespaces.
+`elastic.loopback` runs the pods on loopback addresses. `k8s` uses a real cluster instead.
 """
 
 from __future__ import annotations
@@ -52,8 +52,6 @@ class Fleet(ABC):
     def __init__(self, directory: Path, port: int, probe_port: int) -> None:
         self.directory = directory
         self.port, self.probe_port = port, probe_port
-        #: The port of `/readyz`. The other pages are always on coord's own port.
-        self.readiness_port = probe_port
         #: Fields of `coord.Options`, for the pods and for `connect`.
         self.options: dict[str, Any] = {}
         self.secret = secrets.token_hex(32)
@@ -137,7 +135,7 @@ class Fleet(ABC):
 
     def why_not_ready(self, pod: Pod) -> str:
         """Return "" if `/readyz` succeeds, and otherwise the reason."""
-        status, text = request(pod.ip, self.readiness_port, "/readyz")
+        status, text = request(pod.ip, self.probe_port, "/readyz")
         return "" if status == 200 else text.strip() or f"status {status}"
 
     def members(self) -> list[dict[str, Any]]:

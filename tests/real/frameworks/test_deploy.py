@@ -91,9 +91,9 @@ def test_three_pods(machines: Machines) -> None:
     def probe(number: int) -> dict[str, bool]:
         return {kind: machines.answers(number, container[kind]["httpGet"]["path"]) for kind in probes}
 
-    probes = ("livenessProbe", "readinessProbe")
+    probes = ("livenessProbe", "startupProbe")
     servers = [start(1)]
-    until(lambda: probe(1) == {"livenessProbe": True, "readinessProbe": False}, "it is alive, and waits for the others")
+    until(lambda: probe(1) == {"livenessProbe": True, "startupProbe": False}, "it is alive, and waits for the others")
     assert PODS["spec"]["podManagementPolicy"] == "Parallel"
     servers += [start(2), start(3)]
     until(lambda: all(all(probe(number).values()) for number in (1, 2, 3)), "all are ready")

@@ -80,7 +80,7 @@ ELSEWHERE = {
     "etcd": "etcd/test_limits.py",
     "fencing": "fencing/test_guards.py",
     "index": "repository/test_readme.py",
-    "kubernetes": "elastic/test_kubernetes.py",
+    "kubernetes": "k8s/test_manifests.py",
     "testing": "testing/test_plugin.py",
     "tutorial": "repository/test_tutorial.py",
 }

@@ -20,7 +20,11 @@ _CGROUPS = Path("/sys/fs/cgroup")
 def own_cgroups() -> dict[str, Path]:
     """Return this process's cgroup in each version 1 hierarchy, by its controllers."""
     rows = [line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines()]
-    return {name: _CGROUPS / name / path.lstrip("/") for _, name, path in rows if name and "=" not in name}
+    return {name: _mount_point(name) / path.lstrip("/") for _, name, path in rows if name}
+
+
+def _mount_point(controllers: str) -> Path:
+    return _CGROUPS / controllers.removeprefix("name=")
 
 
 def run(command: list[str], directory: Path, environment: Mapping[str, str]) -> int:
@@ -51,8 +55,8 @@ def protect_machine(directory: Path) -> None:
             _mount("-o", "remount,bind,ro", path)
     _mount("-t", "tmpfs", "tmpfs", _CGROUPS)
     for controllers in own_cgroups():
-        (_CGROUPS / controllers).mkdir()
-        _mount("-t", "cgroup", "-o", controllers, "cgroup", _CGROUPS / controllers)
+        _mount_point(controllers).mkdir()
+        _mount("-t", "cgroup", "-o", controllers, "cgroup", _mount_point(controllers))
 
 
 def check_unchanged(before: Mapping[str, object], after: Mapping[str, object]) -> None:

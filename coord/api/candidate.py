@@ -25,7 +25,7 @@ from coord.api.lock import ELECTION, lock_delay
 from coord.calls.caller import Caller
 from coord.engine.lease import JEOPARDY
 from coord.engine.lease import SUSPENDED as LEASE_SUSPENDED
-from coord.engine.lock_requests import GRANTED, WAITING
+from coord.engine.lock_request import GRANTED, WAITING
 from coord.errors import CoordError, Moved, Unavailable
 from coord.system import forks, logs
 from coord.system.callbacks import check_ignored, name_of
@@ -34,7 +34,7 @@ from coord.system.threads import BRIEF_WAIT_SECONDS, needs_caller
 
 if TYPE_CHECKING:
     from coord.engine.lease import Lease
-    from coord.engine.lock_requests import LockRequest
+    from coord.engine.lock_request import LockRequest
     from coord.engine.loop import Loop
     from coord.system.threads import Dispatcher
 

@@ -19,8 +19,9 @@ from typing import TYPE_CHECKING, Any
 from coord.api import blocks
 from coord.api.checks import FOREVER, check_ttl
 from coord.calls.caller import Caller, HasCaller, caller_of
+from coord.calls.inline_caller import send_release
 from coord.engine.lease import TTL, HoldLease
-from coord.engine.lock_requests import OVER, LockRequest, refusal
+from coord.engine.lock_request import OVER, LockRequest, refusal
 from coord.errors import (
     AlreadyHeld,
     ConfigurationError,
@@ -218,20 +219,23 @@ class Hold:
             # The garbage collector is running a finalizer on a thread that must not block.
             give_up(self)
             return
-        waiter = self._loop.waiter()
-        release = partial(self._loop.engine.requests.release, self._request)
+        loop, request = self._loop, self._request
+        waiter, deadline = loop.waiter(), loop.clock() + self._caller.default_timeout
         try:
             was_held = self.held()
             if not self._mark_ended(RELEASED):
                 raise NotHeld(f"{self._kind} {self.name!r} cannot be released: {self._explain_end()}")
-            self._loop.post(partial(release, waiter.done))
-            waiter.wait(self._caller.default_timeout)
+            if not was_held:
+                loop.post(partial(loop.engine.requests.release, request, waiter.done))
+            elif send_release(loop, request, waiter.done, deadline):
+                return
+            waiter.wait(deadline - loop.clock())
         except NotHeld:
             raise
         except BaseException:
             # A KeyboardInterrupt may arrive before the release was posted. Posting it twice is safe.
             self._mark_ended(RELEASED)
-            self._loop.post(partial(release, _ignore_reply))
+            loop.post(partial(loop.engine.requests.release, request, _ignore_reply))
             raise
         answer = waiter.answer
         if answer is None:

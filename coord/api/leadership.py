@@ -35,7 +35,7 @@ from coord.system.threads import Bell, copy_error
 
 if TYPE_CHECKING:
     from coord.calls.caller import Caller, HasCaller
-    from coord.engine.lock_requests import LockRequest
+    from coord.engine.lock_request import LockRequest
     from coord.engine.loop import Loop
     from coord.engine.view import GroupView, LeaderInfo
 

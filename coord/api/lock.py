@@ -1,7 +1,7 @@
 """`coordinator.lock(...)`: the lock handle, the decorator, and lock descriptions.
 
-Callers wait here with a single absolute deadline. Everything else runs on the loop's thread:
-`coord.engine.lock_requests` sends the requests, and `coord.machine` grants them.
+Callers wait here with a single absolute deadline. `coord.engine.lock_requests` tracks the requests, and `coord.machine`
+grants them.
 """
 
 from __future__ import annotations
@@ -23,8 +23,9 @@ from coord.api.checks import FOREVER, check_name, check_number, check_ttl, timeo
 from coord.api.hold import GIVEN_UP, check_granted, end_of, give_up, is_released, lease_of, leave, request_of
 from coord.api.hold import Hold as Hold
 from coord.calls.caller import Caller, HasCaller, caller_of
+from coord.calls.inline_caller import send_acquire
 from coord.calls.steps import W, WaitStep, run
-from coord.engine.lock_requests import GRANTED, REFUSED
+from coord.engine.lock_request import GRANTED, REFUSED
 from coord.engine.view import HoldName, LockFacts
 from coord.errors import (
     AlreadyHeld,
@@ -37,7 +38,7 @@ from coord.machine.cluster_clock import NANOSECONDS
 from coord.security.permissions import ELECTION as ELECTION
 from coord.system.clock import clock
 from coord.system.scopes import Scope
-from coord.system.threads import copy_error
+from coord.system.threads import Waiter, copy_error
 from coord.wire.owner_names import shown
 
 if TYPE_CHECKING:
@@ -419,9 +420,12 @@ class Acquisition:
             lock._occupy(hold, self._user, self._in_block)
             if not self._waits and lock._caller.view.lacks_majority():
                 raise lock._caller.view.no_answer(True, 0.0)
-            loop.post(partial(loop.engine.requests.acquire, request))
+            if type(waiter) is Waiter:
+                send_acquire(loop, request, deadline)
+            else:  # an inline call would block the event loop
+                loop.post(partial(loop.engine.requests.acquire, request))
             lost = False
-            if not (yield WaitStep(waiter, deadline - loop.clock())) and request.give_up():
+            if not request.notified and not (yield WaitStep(waiter, deadline - loop.clock())) and request.give_up():
                 if (refusal := loop.engine.own.refusal) is not None:
                     raise copy_error(refusal)
                 if not self._waits:

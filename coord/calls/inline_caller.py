@@ -6,17 +6,64 @@
 from __future__ import annotations
 
 import threading
+from functools import partial
 from typing import Any
 
+from coord.engine.lock_request import NEW, Done, LockRequest
 from coord.engine.loop import Loop
 from coord.engine.proposals import Proposal
 from coord.remote import inline_calls
+from coord.remote.engine import Remote
 from coord.remote.queries import Query
 from coord.system.gil import lower_switch_interval, restore_switch_interval
 from coord.transports.dialer import Dialer
 
 #: The maximum inline wait in seconds. During it, the caller cannot notice that its client stopped or switched members.
 MAX_WAIT_SECONDS = 0.1
+
+
+def send_acquire(loop: Loop, request: LockRequest, deadline: float) -> None:
+    """Send a lock request, inline if possible. The outcome goes to `request.notify`, perhaps before this returns.
+
+    The caller must abandon the request after any exception.
+    """
+    remote = loop.engine
+    requests = remote.requests
+    # A TTL needs a timer on the loop's thread.
+    if type(remote) is Remote and request.own_lease is None and not loop.has_posted_calls and remote.is_settled:
+        lease = remote.lease
+        requests.begin(request, loop.clock())
+        if proposal := loop.begin(request.make, (), partial(requests.answered, request), 0.0):
+            if answer := inline_write(loop, proposal, deadline):
+                index, reply = answer
+                can_wait = requests.answer_early(request, reply, loop.clock())
+                loop.defer(partial(remote.settle_inline, proposal, index, reply, request.shared))
+                # The loop may already have handled a later event without knowing about this request.
+                if not can_wait or lease.ended or remote.machine.updates_index >= index:
+                    loop.wake()
+            return
+        request.state = NEW
+    loop.post(partial(requests.acquire, request))
+
+
+def send_release(loop: Loop, request: LockRequest, done: Done, deadline: float) -> bool:
+    """Release a lock. Return True if an inline call has done so. Otherwise, the loop calls `done` with the result."""
+    remote = loop.engine
+    requests = remote.requests
+    if type(remote) is Remote and not loop.has_posted_calls and remote.is_settled:
+        arguments = (request.name, request.id, request.token, "")
+        try:
+            requests.record_hold_end(request, loop.clock())
+            if proposal := loop.begin(request.make_release, arguments, partial(requests.released, request), 0.0):
+                loop.defer(partial(requests.expect_release, request, done))
+                if answer := inline_write(loop, proposal, deadline):
+                    loop.defer(partial(remote.settle_inline, proposal, *answer, request.shared))
+                return bool(answer)
+        except BaseException:
+            loop.post(partial(requests.resume_release, request))
+            raise
+    loop.post(partial(requests.release, request, done))
+    return False
 
 
 def inline_write(loop: Loop, proposal: Proposal, deadline: float) -> Any:

@@ -33,7 +33,7 @@ from coord.control.protocol import (
     receive_frame,
     send_frame,
 )
-from coord.engine.lock_requests import GRANTED, REFUSED
+from coord.engine.lock_request import GRANTED, REFUSED
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown
 from coord.machine import commands

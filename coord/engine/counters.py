@@ -47,7 +47,7 @@ class NotableEvent(NamedTuple):
 
 
 class Durations:
-    """A histogram of durations. One thread calls `add`, and any thread may read it."""
+    """A histogram of durations. Any thread may use it, because CPython does not switch threads within an increment."""
 
     __slots__ = ("bounds", "buckets", "total")
 
@@ -182,6 +182,8 @@ class Counters:
     def hold_ended(self, name: str, held: float) -> None:
         self.lock_hold.add(held)
         self.events.append((ENDED, name, held))
+        if self.published:
+            self.changed()
 
     def lock_lost(self, name: str, reason: str) -> None:
         self.locks_lost[reason] = self.locks_lost.get(reason, 0) + 1

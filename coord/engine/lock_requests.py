@@ -15,151 +15,32 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord.engine.gate_notice import GateNotice, ttl_refusal
+from coord.engine.gate_notice import GateNotice
 from coord.engine.lease import LAPSED, TTL, HoldLease, Lease, Renewal
-from coord.engine.moved import moved
-from coord.errors import ConfigurationError, CoordError, OutcomeUnknown, QueueFull, QuotaExceeded
+from coord.engine.lock_request import (
+    DENIED,
+    GRANTED,
+    HELD,
+    LEAVING,
+    NEW,
+    OVER,
+    REFUSED,
+    SUBMITTED,
+    WAITING,
+    Done,
+    LockRequest,
+    refusal,
+)
+from coord.errors import CoordError, OutcomeUnknown
 from coord.machine import commands, replies
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.lock_table import LockEvent
-from coord.security.permissions import not_allowed
 
 if TYPE_CHECKING:
     from coord.engine.context import Context
     from coord.engine.proposals import Maker
 
-#: Request states. LEAVING means that a release or cancellation is in flight.
-NEW, SUBMITTED, WAITING, HELD, LEAVING, OVER = "new", "asked", "waiting", "held", "leaving", "over"
-#: The outcomes of a request.
-GRANTED, DENIED, REFUSED = "granted", "denied", "refused"
-
-#: Called with a reply of the machine, or with an exception.
-Done = Callable[[Any], None]
-
 _NOT_HELD: replies.Reply = (replies.NOT_HELD,)
-
-
-class LockRequest:
-    """The state of one acquire call. Its fields belong to the loop thread until `notify` is called.
-
-    `claim` resolves the race between the loop, which takes it before calling `notify`, and the caller, which takes it
-    when giving up. A caller that gives up is therefore never notified, and a notified caller can rely on the outcome.
-    """
-
-    __slots__ = (
-        "requested_at",
-        "claim",
-        "delay",
-        "done",
-        "error",
-        "granted_at",
-        "holder",
-        "id",
-        "lease",
-        "lost",
-        "name",
-        "notify",
-        "outcome",
-        "own_lease",
-        "permits",
-        "priority",
-        "reclaim",
-        "session",
-        "shared",
-        "slot",
-        "state",
-        "notified",
-        "token",
-        "value",
-        "wait",
-    )
-
-    def __init__(
-        self,
-        name: str,
-        *,
-        shared: bool = False,
-        permits: int = 1,
-        priority: int = 0,
-        wait: bool = True,
-        delay: int = 0,
-        reclaim: bool = False,
-        value: bytes = b"",
-        notify: Callable[[LockRequest], None],
-        lost: Callable[[LockRequest, str], None],
-    ) -> None:
-        """Create a request with the arguments of `commands.acquire`. `delay` is in nanoseconds.
-
-        notify: called once, on the loop's thread, when `outcome` is known.
-        lost: called once, on the loop's thread, if the caller was notified of a grant and the hold ends without a
-            release. It receives the reason, such as a value of `Lease.ended` or "gone".
-        """
-        self.name = name
-        self.shared = shared
-        self.permits = permits
-        self.priority = priority
-        self.wait = wait
-        self.delay = delay
-        self.reclaim = reclaim
-        self.value = value
-        self.notify = notify
-        self.lost = lost
-        self.claim = [True]
-        self.state = NEW
-        #: (session, id) identifies the request in the group. Both are 0 until the request is numbered.
-        self.session = 0
-        self.id = 0
-        #: "granted", "denied", or "refused", with `error`; "" until `notify` is called.
-        self.outcome = ""
-        self.error: CoordError | None = None
-        #: The owner of the lock if the request was denied, or "" if the lock has no holder.
-        self.holder = ""
-        self.token = 0
-        self.slot = 0
-        self.lease: Lease | None = None
-        #: The lease of the hold itself, or None if the hold has no TTL.
-        self.own_lease: HoldLease | None = None
-        #: Whether the caller has been notified of the outcome.
-        self.notified = False
-        #: When the caller made the request, and when it was notified of the grant.
-        self.requested_at = self.granted_at = 0.0
-        #: Called when the release is done.
-        self.done: Done | None = None
-
-    def make(self, session: int, sequence: int, low_water: int) -> bytes:
-        """Build the acquire command. It is rebuilt if a new session starts before the reply arrives."""
-        self.session, self.id = session, sequence
-        return commands.acquire(
-            session,
-            sequence,
-            low_water,
-            self.name,
-            self.shared,
-            self.permits,
-            self.priority,
-            self.wait,
-            self.delay,
-            self.reclaim,
-            self.value,
-            0 if self.own_lease is None else int(self.own_lease.ttl * NANOSECONDS),
-        )
-
-    @property
-    def until(self) -> float:
-        """The time when the lock's TTL expires, according to this process's clock."""
-        return float("inf") if self.own_lease is None else self.own_lease.until
-
-    def give_up(self) -> bool:
-        """Stop waiting for the lock. Any thread may call this.
-
-        Return True if `notify` will not be called, in which case the caller must call `LockRequests.abandon`.
-        Return False if `notify` has been or is being called, in which case every field is set.
-        """
-        try:
-            self.claim.pop()
-        except IndexError:
-            return False
-        return True
 
 
 class LockRequests:
@@ -189,7 +70,7 @@ class LockRequests:
     @property
     def held(self) -> int:
         """The number of locks that callers currently hold. Any thread may read this."""
-        return sum(request.state == HELD and request.notified for request in list(self._named.values()))
+        return sum(request.is_in_use for request in list(self._live))
 
     def snapshot(self, now: float) -> tuple[list[tuple[str, float, bool]], list[str]]:
         """Return two lists: the held locks, and the names of the locks that callers are waiting for.
@@ -200,12 +81,39 @@ class LockRequests:
         """
         holds, waiting = [], []
         for request in list(self._live):
-            if request.state == HELD and request.notified:
+            if request.is_in_use:
                 lease = request.lease
                 holds.append((request.name, request.granted_at, lease is not None and lease.is_valid(now)))
-            elif request.wait and request.state not in (LEAVING, OVER):
+            elif request.wait and not request.notified and request.state not in (LEAVING, OVER):
                 waiting.append(request.name)
         return holds, waiting
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # Steps that an inline call takes on the caller's thread. The loop ignores a SUBMITTED request until `answered`.
+
+    def begin(self, request: LockRequest, now: float) -> None:
+        """Register a request whose acquire command is about to be numbered."""
+        request.state, request.requested_at = SUBMITTED, now
+        self._live[request] = None
+        self._context.counters.changed()
+
+    def answer_early(self, request: LockRequest, reply: replies.Reply, now: float) -> bool:
+        """Announce a plain grant or denial before `answered` runs. Return False if the caller has to wait for that."""
+        lease = self._context.lease
+        if reply[0] == replies.GRANTED and lease.session == request.session and lease.is_valid(now):
+            _, request.token, request.slot = reply
+            request.lease = lease
+            self._announce(request, GRANTED, now)
+        elif reply[0] == replies.DENIED and not replies.gate_wait(reply):
+            self._announce(request, DENIED, now)
+        # The grant of a queued request wakes the loop.
+        return request.notified or (request.wait and reply == replies.WAITING_REPLY)
+
+    def record_hold_end(self, request: LockRequest, now: float) -> None:
+        """Count the end of a hold. Idempotent."""
+        if not request.ended:
+            request.ended = True
+            self._context.counters.hold_ended(request.name, now - request.granted_at)
 
     # ----------------------------------------------------------------------------------------------------------------
     # Caller operations. They run on the loop thread, through `Loop.post`.
@@ -217,9 +125,7 @@ class LockRequests:
         if self._error is not None:
             self._refuse(request, self._error)
             return
-        self._live[request] = None
-        request.requested_at = self._context.now
-        self._context.counters.changed()
+        self.begin(request, self._context.now)
         self._submit_acquire(request)
 
     def abandon(self, request: LockRequest) -> None:
@@ -229,7 +135,7 @@ class LockRequests:
         if request.state == NEW or not request.id:
             # The request has not been submitted in the current session, or is still in the backlog.
             self._finish(request)
-        elif request.state == SUBMITTED and self._withdrawn(request):
+        elif request.state == SUBMITTED and self._withdrawn(request.id):
             self._finish(request)
         else:
             self._cancel(request)
@@ -247,14 +153,25 @@ class LockRequests:
         The result is (OK, ...), an exception, or (NOT_HELD,) if the session ended first. `successor` names the member
         whose first waiter is served next.
         """
+        if self.expect_release(request, done):
+            arguments = (request.name, request.id, request.token, successor)
+            self._submit(request, commands.release, arguments, partial(self.released, request))
+
+    def expect_release(self, request: LockRequest, done: Done) -> bool:
+        """Prepare for a release command. If the lock is not held, call `done` now and return False."""
         if request.state != HELD:
             done(_NOT_HELD if self._error is None else self._error)
-            return
-        self._record_hold_end(request)
+            return False
+        self.record_hold_end(request, self._context.now)
         self._leave(request)
         request.done = done
-        arguments = (request.name, request.id, request.token, successor)
-        self._submit(request, commands.release, arguments, partial(self._released, request))
+        return True
+
+    def resume_release(self, request: LockRequest) -> None:
+        """Complete an inline release whose caller was interrupted, before or after sending it."""
+        self._withdrawn(request.release_id)
+        if request.state != OVER:
+            self._cancel(request)
 
     def downgrade(self, request: LockRequest, done: Done) -> None:
         """Downgrade an exclusive lock to a shared lock.
@@ -380,14 +297,14 @@ class LockRequests:
     def end(self, error: CoordError) -> None:
         """Fail all requests because the engine has stopped.
 
-        In-flight releases and cancellations are answered like any other proposal.
+        In-flight commands are answered like any other proposal.
         """
         self._error = error
         for request in list(self._live):
             if request.state == HELD and request.notified:
                 ended = request.lease.ended if request.lease is not None else ""
                 self._lose(request, ended or "stopped")
-            elif request.state != LEAVING:
+            elif request.state not in (SUBMITTED, LEAVING):
                 self._finish(request)
                 self._context.defer(self._refuse, request, error)
         while self._backlog:
@@ -399,13 +316,13 @@ class LockRequests:
 
     def _submit_acquire(self, request: LockRequest) -> None:
         request.state = SUBMITTED
-        self._submit(request, request.make, (), partial(self._answered, request))
+        self._submit(request, request.make, (), partial(self.answered, request))
 
     def _resubmit(self, request: LockRequest) -> None:
         if request.state == NEW and self._error is None:
             self._submit_acquire(request)
 
-    def _answered(self, request: LockRequest, reply: Any) -> None:
+    def answered(self, request: LockRequest, reply: Any) -> None:
         """Handle the reply to an acquire command.
 
         This runs while results are being delivered to callers, so the caller is notified immediately.
@@ -414,7 +331,12 @@ class LockRequests:
             return
         if not isinstance(reply, CoordError):
             self.gate.record(request.name, reply, self._context.now)
-        if isinstance(reply, OutcomeUnknown) and self._error is None:
+        if request.lease is not None:
+            self._adopt(request, request.lease)
+        elif self._error is not None and not request.notified:
+            self._finish(request)
+            self._refuse(request, self._error)
+        elif isinstance(reply, OutcomeUnknown):
             # It was sent in a session that is over, and any effect it had ended with that session.
             self._forget(request)
             self._resubmit(request)
@@ -433,10 +355,20 @@ class LockRequests:
         elif reply[0] == replies.DENIED:
             self._finish(request)
             request.holder = reply[1]
-            self._announce(request, DENIED)
+            self._announce(request, DENIED, self._context.now)
         else:
             self._finish(request)
             self._refuse(request, refusal(request, reply))
+
+    def _adopt(self, request: LockRequest, lease: Lease) -> None:
+        """Start tracking a hold that its caller obtained without the loop. It may have been lost since."""
+        request.state = HELD
+        self._live[request] = None
+        self._named[request.session, request.id] = request
+        if lease.ended:
+            self._lose(request, lease.ended)
+        else:
+            self._refresh(request, self._notify_granted)
 
     def _refresh(self, request: LockRequest, on_granted: Callable[[LockRequest], None]) -> None:
         """Update a WAITING or HELD request from the lock table."""
@@ -473,7 +405,7 @@ class LockRequests:
         if request.lease.is_valid(self._context.now):
             own, now = request.own_lease, self._context.now
             if own is None or own.is_fresh(now) or (renewed and now < own.until):
-                self._announce(request, GRANTED)
+                self._announce(request, GRANTED, now)
             elif not own.unanswered:
                 # The TTL started at the grant, which may have happened at any time since the acquire was sent.
                 self.renew(request, own.ttl, now, partial(self._on_initial_renewal, request))
@@ -490,16 +422,16 @@ class LockRequests:
     def _refuse(self, request: LockRequest, error: CoordError) -> None:
         request.state = OVER
         request.error = error
-        self._announce(request, REFUSED)
+        self._announce(request, REFUSED, self._context.now)
 
-    def _announce(self, request: LockRequest, outcome: str) -> None:
+    def _announce(self, request: LockRequest, outcome: str, now: float) -> None:
         """Notify the caller of the outcome, unless the caller has stopped waiting.
 
         A caller that has stopped waiting cleans up by calling `abandon`.
         """
         request.outcome = outcome
         if request.give_up():
-            request.granted_at = self._context.now
+            request.granted_at = now
             request.notified = True
             if outcome == GRANTED:
                 self._context.counters.lock_granted(request.name, request.granted_at - request.requested_at)
@@ -508,9 +440,9 @@ class LockRequests:
     # ----------------------------------------------------------------------------------------------------------------
     # Ending a request.
 
-    def _withdrawn(self, request: LockRequest) -> bool:
-        """Stop waiting for the acquire command's reply. Return True if the command was never sent and never will be."""
-        proposal = self._context.numbering.end(request.id)
+    def _withdrawn(self, sequence: int) -> bool:
+        """Stop waiting for a command's reply. Return True if the command was never sent and never will be."""
+        proposal = self._context.numbering.end(sequence)
         return proposal is not None and proposal.give_up()
 
     def _cancel(self, request: LockRequest) -> None:
@@ -527,7 +459,8 @@ class LockRequests:
         if done is not None:
             done(reply)
 
-    def _released(self, request: LockRequest, reply: Any) -> None:
+    def released(self, request: LockRequest, reply: Any) -> None:
+        """Handle the reply to a release command."""
         if request.state == OVER:
             return
         locks = self._context.machine.locks
@@ -542,11 +475,8 @@ class LockRequests:
             # Wake the next holder first if it is in this process, because the lock is idle until that holder runs.
             self._context.defer(done, reply)
 
-    def _record_hold_end(self, request: LockRequest) -> None:
-        self._context.counters.hold_ended(request.name, self._context.now - request.granted_at)
-
     def _lose(self, request: LockRequest, reason: str) -> None:
-        self._record_hold_end(request)
+        self.record_hold_end(request, self._context.now)
         self._context.counters.lock_lost(request.name, reason)
         if reason == LAPSED:
             # This process no longer holds the lock, but the group may think so, since the session may still be open.
@@ -604,26 +534,3 @@ class LockRequests:
             elif not self._context.submit(maker, arguments, done):
                 return
             backlog.popleft()
-
-
-def refusal(request: LockRequest, reply: replies.Reply) -> CoordError:
-    """Return the exception to raise when the group rejects a lock request."""
-    status, name = reply[0], request.name
-    if status == replies.PERMITS_DIFFER:
-        return ConfigurationError(
-            f"Cannot acquire lock {name!r} with permits={request.permits}, because it is in use with "
-            f"permits={reply[1]}. Nothing was changed. Use the same number everywhere, or a different lock name."
-        )
-    if status == replies.QUEUE_FULL:
-        return QueueFull(f"Lock {name!r} already has {reply[1]} waiters (max_waiters). The request had no effect.")
-    if too_long := ttl_refusal(reply):
-        return QuotaExceeded(f"The request for lock {name!r} was refused and had no effect. {too_long}")
-    if status == replies.QUOTA:
-        return QuotaExceeded(f"lock {name!r} would exceed the limit max_{reply[1]}={reply[2]}. Nothing was changed.")
-    if status == replies.NOT_ALLOWED:
-        return not_allowed(reply[1])
-    if to := replies.moved_to(reply):
-        return moved(to)
-    if replies.is_too_new(reply):
-        return CoordError(f"Cannot set a ttl on lock {name!r} until all members are upgraded. Nothing was changed.")
-    return CoordError(f"The group rejected the request for lock {name!r}: {reply}. Nothing was changed.")

@@ -67,10 +67,12 @@ _LEAVING_SECONDS = 0.05
 _NO_THREAD_SECONDS = 0.5
 #: A warning is logged if a loop iteration starts more than this many seconds late.
 _LATE_SECONDS = 0.5
+#: The loop is woken for this many deferred functions, so that running them does not hold the GIL for long.
+_DEFERRED_MAX = 96
 
 
 class Loop:
-    """The event loop that drives a transport and an engine. Other threads submit work through three queues."""
+    """The event loop that drives a transport and an engine. Other threads submit work through queues."""
 
     def __init__(
         self,
@@ -98,7 +100,9 @@ class Loop:
         self._engine: Engine | None = None
         self._proposals: deque[Proposal] = deque()
         self._reads: deque[Read] = deque()
+        #: A posted function stays in `_calls` until it has returned. See `has_posted_calls`.
         self._calls: deque[Callable[[], None]] = deque()
+        self._deferred: deque[Callable[[], object]] = deque()
         self._conditions = ConditionWaiters()
         #: (when, tiebreaker, function). Only the loop's thread touches it.
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
@@ -229,7 +233,7 @@ class Loop:
         proposal = self.begin(maker, arguments, done, timeout, expires_at)
         if proposal is not None:
             self._proposals.append(proposal)
-            self._wake()
+            self.wake()
         return proposal
 
     def begin(
@@ -264,9 +268,9 @@ class Loop:
 
     def send(self, proposal: Proposal) -> None:
         self._proposals.append(proposal)
-        self._wake()
+        self.wake()
 
-    def _wake(self) -> None:
+    def wake(self) -> None:
         """Wake the thread to process queued work. If the thread has ended, fail that work instead."""
         # In a forked child, no thread would restore the switch interval.
         if not self._many and not self._closed:
@@ -289,7 +293,7 @@ class Loop:
     def read(self, read: Read) -> None:
         self.check()
         self._reads.append(read)
-        self._wake()
+        self.wake()
 
     def call(self, function: Callable[[], Any], timeout: float) -> Any:
         """Run `function` on the loop thread and return its result, or raise its exception.
@@ -335,7 +339,18 @@ class Loop:
         """Schedule `function` on the loop thread without waiting. If the loop has ended, run it on the caller's
         thread."""
         self._calls.append(function)
-        self._wake()
+        self.wake()
+
+    def defer(self, function: Callable[[], object]) -> None:
+        """Like `post`, but without a wake-up. `function` runs before any later frame or posted function is handled."""
+        self._deferred.append(function)
+        if self._closed or len(self._deferred) >= _DEFERRED_MAX:
+            self.wake()
+
+    @property
+    def has_posted_calls(self) -> bool:
+        """Whether a posted function has yet to finish. An inline call could overtake the commands that it submits."""
+        return bool(self._calls)
 
     def later(self, seconds: float, function: Callable[[], None]) -> None:
         """Schedule `function` on the loop thread after `seconds`. It never runs if the loop ends first."""
@@ -546,8 +561,12 @@ class Loop:
             # If a thread began a write and then posted a call, the write goes before what the call submits.
             if self._proposals:
                 engine.enqueue(_drain(self._proposals))
+            self._run_deferred()
             for _ in range(count):
-                self._calls.popleft()()
+                try:
+                    self._calls[0]()
+                finally:
+                    self._calls.popleft()
                 if engine.failure is not None:
                     return None
         timers = self._timers
@@ -557,6 +576,9 @@ class Loop:
         frames = transport.receive(_FRAMES_PER_ITERATION)
         proposals = _drain(self._proposals) if self._proposals else ()
         reads = _drain(self._reads) if self._reads else ()
+        if self._deferred:
+            engine.now = clock()
+            self._run_deferred()
         now = clock()
         due = engine.iterate(now, frames, transport.events(), proposals, reads)
         if now >= self._periodic_due:
@@ -564,9 +586,14 @@ class Loop:
         if self._conditions.awaited:
             self._conditions.check()
         self._flooded = len(frames) == _FRAMES_PER_ITERATION
-        if self._flooded or self._proposals or self._reads or self._calls or engine.failure is not None:
+        has_work = self._flooded or self._proposals or self._reads or self._calls or self._deferred
+        if has_work or engine.failure is not None:
             return None
         return min(due, timers[0][0]) if timers else due
+
+    def _run_deferred(self) -> None:
+        while self._deferred:
+            self._deferred.popleft()()
 
     def _leave(self) -> Iterator[float]:
         """End the session and transfer leadership within the stop timeout. This generator yields the number of seconds
@@ -612,6 +639,7 @@ class Loop:
         error = (self._engine and self._engine.failure) or ClosedError(f"member {self.name!r} has been stopped")
         # The loop's thread and late callers may come here at the same time.
         with self._sweeping:
+            self._run_deferred()
             for proposal in _drain(self._proposals):
                 self.engine.numbering.end(proposal.sequence)
                 proposal.done(proposal.error_at_end(error))

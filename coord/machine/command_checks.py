@@ -89,7 +89,7 @@ def decode(payload: bytes, version: int = ANY_VERSION) -> Command:
     `version` is the cluster protocol version. Commands added in a later version are rejected even if this member
     supports them.
     """
-    command = _unpack(payload)
+    command = unpack(payload)
     check = _CHECKS.get(command[0])
     if check is None or SINCE.get(command[0], version) > version:
         raise BadCommand(f"no operation has the number {command[0]}")
@@ -103,7 +103,7 @@ def sender(payload: bytes) -> tuple[int, int] | None:
     """Return the session ID and sequence number of a command that `decode` rejected, or None if they cannot be
     determined."""
     try:
-        command = _unpack(payload)
+        command = unpack(payload)
         if command[0] == OPEN_SESSION and len(command) > 1:
             _need(_is_session(command[1]), "session")
             return command[1], 0
@@ -115,7 +115,8 @@ def sender(payload: bytes) -> tuple[int, int] | None:
     return None
 
 
-def _unpack(payload: bytes) -> Command:
+def unpack(payload: bytes) -> Command:
+    """Decode `payload` without validating its fields. Raises BadCommand unless it starts with an operation number."""
     if len(payload) > COMMAND_BYTES_MAX:
         raise BadCommand(f"the command is too large ({len(payload)} bytes)")
     try:

@@ -9,6 +9,7 @@ This module must not block, use threads or sockets, or read a clock.
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -26,7 +27,7 @@ from coord.options import Options
 from coord.remote.connection import MemberConnection
 from coord.remote.member_selector import MemberSelector
 from coord.remote.queries import Queries, Query
-from coord.remote.session_state import SessionState
+from coord.remote.session_state import Holding, SessionState
 from coord.remote.subscriptions import Subscriptions
 from coord.system.threads import AtomicMax
 from coord.transports.base import UP, Arrival, PeerEvent
@@ -102,7 +103,7 @@ class Remote(EngineBase):
         #: Called with each command of this client and its reply, once `seen` includes that and before the caller is
         #: answered. For an inline call, it runs on the caller's thread.
         self.replied: Callable[[Proposal, replies.Reply], None] | None = None
-        #: Called when the attached member reports a lock grant, before the caller is notified.
+        #: Called when the attached member reports a lock grant, before the caller is notified. See `replied`.
         self.granted: Callable[[], None] | None = None
         #: Called when this client leaves its group for a recovered or new one.
         self.group_changed: Callable[[], None] | None = None
@@ -206,6 +207,28 @@ class Remote(EngineBase):
         it.
         """
         return self.inline_writes.pop(proposal, None) is not None
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether no command and no request for the session's state is pending. Any thread may read this."""
+        return self._attach_at == math.inf and not self.numbering
+
+    def settle_inline(self, proposal: Proposal, index: int, reply: replies.Reply, shared: bool) -> None:
+        """Handle the reply to an inline lock command, as of log index `index`. It replaces the lock update."""
+        known, locks, sequence = self.machine, self.machine.locks, proposal.sequence
+        if proposal.session == known.session and self.failure is None:
+            known.record_update(index)
+            if proposal.kind == commands.RELEASE:
+                locks.released(proposal.arguments[1])
+            elif index > known.complete and reply[0] != replies.DENIED and not locks.is_known(sequence):
+                if reply[0] == replies.GRANTED:
+                    locks.granted(sequence, Holding(reply[1], reply[2], shared))
+                else:
+                    locks.waits(sequence)
+                if known.updates_index >= index:
+                    self._attach()  # an update has overtaken the reply, and may have ended the request
+            locks.answered(sequence)
+        proposal.done(reply)
 
     def restart_outbox(self) -> None:
         """Resend all unanswered commands, after a change of member or session."""
@@ -454,11 +477,13 @@ class Remote(EngineBase):
             if reply[0] == replies.WAITING and not sure:
                 locks.waits(sequence)
             elif reply[0] == replies.GRANTED and not sure and not locks.is_known(sequence):
-                # LockUpdate of the grant was sent before the reply, and is lost.
+                # The grant's LockUpdate is lost, or was omitted for an inline call that has timed out.
                 self._parked[sequence] = reply
                 self._attach()
                 return
             locks.answered(sequence)
+        elif proposal.kind in (commands.RELEASE, commands.CANCEL) and reply[0] == replies.OK:
+            locks.released(proposal.arguments[1])
         elif proposal.kind == commands.CLOSE_SESSION:
             known.ended()
         if replies.lacks_value(reply):

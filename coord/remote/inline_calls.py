@@ -1,6 +1,6 @@
 """Inline calls, which bypass the loop thread.
 
-The caller's thread sends a write or query to the attached member, and reads the response itself.
+The caller's thread sends a write, lock command or query to the attached member, and reads the response itself.
 
 This saves two thread switches, each of which waits for the GIL if another thread is CPU-bound. The caller does not run
 a loop iteration, because an exception such as Ctrl-C could leave it half done. The caller mostly reads the client's
@@ -31,8 +31,10 @@ from coord.wire.client_messages import (
 from coord.wire.frame import BadFrame
 from coord.wire.version import active
 
-#: Writes of the config map. The replies to other commands change what only the loop's thread may touch.
+#: Writes of the config map, whose replies change no state of the client.
 _WRITES = frozenset((commands.PUT, commands.DELETE, commands.DELETE_PREFIX, commands.TRANSACTION))
+#: Lock commands, and their usual replies. The caller passes those to the loop afterwards.
+_LOCK_REPLIES = {commands.ACQUIRE: (replies.GRANTED, replies.WAITING, replies.DENIED), commands.RELEASE: (replies.OK,)}
 #: Reads of the config map. They are idempotent, and their answers need no ordering with lock updates.
 _READS = frozenset(("get", "count", "range", "revision"))
 
@@ -45,7 +47,7 @@ def address_for(remote: Remote, call: Proposal | Query) -> str | None:
         fits = call.arguments[0] in _READS
     else:
         # The oldest open command overtakes no other.
-        is_plain = call.kind in _WRITES and len(call.entry) <= INLINE_ENTRY_BYTES_MAX
+        is_plain = (call.kind in _WRITES or call.kind in _LOCK_REPLIES) and len(call.entry) <= INLINE_ENTRY_BYTES_MAX
         fits = is_plain and remote.session_open and remote.numbering.is_oldest(call)
     # The loop's thread is woken for a watch's changes anyway, and no call may run ahead of them.
     return remote.connection.address if fits and not _is_watched(call, remote.subscriptions.watched) else None
@@ -53,7 +55,7 @@ def address_for(remote: Remote, call: Proposal | Query) -> str | None:
 
 def _is_watched(call: Proposal | Query, watched: PrefixIndex[int]) -> bool:
     if isinstance(call, Proposal):
-        return watched.is_written_by(call)
+        return call.kind in _WRITES and watched.is_written_by(call)
     name, arguments = call.arguments
     if name == "get":
         return bool(watched.matching(arguments[0]))
@@ -82,8 +84,8 @@ def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:
 def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
     """Complete `call` from the response in `frame`, and return the result.
 
-    The result is the reply to a write or the `QueryResponse` to a query. None means that the caller must use the
-    general path.
+    The result is the reply to a write, the log index and the reply for a lock command, or the `QueryResponse` to a
+    query. None means that the caller must use the general path.
     """
     try:
         message = decode_from_member(frame, remote.identity).message
@@ -105,17 +107,23 @@ def needs_sending(remote: Remote, proposal: Proposal) -> bool:
     return not proposal.sent or remote.take_back(proposal)
 
 
-def _settle(remote: Remote, proposal: Proposal, message: Replies) -> replies.Reply | None:
+def _settle(remote: Remote, proposal: Proposal, message: Replies) -> Any:
     reply = dict(message.replies).get(proposal.sequence)
     if reply is None or message.session != proposal.session:
         return None
-    # Other replies concern the session or a hold, or lack a value that must be fetched.
-    if reply[0] != replies.OK and (reply[0] != replies.CONFLICT or replies.lacks_value(reply)):
+    # Other replies concern the session, or lack a value that must be fetched.
+    if reply[0] not in _LOCK_REPLIES.get(proposal.kind, (replies.OK, replies.CONFLICT)):
+        return None
+    if reply[0] == replies.CONFLICT and replies.lacks_value(reply):
         return None
     remote.seen.raise_to(message.index)
     if remote.replied is not None:
         remote.replied(proposal, reply)
-    if remote.take_back(proposal):
+    if remote.granted is not None and reply[0] == replies.GRANTED:
+        remote.granted()
+    if is_ours := remote.take_back(proposal):
         remote.numbering.end_oldest(proposal)
         remote.counters.write_answered()
-    return reply
+    if proposal.kind in _WRITES:
+        return reply
+    return (message.index, reply) if is_ours else None

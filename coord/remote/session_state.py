@@ -85,6 +85,14 @@ class ClientLocks:
         if not self.is_known(request):
             self._waiting.add(request)
 
+    def granted(self, request: int, holding: Holding) -> None:
+        """Record a grant that only its reply has reported."""
+        self._held[request] = holding
+
+    def released(self, request: int) -> None:
+        """Record the reply to a release or cancellation, which may have come without a lock update."""
+        self._held.pop(request, None)
+
     def answered(self, request: int) -> None:
         """Drop the record of a finished request, now that the reply to its acquire command has arrived."""
         self._gone.discard(request)

@@ -247,7 +247,7 @@ class InlineSubmit:
     """A single command that a caller's thread sends directly, on a second connection. Requires protocol version 2.
 
     `session` identifies the client. All of the client's earlier commands must have completed. The member answers with
-    `Replies`.
+    `Replies`, and omits the `LockUpdate` for a grant or release that the reply reports.
     """
 
     session: int

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from coord.wire.client_messages import QUERY, Busy, ClientMessage, QueryResponse, Replies
+from coord.machine import command_checks, commands, replies
+from coord.raft.batch import ENTRY_OVERHEAD_BYTES
+from coord.wire.client_messages import GONE, HELD, QUERY, Busy, ClientMessage, LockRow, QueryResponse, Replies
 
 
 class PendingInlineCall(NamedTuple):
@@ -19,6 +21,23 @@ class PendingInlineCall(NamedTuple):
     sequence: int | None = None
     #: The query's number, or None for a command.
     number: int | None = None
+    #: The command's log entry.
+    entry: bytes = b""
+
+    def implies(self, outcomes: list[tuple[int, replies.Reply]], row: LockRow) -> bool:
+        """Return whether this call's reply is among `outcomes`, and makes the lock update `row` unnecessary.
+
+        Earlier releases, which need every update, send no lock commands inline.
+        """
+        reply = dict(outcomes).get(self.sequence or -1)
+        if reply is None:
+            return False
+        if reply[0] == replies.GRANTED:
+            return row[:4] == (self.sequence, HELD, *reply[1:])
+        if reply[0] != replies.OK or row[1] != GONE:
+            return False
+        command = command_checks.unpack(self.entry[ENTRY_OVERHEAD_BYTES:])
+        return command[0] == commands.RELEASE and command[5:6] == row[:1]
 
     def is_answered_by(self, message: ClientMessage) -> bool:
         if type(message) is Replies:

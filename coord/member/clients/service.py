@@ -270,7 +270,7 @@ class Service:
             self.queries.handle(client, message)
             return
         session, sequence = self._sender(client, message.entry)
-        client.inline_call = PendingInlineCall(route, sequence)
+        client.inline_call = PendingInlineCall(route, sequence, None, message.entry)
         if self._take(client, message.entry, session, sequence):
             self._reject_inline_call(client)
 

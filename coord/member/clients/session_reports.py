@@ -78,6 +78,9 @@ class SessionReports:
         """Send the lock updates in `rows`, followed by `client.outcomes`. Use a single frame if the client supports
         it."""
         index, send = self._replica.machine.applied_index, self._service.send
+        if rows and (call := client.inline_call) is not None:
+            # An update would wake the client's background thread.
+            rows = [row for row in rows if not call.implies(client.outcomes, row)]
         pages, client.outcomes = pages_of(client.outcomes), []
         if len(pages) == 1 and len(rows) <= ROWS_MAX and self._accepts_outcomes(client):
             taken = self.taken.pop(client, None)

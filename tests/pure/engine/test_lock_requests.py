@@ -15,7 +15,8 @@ import pytest
 import coord
 from coord.engine.counters import Counters
 from coord.engine.lease import EXPIRED, SUSPENDED, VALID, Lease
-from coord.engine.lock_requests import LockRequest, LockRequests
+from coord.engine.lock_request import LockRequest
+from coord.engine.lock_requests import LockRequests
 from coord.engine.proposals import Maker, Numbering, Proposal
 from coord.machine import commands, replies
 from coord.machine.state_machine import Machine

@@ -10,8 +10,8 @@ import pytest
 
 import coord
 from coord.engine.lease import SUSPENDED, VALID
-from coord.engine.lock_requests import GRANTED, LockRequest
-from coord.engine.lock_requests import HELD as REQUEST_HELD
+from coord.engine.lock_request import GRANTED, LockRequest
+from coord.engine.lock_request import HELD as REQUEST_HELD
 from coord.machine import command_checks, commands, replies
 from coord.raft.batch import ENTRY_OVERHEAD_BYTES
 from coord.remote.engine import Remote

@@ -6,7 +6,8 @@ import threading
 
 from conformance.holds import in_thread
 from coord.calls.caller import caller_of
-from coord.engine.lock_requests import NEW, SUBMITTED, LockRequests
+from coord.engine.lock_request import NEW, SUBMITTED
+from coord.engine.lock_requests import LockRequests
 from support.shard_workers import Worker, short_delays  # noqa: F401
 from support.waiting import MAX_WAIT, until
 

@@ -6,7 +6,7 @@ import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from coord.engine.lock_requests import HELD, LockRequest
+from coord.engine.lock_request import HELD, LockRequest
 from coord.raft.batch import MEMBERSHIP, Batch
 from coord.raft.membership import Membership, read_membership
 from coord.testing.process import SimProcess, Watcher

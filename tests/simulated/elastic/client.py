@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from coord.engine.lock_requests import GRANTED, LockRequest
+from coord.engine.lock_request import GRANTED, LockRequest
 from coord.options import Options
 from coord.remote.engine import Remote
 from coord.remote.member_selector import MemberSelector

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord.engine.lock_requests import GRANTED, HELD, OVER, LockRequest
+from coord.engine.lock_request import GRANTED, HELD, OVER, LockRequest
 from coord.machine import commands, replies
 from coord.machine.values import encode_value
 from coord.testing.process import SimProcess

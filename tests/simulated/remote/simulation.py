@@ -14,7 +14,7 @@ from typing import Any
 
 import coord
 from coord.calls.inline_caller import MAX_WAIT_SECONDS
-from coord.engine.lock_requests import GRANTED, HELD, OVER, LockRequest
+from coord.engine.lock_request import GRANTED, HELD, OVER, LockRequest
 from coord.engine.proposals import Proposal
 from coord.machine import commands, replies
 from coord.machine.records import KeyChange

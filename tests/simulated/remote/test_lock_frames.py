@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from coord.engine.lock_requests import GRANTED, LockRequest
+from coord.engine.lock_request import GRANTED, LockRequest
 from coord.machine import commands
 from coord.wire.client_messages import CommandResults, LockUpdate, Replies, Taken
 from coord.wire.version import NEWEST

@@ -11,7 +11,7 @@ import pytest
 import coord
 from coord.calls.caller import caller_of
 from coord.control.lock_listing import describe, list_locks, list_sessions
-from coord.engine.lock_requests import LockRequest
+from coord.engine.lock_request import LockRequest
 from coord.member.clients import queries as client_queries
 from coord.member.replica import Replica, member_of
 from coord.member.report import report_of

@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord.engine.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
-from coord.engine.lock_requests import GRANTED, LockRequest
+from coord.engine.lock_request import GRANTED, LockRequest
 from coord.machine import replies
 from coord.testing.process import SimProcess
 from simulation.truth import Truth

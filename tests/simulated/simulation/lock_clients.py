@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord.engine.lock_requests import GRANTED
+from coord.engine.lock_request import GRANTED
 from coord.errors import QuotaExceeded
 from coord.machine import commands
 from coord.machine.replies import GRANTED as GRANTED_REPLY

@@ -349,7 +349,7 @@ CALLERS = [
         "found here",
         (
             LockRequests,
-            "_answered",
+            "answered",
             "self._refresh(request, self._notify_granted)",
             "reply[0] == replies.WAITING or self._refresh(request, self._notify_granted)",
         ),

@@ -279,11 +279,11 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a request is withdrawn before it was sent", LockRequests, "abandon", "self._finish(request)\n    else"),
     ("a request is given up after it was sent", LockRequests, "abandon", "self._cancel(request)"),
     ("a cancelling in doubt is repeated", LockRequests, "_cancelled", "self._cancel(request)"),
-    ("a release meets a token of its own that it does not know", LockRequests, "_released", "self._cancel(request)"),
+    ("a release meets a token of its own that it does not know", LockRequests, "released", "self._cancel(request)"),
     (
         "what came of a request went with its session",
         LockRequests,
-        "_answered",
+        "answered",
         "self._forget(request)\n        self._resubmit(request)\n    elif isinstance",
     ),
     ("a hold is lost with its session", LockRequests, "session_over", "self._lose("),

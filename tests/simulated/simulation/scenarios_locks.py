@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from coord.engine.lease import LAPSED, SUSPENDED, VALID
-from coord.engine.lock_requests import GRANTED
+from coord.engine.lock_request import GRANTED
 from coord.machine import commands, replies
 from coord.raft.batch import encode_entry
 from coord.testing.network import between

@@ -12,7 +12,7 @@ from coord.api.election_term import Term
 from coord.api.hold import request_of
 from coord.api.leadership import Leadership
 from coord.calls.caller import Caller
-from coord.engine.lock_requests import NEW, SUBMITTED
+from coord.engine.lock_request import NEW, SUBMITTED
 from coord.errors import LeadershipLost
 from coord.system.callbacks import check_ignored
 from coord.system.logs import Log

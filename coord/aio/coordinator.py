@@ -242,6 +242,7 @@ class Coordinator:
         reclaim: bool = False,
         timeout: float | None = -1,
         ttl: float | None = None,
+        cached: bool = False,
     ) -> Lock:
         """Return a handle on the lock `name`."""
         lock = self.sync.lock(
@@ -254,6 +255,7 @@ class Coordinator:
             reclaim=reclaim,
             timeout=timeout,
             ttl=ttl,
+            cached=cached,
         )
         return Lock(self, lock)
 
@@ -270,6 +272,7 @@ class Coordinator:
         fenced: bool = False,
         reclaim: bool = False,
         ttl: float | None = None,
+        cached: bool = False,
     ) -> _Decorator[T]:
         """Decorate a coroutine function so that each call holds the lock. The function runs in the caller's task.
 
@@ -287,6 +290,7 @@ class Coordinator:
             fenced=fenced,
             reclaim=reclaim,
             ttl=ttl,
+            cached=cached,
         )
 
     def once(

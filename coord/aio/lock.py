@@ -12,7 +12,7 @@ from coord.aio import blocks
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.api import lock as locks
 from coord.api.callables import Decorated
-from coord.api.hold import Hold, end_of, give_up, leave
+from coord.api.hold import Hold, end_of, give_up, leave, release_if_borrowed
 from coord.api.lock import LockInfo, timed_out
 from coord.errors import AlreadyHeld
 from coord.system.event_loops import TaskWaiter, this_task
@@ -70,7 +70,9 @@ class Lock:
 
         The release completes even if the task is cancelled.
         """
-        await self._bridge.finish((self._enclosing_hold() or self.sync).release)
+        enclosing = self._enclosing_hold()
+        if (hold := enclosing or self._acquired) is None or not release_if_borrowed(hold):
+            await self._bridge.finish((enclosing or self.sync).release)
 
     async def describe(self) -> LockInfo:
         """Return the lock's holders and queue."""
@@ -165,7 +167,7 @@ async def _leave(
     interrupted = block.end(error)
     if block.interruption.loop.is_closed() and isinstance(error, GeneratorExit):
         give_up(block.hold)  # the block's coroutine is being garbage-collected, and cannot await
-    else:
+    elif not release_if_borrowed(block.hold):
         await bridge.finish(leave, block.hold, None if interrupted else error)
 
 

@@ -301,6 +301,7 @@ class Coordinator:
         reclaim: bool = False,
         timeout: float | None = -1,
         ttl: float | None = None,
+        cached: bool = False,
     ) -> Lock:
         """Return a handle on the lock `name`. No request is sent until `acquire` is called.
 
@@ -318,6 +319,9 @@ class Coordinator:
             and None uses `default_timeout`.
         ttl: the hold expires after this many seconds (at least 0.1) unless you call `hold.renew()`. Like every hold,
             it also ends when the session ends.
+        cached: keep an uncontended lock for up to a second after its release, so that this process can acquire it
+            again without the network, and with the same token. Another request recalls it. If this host is lost
+            meanwhile, other callers wait as if the lock had been held. Cannot be combined with `permits` or `ttl`.
 
         Raises ConfigurationError for an invalid name or number.
         """
@@ -332,6 +336,7 @@ class Coordinator:
             reclaim=reclaim,
             timeout=timeout,
             ttl=ttl,
+            cached=cached,
         )
 
     def locked(
@@ -347,6 +352,7 @@ class Coordinator:
         fenced: bool = False,
         reclaim: bool = False,
         ttl: float | None = None,
+        cached: bool = False,
     ) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
         """Decorate a function so that each call holds the lock. A parameter named `hold` receives the `Hold`.
 
@@ -370,6 +376,7 @@ class Coordinator:
             fenced=fenced,
             reclaim=reclaim,
             ttl=ttl,
+            cached=cached,
         )
 
     def once(

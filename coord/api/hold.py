@@ -21,7 +21,7 @@ from coord.api.checks import FOREVER, check_ttl
 from coord.calls.caller import Caller, HasCaller, caller_of
 from coord.calls.inline_caller import send_release
 from coord.engine.lease import TTL, HoldLease
-from coord.engine.lock_request import OVER, LockRequest, refusal
+from coord.engine.lock_request import BORROWED, OVER, LockRequest, ignore, refusal
 from coord.errors import (
     AlreadyHeld,
     ConfigurationError,
@@ -117,8 +117,8 @@ class Hold:
     def token(self) -> int:
         """The fencing token, which is greater than the token of every earlier exclusive holder of this lock.
 
-        Tokens never exceed 2**63 - 1. Holders that share the lock have the same token. Raises LockLost if the lock is
-        not held.
+        Tokens never exceed 2**63 - 1. Holders that share the lock have the same token, and so may consecutive holds
+        of a cached lock in one process. Raises LockLost if the lock is not held.
         """
         self.check()
         return self._request.token
@@ -130,6 +130,7 @@ class Hold:
         Raises LockLost if the lock is not held.
         """
         token, request, identity = self.token, self._request, self._loop.engine.identity
+        request.cached = False  # the sequencer must become invalid at the release
         mode = "s" if request.shared else "x"
         return f"v1:{identity.cluster_id}:{mode}:{token}:{request.session:x}:{request.id}:{request.name}"
 
@@ -166,6 +167,7 @@ class Hold:
                 f"{self._kind} {self.name!r} has no ttl, so it lasts as long as its session. Pass a ttl to renew()."
             )
         self.check()
+        request.cached = False
         waiter = loop.waiter()
         loop.post(partial(self._renew, seconds, waiter.done))
         waiter.wait(min(self._caller.default_timeout, seconds, request.until - loop.clock()))
@@ -225,7 +227,10 @@ class Hold:
             was_held = self.held()
             if not self._mark_ended(RELEASED):
                 raise NotHeld(f"{self._kind} {self.name!r} cannot be released: {self._explain_end()}")
-            if not was_held:
+            request.cached &= was_held
+            if request.cached and loop.engine.requests.release_locally(request, loop.clock()):
+                return
+            if request.cached or not was_held:
                 loop.post(partial(loop.engine.requests.release, request, waiter.done))
             elif send_release(loop, request, waiter.done, deadline):
                 return
@@ -235,7 +240,7 @@ class Hold:
         except BaseException:
             # A KeyboardInterrupt may arrive before the release was posted. Posting it twice is safe.
             self._mark_ended(RELEASED)
-            loop.post(partial(loop.engine.requests.release, request, _ignore_reply))
+            loop.post(partial(loop.engine.requests.release, request, ignore))
             raise
         answer = waiter.answer
         if answer is None:
@@ -264,6 +269,7 @@ class Hold:
             raise NotHeld(f"{self._kind} {self.name!r} cannot be downgraded: {self._explain_end()}")
         if self.shared:
             raise AlreadyHeld(f"{self._kind} {self.name!r} is already held in shared mode; nothing was changed")
+        self._request.cached = False
         answer = self._send("downgrade", self._loop.engine.requests.downgrade)
         if answer is None:
             raise OutcomeUnknown(
@@ -425,6 +431,7 @@ def why_not_held(hold: Hold) -> CoordError:
 def requirement(hold: Hold) -> commands.Command:
     """Return a transaction condition that requires `hold` to be valid. Raises LockLost if it has already ended."""
     request = hold._request
+    request.cached = False  # a delayed transaction must fail after the release
     return commands.compare_hold(request.name, request.session, request.id, hold.token)
 
 
@@ -433,6 +440,20 @@ def give_up(hold: Hold) -> None:
     hold._mark_ended(GIVEN_UP)
     if hold._request.state != OVER:
         hold._loop.post(partial(hold._loop.engine.requests.abandon, hold._request))
+
+
+def release_if_borrowed(hold: Hold) -> bool:
+    """Release a hold that came from the cache, and return True. Return False if the release would have to block."""
+    request, loop = hold._request, hold._loop
+    if not (
+        request.cached
+        and request.state == BORROWED
+        and hold.held()
+        and loop.engine.requests.release_locally(request, loop.clock())
+    ):
+        return False
+    hold._mark_ended(RELEASED)
+    return True
 
 
 def lapse(hold: Hold, reason: str) -> None:
@@ -487,7 +508,3 @@ def _run_callback(fn: Callable[[str], object], kind: str, name: str, reason: str
         check_ignored(fn(reason), "on_lost")
     except Exception:
         _log.exception("the on_lost callback of %s %r raised an exception", kind, name)
-
-
-def _ignore_reply(reply: object) -> None:
-    """Ignore a reply that no caller is waiting for."""

@@ -24,8 +24,9 @@ from coord.api.hold import GIVEN_UP, check_granted, end_of, give_up, is_released
 from coord.api.hold import Hold as Hold
 from coord.calls.caller import Caller, HasCaller, caller_of
 from coord.calls.inline_caller import send_acquire
+from coord.calls.recall import facts_in_use
 from coord.calls.steps import W, WaitStep, run
-from coord.engine.lock_request import GRANTED, REFUSED
+from coord.engine.lock_request import GRANTED, NEW, REFUSED, WAITING
 from coord.engine.view import HoldName, LockFacts
 from coord.errors import (
     AlreadyHeld,
@@ -127,6 +128,7 @@ class Lock:
         reclaim: bool = False,
         timeout: float | None = -1,
         ttl: float | None = None,
+        cached: bool = False,
     ) -> None:
         """Create a lock handle. See `Coordinator.lock` for the arguments."""
         name = check_name(name, "lock", commands.LOCK_NAME_BYTES_MAX)
@@ -138,6 +140,11 @@ class Lock:
         check_number("priority", priority, -commands.PRIORITY_MAX, commands.PRIORITY_MAX)
         if shared and permits != 1:
             raise ConfigurationError(f"shared=True and permits={permits} cannot be combined. Use only one of them.")
+        if cached and (permits != 1 or ttl is not None):
+            raise ConfigurationError(
+                "cached=True cannot be combined with permits or ttl, because the group must assign each slot and start "
+                "each TTL. Remove one of the options."
+            )
         check_delay(lock_delay)
         check_ttl(ttl)
         timeout_seconds(timeout, 0.0)
@@ -150,6 +157,7 @@ class Lock:
         self.timeout = timeout
         self._lock_delay = lock_delay
         self._ttl = ttl
+        self._cached = bool(cached)
         self._reclaim = bool(reclaim)
         self._caller = caller_of(coordinator)
         self._mutex = threading.RLock()
@@ -198,10 +206,10 @@ class Lock:
         """Return whether this handle would have to wait for another holder to release the lock.
 
         The result comes from this member's copy of the state. The call may block for one iteration of the background
-        loop or, on a client, until a member responds.
+        loop or, on a client, until a member responds. If another process caches the lock, the call recalls it, which
+        takes up to a second.
         """
-        self._caller.running_loop().check()
-        info = _describe(self._caller.view.lock(self.name), self)
+        info = _describe(facts_in_use(self._caller, self.name), self)
         if self.shared:
             return any(not holder.shared for holder in info.holders)
         return len(info.holders) >= self.permits
@@ -209,11 +217,9 @@ class Lock:
     def describe(self) -> LockInfo:
         """Return the lock's holders and waiters. If this handle cannot acquire the lock now, the result explains why.
 
-        The result comes from this member's copy of the state. The call may block for one iteration of the background
-        loop or, on a client, until a member responds. Raises Unavailable after `default_timeout`.
+        Blocks like `locked`. Raises Unavailable after `default_timeout`.
         """
-        self._caller.running_loop().check()
-        return _describe(self._caller.view.lock(self.name), self, self._caller.view.pins(self.name))
+        return _describe(facts_in_use(self._caller, self.name), self, self._caller.view.pins(self.name))
 
     def __enter__(self) -> Hold:
         block = blocks.LockBlock(self, (self._caller, self.name), Scope(sys._getframe(1)))
@@ -289,6 +295,7 @@ class Lock:
             delay=lock_delay(self._lock_delay, self.fenced, loop, self._ttl),
             ttl=self._ttl,
             reclaim=self._reclaim,
+            cached=self._cached,
         )
 
     def _current_hold(self) -> Hold | None:
@@ -418,6 +425,12 @@ class Acquisition:
             hold = self.hold = lock._new_hold(loop, waiter.done, self._waits)
             request = request_of(hold)
             lock._occupy(hold, self._user, self._in_block)
+            if request.cached and loop.engine.requests.acquire_locally(request, loop.clock()):
+                lock._keep(hold, self._user)
+                return
+            if request.state != NEW:  # another thread took the cached hold first
+                self.give_up()
+                continue
             if not self._waits and lock._caller.view.lacks_majority():
                 raise lock._caller.view.no_answer(True, 0.0)
             if type(waiter) is Waiter:
@@ -428,7 +441,7 @@ class Acquisition:
             if not request.notified and not (yield WaitStep(waiter, deadline - loop.clock())) and request.give_up():
                 if (refusal := loop.engine.own.refusal) is not None:
                     raise copy_error(refusal)
-                if not self._waits:
+                if not self._waits and request.state != WAITING:  # an unanswered recall means that the lock is taken
                     raise lock._caller.no_answer(True, None)
             elif request.outcome == REFUSED:
                 assert request.error is not None

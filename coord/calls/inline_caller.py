@@ -57,7 +57,8 @@ def send_release(loop: Loop, request: LockRequest, done: Done, deadline: float) 
             if proposal := loop.begin(request.make_release, arguments, partial(requests.released, request), 0.0):
                 loop.defer(partial(requests.expect_release, request, done))
                 if answer := inline_write(loop, proposal, deadline):
-                    loop.defer(partial(remote.settle_inline, proposal, *answer, request.shared))
+                    index, reply = answer
+                    loop.defer(partial(remote.settle_inline, proposal, index, reply, request.shared))
                 return bool(answer)
         except BaseException:
             loop.post(partial(requests.resume_release, request))

@@ -322,7 +322,8 @@ class RemoteView:
     # -- locks
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
-        time, ready, permits, holders, queue, delays, _, waiting = self.query("lock", name, timeout=timeout).value
+        answer = self.query("lock", name, timeout=timeout)
+        time, ready, permits, holders, queue, delays, _, waiting, *cached = answer.value
         return LockFacts(
             time,
             ready,
@@ -331,6 +332,7 @@ class RemoteView:
             [Waiting(*row) for row in queue],
             {slot: (not_before, shared, owner) for slot, not_before, shared, owner in delays},
             waiting - len(queue),
+            tuple(cached),
         )
 
     def lock_names(self, prefix: str) -> list[str]:

@@ -113,7 +113,12 @@ def _rows(lock: dict[str, Any]) -> list[list[str]]:
     delayed = f"{lock['delayed_s']:.1f}s" if lock["delayed_s"] else "-"
     rest = [[str(lock["waiting"]), delayed]]
     holders = [
-        [holder["owner"], str(holder["token"]), str(holder["slot"]), f"{holder['held_s']:.1f}s"]
+        [
+            holder["owner"],
+            str(holder["token"]),
+            str(holder["slot"]),
+            "cached" if holder.get("cached") else f"{holder['held_s']:.1f}s",
+        ]
         for holder in lock["holders"]
     ] or [["-"] * 4]
     first = [lock["name"], lock["mode"], str(lock["permits"])]

@@ -51,23 +51,24 @@ def describe(name: str, facts: LockFacts) -> dict[str, Any] | None:
     """Return a description of the lock, or None if it is not in use."""
     if not facts.permits:
         return None
-    now, holders = facts.time, facts.holders
+    holders = facts.holders
     shared = bool(holders) and holders[0].shared
     return {
         "name": name,
         "mode": "semaphore" if facts.permits > 1 else "shared" if shared else "exclusive",
         "permits": facts.permits,
-        "holders": [_describe(holder, now) for holder in holders],
+        "holders": [_describe(holder, facts) for holder in holders],
         "waiting": len(facts.queue) + facts.unlisted,
         "delayed_s": min(facts.delays_left(shared=False).values(), default=0.0),
     }
 
 
-def _describe(holder: HoldRecord, now: int) -> dict[str, Any]:
+def _describe(holder: HoldRecord, facts: LockFacts) -> dict[str, Any]:
     return {
         "owner": shown(holder.owner),
         "session": f"{holder.session:016x}",
         "token": holder.token,
         "slot": holder.slot,
-        "held_s": max(0, now - holder.granted_at) / NANOSECONDS,
+        "held_s": max(0, facts.time - holder.granted_at) / NANOSECONDS,
+        **({"cached": True} if (holder.session, holder.request) in facts.cached else {}),
     }

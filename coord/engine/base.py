@@ -55,6 +55,11 @@ class EngineBase(ABC):
         return self.own.is_open
 
     @property
+    def can_cache_locks(self) -> bool:
+        """Whether the group can recall a cached lock. Any thread may read this."""
+        return False
+
+    @property
     def unanswered(self) -> int:
         """The number of unanswered writes from this process."""
         return len(self.numbering)

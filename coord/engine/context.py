@@ -7,6 +7,7 @@ from typing import Any, Protocol
 
 from coord.engine.counters import Counters
 from coord.engine.lease import Lease
+from coord.engine.lock_cache import LockCache
 from coord.engine.proposals import Maker, Numbering
 from coord.errors import CoordError
 from coord.options import Options
@@ -33,6 +34,8 @@ class LockLookup(Protocol):
 
     def waiting(self, session: int, request: int) -> object | None: ...
 
+    def is_reusable(self, session: int, request: int) -> bool: ...
+
 
 class SessionView(Protocol):
     """A local view of the replicated state, limited to the parts that this process's session needs."""
@@ -49,6 +52,8 @@ class SessionView(Protocol):
 
 class SessionRequests(Protocol):
     """The lock requests of a session. They are notified when the session changes state."""
+
+    cache: LockCache
 
     def lease_state(self, state: str) -> None: ...
 
@@ -83,6 +88,9 @@ class Context(Protocol):
     def is_sole_voter(self) -> bool:
         """Whether this engine is a member that is the only voter in its group."""
         ...
+
+    @property
+    def can_cache_locks(self) -> bool: ...
 
     @property
     def machine(self) -> SessionView: ...

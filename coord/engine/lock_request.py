@@ -15,6 +15,8 @@ from coord.security.permissions import not_allowed
 
 #: Request states. LEAVING means that a release or cancellation is in flight.
 NEW, SUBMITTED, WAITING, HELD, LEAVING, OVER = "new", "asked", "waiting", "held", "leaving", "over"
+#: The state of a request that uses a hold of `coord.engine.lock_cache`. The loop does not track it.
+BORROWED = "borrowed"
 #: The outcomes of a request.
 GRANTED, DENIED, REFUSED = "granted", "denied", "refused"
 
@@ -31,6 +33,7 @@ class LockRequest:
 
     __slots__ = (
         "requested_at",
+        "cached",
         "claim",
         "delay",
         "done",
@@ -70,6 +73,7 @@ class LockRequest:
         delay: int = 0,
         reclaim: bool = False,
         value: bytes = b"",
+        cached: bool = False,
         notify: Callable[[LockRequest], None],
         lost: Callable[[LockRequest, str], None],
     ) -> None:
@@ -87,6 +91,8 @@ class LockRequest:
         self.delay = delay
         self.reclaim = reclaim
         self.value = value
+        #: Whether the hold may come from the cache, and may go there at its release.
+        self.cached = cached
         self.notify = notify
         self.lost = lost
         self.claim = [True]
@@ -138,6 +144,12 @@ class LockRequest:
         self.release_id = sequence
         return commands.release(session, sequence, low_water, *arguments)
 
+    def detach_grant(self) -> LockRequest:
+        """Return another request for the same hold, without any reference to this request's caller."""
+        grant = LockRequest(self.name, shared=self.shared, wait=False, delay=self.delay, notify=ignore, lost=ignore)
+        grant.session, grant.id, grant.token, grant.lease = self.session, self.id, self.token, self.lease
+        return grant
+
     @property
     def is_in_use(self) -> bool:
         """Whether the caller holds the lock. Unlike `state`, this is up to date right after an inline call."""
@@ -159,6 +171,10 @@ class LockRequest:
         except IndexError:
             return False
         return True
+
+
+def ignore(*result: object) -> None:
+    """Ignore a result that no caller is waiting for."""
 
 
 def refusal(request: LockRequest, reply: replies.Reply) -> CoordError:

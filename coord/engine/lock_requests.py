@@ -16,8 +16,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord.engine.gate_notice import GateNotice
-from coord.engine.lease import LAPSED, TTL, HoldLease, Lease, Renewal
+from coord.engine.lease import LAPSED, TTL, VALID, HoldLease, Lease, Renewal
+from coord.engine.lock_cache import LockCache
 from coord.engine.lock_request import (
+    BORROWED,
     DENIED,
     GRANTED,
     HELD,
@@ -29,6 +31,7 @@ from coord.engine.lock_request import (
     WAITING,
     Done,
     LockRequest,
+    ignore,
     refusal,
 )
 from coord.errors import CoordError, OutcomeUnknown
@@ -62,6 +65,7 @@ class LockRequests:
         #: The error that stopped this member permanently, or None.
         self._error: CoordError | None = None
         self.gate = GateNotice()
+        self.cache = LockCache(self._on_uncached)
 
     def __len__(self) -> int:
         """Return the number of unfinished requests."""
@@ -70,7 +74,7 @@ class LockRequests:
     @property
     def held(self) -> int:
         """The number of locks that callers currently hold. Any thread may read this."""
-        return sum(request.is_in_use for request in list(self._live))
+        return sum(request.is_in_use for request in self._all())
 
     def snapshot(self, now: float) -> tuple[list[tuple[str, float, bool]], list[str]]:
         """Return two lists: the held locks, and the names of the locks that callers are waiting for.
@@ -80,7 +84,7 @@ class LockRequests:
         Any thread may call this method.
         """
         holds, waiting = [], []
-        for request in list(self._live):
+        for request in self._all():
             if request.is_in_use:
                 lease = request.lease
                 holds.append((request.name, request.granted_at, lease is not None and lease.is_valid(now)))
@@ -88,8 +92,29 @@ class LockRequests:
                 waiting.append(request.name)
         return holds, waiting
 
+    def _all(self) -> list[LockRequest]:
+        return [*self._live, *self.cache.borrowers()]
+
     # ----------------------------------------------------------------------------------------------------------------
-    # Steps that an inline call takes on the caller's thread. The loop ignores a SUBMITTED request until `answered`.
+    # Steps on the caller's thread. The loop ignores a SUBMITTED request until `answered`.
+
+    def acquire_locally(self, request: LockRequest, now: float) -> bool:
+        """Grant a `cached` request without the group if possible. See `LockCache.lend`."""
+        if granted := self.cache.lend(request, now):
+            self._context.counters.lock_granted(request.name, 0.0)
+        return granted
+
+    def release_locally(self, request: LockRequest, now: float) -> bool:
+        """Release a `cached` request without the group if possible.
+
+        Otherwise, decide whether `release` will cache the hold, and return False.
+        """
+        if self.cache.take_back(request):
+            self.record_hold_end(request, now)
+            request.state = OVER
+            return True
+        request.cached = self._context.can_cache_locks and self.cache.admits(request.name)
+        return False
 
     def begin(self, request: LockRequest, now: float) -> None:
         """Register a request whose acquire command is about to be numbered."""
@@ -130,7 +155,8 @@ class LockRequests:
 
     def abandon(self, request: LockRequest) -> None:
         """Cancel the request, or release the lock if it was granted. This method is idempotent."""
-        if request.state in (LEAVING, OVER):
+        self._make_ordinary(request)
+        if request.state in (BORROWED, LEAVING, OVER):
             return
         if request.state == NEW or not request.id:
             # The request has not been submitted in the current session, or is still in the backlog.
@@ -153,12 +179,17 @@ class LockRequests:
         The result is (OK, ...), an exception, or (NOT_HELD,) if the session ended first. `successor` names the member
         whose first waiter is served next.
         """
-        if self.expect_release(request, done):
+        if not self.expect_release(request, done):
+            return
+        if request.cached:
+            self._submit(request, commands.cache, (request.name, request.id), partial(self._cached, request))
+        else:
             arguments = (request.name, request.id, request.token, successor)
             self._submit(request, commands.release, arguments, partial(self.released, request))
 
     def expect_release(self, request: LockRequest, done: Done) -> bool:
         """Prepare for a release command. If the lock is not held, call `done` now and return False."""
+        self._make_ordinary(request)
         if request.state != HELD:
             done(_NOT_HELD if self._error is None else self._error)
             return False
@@ -170,6 +201,7 @@ class LockRequests:
     def resume_release(self, request: LockRequest) -> None:
         """Complete an inline release whose caller was interrupted, before or after sending it."""
         self._withdrawn(request.release_id)
+        self._make_ordinary(request)
         if request.state != OVER:
             self._cancel(request)
 
@@ -202,6 +234,7 @@ class LockRequests:
             self._lose(request, TTL)
 
     def _while_held(self, request: LockRequest, maker: Maker, arguments: tuple[Any, ...], done: Done) -> None:
+        self._make_ordinary(request)
         if request.state != HELD:
             done(_NOT_HELD if self._error is None else self._error)
         else:
@@ -228,6 +261,8 @@ class LockRequests:
             self._drain()
         if not events:
             return
+        if self.cache.holds and any(event.session == self._context.lease.session for event in events):
+            self._answer_recalls()
         named, observers = self._named, self._observers
         observed: dict[str, None] = {}
         for event in events:
@@ -248,6 +283,8 @@ class LockRequests:
 
     def jumped(self) -> None:
         """Recheck every request after a snapshot has skipped log entries."""
+        if self._context.machine.has_session(self._context.lease.session):
+            self._answer_recalls()
         for request in list(self._named.values()):
             # `session_over` reports the end of a session, because it knows the reason.
             if self._context.machine.has_session(request.session):
@@ -277,6 +314,8 @@ class LockRequests:
     def lease_state(self, state: str) -> None:
         """Update the held locks after the lease has expired, become valid again, or been replaced."""
         self._context.counters.changed()
+        if state != VALID:
+            self.cache.clear()
         for request in list(self._named.values()):
             lease = request.lease
             if request.state != HELD or lease is None:
@@ -349,6 +388,8 @@ class LockRequests:
                 self._forget(request)
                 self._resubmit(request)
                 return
+            if request.cached and reply[0] == replies.WAITING:
+                self.cache.back_off(request.name)
             request.state = WAITING
             self._named[request.session, request.id] = request
             self._refresh(request, self._notify_granted)
@@ -513,6 +554,42 @@ class LockRequests:
         self._context.counters.changed()
         done, request.done = request.done, None
         return done
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # Cached locks.
+
+    def _cached(self, request: LockRequest, reply: Any) -> None:
+        """Handle the reply to a cache command. If the hold remains but cannot be reused, `released` cancels it."""
+        lease, locks = request.lease, self._context.machine.locks
+        is_kept = request.state == LEAVING and not isinstance(reply, Exception) and reply[0] == replies.GRANTED
+        if is_kept and lease is not None and not lease.ended and locks.is_reusable(request.session, request.id):
+            self.cache.add(request.detach_grant(), lease, self._context.now)
+            (self._finish(request) or ignore)(reply)
+        else:
+            self.cache.back_off(request.name)
+            self.released(request, reply)
+
+    def _answer_recalls(self) -> None:
+        locks = self._context.machine.locks
+        for name, hold in list(self.cache.holds.items()):
+            if not locks.is_reusable(hold.grant.session, hold.grant.id):
+                self.cache.recall(name)
+
+    def _make_ordinary(self, request: LockRequest) -> None:
+        """Turn a borrowed hold into an ordinary hold."""
+        if request.state == BORROWED and self.cache.borrowed_by(request):
+            self.cache.remove(request.name)
+
+    def _on_uncached(self, grant: LockRequest, borrower: LockRequest | None) -> None:
+        """Pass a hold that has left the cache to its borrower, or release it if it is idle."""
+        assert grant.lease is not None
+        if borrower is not None:
+            self._adopt(borrower, grant.lease)
+            if borrower.is_in_use:
+                self._submit(borrower, commands.uncache, (grant.name, grant.id), ignore)
+        elif grant.lease.ended in ("", LAPSED):
+            self._live[grant] = None
+            self._cancel(grant)
 
     # ----------------------------------------------------------------------------------------------------------------
     # Commands.

@@ -171,6 +171,8 @@ class OwnSession:
 
     def when_due(self) -> None:
         now = self._context.now
+        if now >= (cache := self._context.requests.cache).due:
+            cache.remove_idle(now)
         if now >= self._retry_open_at:
             self._retry_open_at = float("inf")
             self._context.restart_outbox()
@@ -350,9 +352,9 @@ class OwnSession:
         log(f"%s: its session is %s: {meaning}", self._context.identity.name, state, *times, **fields)
 
     def deadline(self) -> float:
-        """Return the time of the next renewal, retry or lease state change."""
+        """Return the time of the next renewal, retry, lease state change or release of an idle cached lock."""
         now = self._context.now
-        due = min(self.lease.changes_at(now), self._retry_open_at)
+        due = min(self.lease.changes_at(now), self._retry_open_at, self._context.requests.cache.due)
         if self._renews and self._context.can_send and now < self.beat_by:
             due = min(due, self._renew_at)
         return due

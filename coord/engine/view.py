@@ -73,6 +73,8 @@ class LockFacts(NamedTuple):
     delays: Mapping[int, Delay]
     #: Number of waiters that `queue` omits, because they did not fit into the member's message.
     unlisted: int = 0
+    #: The (session, request) of each holder that caches the lock, and so may be idle.
+    cached: Sequence[tuple[int, int]] = ()
 
     def delays_left(self, shared: bool) -> dict[int, float]:
         """Return the remaining lock-delay in seconds for each free slot that is still delayed.

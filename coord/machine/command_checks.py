@@ -21,6 +21,7 @@ from coord.machine.commands import (
     ANY_VERSION,
     BRANCH,
     BRANCHES_MAX,
+    CACHE,
     CANCEL,
     CLOSE_GATE,
     CLOSE_SESSION,
@@ -50,6 +51,7 @@ from coord.machine.commands import (
     PERMITS_MAX,
     PRIORITY_MAX,
     PUT,
+    RECALL,
     RELEASE,
     RENEW_HOLD,
     RENEW_KEY,
@@ -67,6 +69,7 @@ from coord.machine.commands import (
     TICK,
     TRANSACTION,
     TRANSACTION_ID,
+    UNCACHE,
     UNSIGNED_MAX,
     WINDOW,
     BadCommand,
@@ -385,6 +388,11 @@ def _check_cancel(command: Command) -> None:
     _need(is_text(command[4], LOCK_NAME_BYTES_MAX) and _is_number(command[5], 1), "lock or request")
 
 
+def _check_recall(command: Command) -> None:
+    _check_sender(command, 5)
+    _need(is_text(command[4], LOCK_NAME_BYTES_MAX), "lock name")
+
+
 def _check_acquire_for(command: Command) -> None:
     _check_acquire(command[:-1])
     _need(_is_number(command[-1], 1), "ttl")
@@ -433,4 +441,7 @@ _CHECKS: dict[int, Callable[[Command], None]] = {
     DOWNGRADE: _check_downgrade,
     ACQUIRE_FOR: _check_acquire_for,
     RENEW_HOLD: _check_renew_hold,
+    CACHE: _check_cancel,
+    UNCACHE: _check_cancel,
+    RECALL: _check_recall,
 }

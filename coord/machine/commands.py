@@ -25,6 +25,7 @@ RENEW_KEY, DELETE_PREFIX, MOVE = 38, 39, 40
 REPORT_BRANCH = 41
 ACQUIRE, RELEASE, CANCEL, SET_VALUE, DOWNGRADE = 48, 49, 50, 51, 52
 ACQUIRE_FOR, RENEW_HOLD = 53, 54
+CACHE, UNCACHE, RECALL = 55, 56, 57
 
 FIRST_VERSION = 1
 #: The `version` that makes `decode` accept every command that this release supports.
@@ -33,6 +34,7 @@ ANY_VERSION = 255
 SINCE: dict[int, int] = dict.fromkeys(
     (COMMIT, RESOLVE, ACKNOWLEDGE, SET_ROSTER, RENEW_KEY, DELETE_PREFIX, ACQUIRE_FOR, RENEW_HOLD, MOVE), 2
 ) | dict.fromkeys((REPORT_BRANCH, SET_ID_PREFIX, CLOSE_GATE, LIMIT_TTL), 3)
+SINCE |= dict.fromkeys((CACHE, UNCACHE, RECALL), 4)
 
 #: Kinds of compare in a transaction. The last three were added in version 2.
 COMPARE_REVISION, COMPARE_HOLD, COMPARE_EXISTS, COMPARE_EMPTY, COMPARE_VALUE = 1, 2, 3, 4, 5
@@ -387,6 +389,24 @@ def release(
 def cancel(session: int, sequence: int, low_water: int, name: str, request: int) -> bytes:
     """Cancel this session's `request` for the lock `name`, whether it is queued, granted, or still in flight."""
     return pack((CANCEL, session, sequence, low_water, name, request))
+
+
+def cache(session: int, sequence: int, low_water: int, name: str, request: int) -> bytes:
+    """Mark this session's granted `request` as cached, or release it if the lock is contended.
+
+    The reply is GRANTED or OK, respectively. See `coord.machine.recalls`. Requires protocol version 4.
+    """
+    return pack((CACHE, session, sequence, low_water, name, request))
+
+
+def uncache(session: int, sequence: int, low_water: int, name: str, request: int) -> bytes:
+    """Turn this session's cached `request` into an ordinary hold, because it is in use. Requires protocol version 4."""
+    return pack((UNCACHE, session, sequence, low_water, name, request))
+
+
+def recall(session: int, sequence: int, low_water: int, name: str) -> bytes:
+    """Recall the cached holds of the lock `name` without requesting the lock. Requires protocol version 4."""
+    return pack((RECALL, session, sequence, low_water, name))
 
 
 def set_value(session: int, sequence: int, low_water: int, name: str, request: int, token: int, value: bytes) -> bytes:

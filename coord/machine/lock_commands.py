@@ -11,7 +11,8 @@ from coord.machine import commands, replies
 from coord.machine.commands import Command
 from coord.machine.hold_ttls import Ttl
 from coord.machine.limits import Limits
-from coord.machine.lock_table import EPOCH_SHIFT, HoldRecord, LockTable, Waiting
+from coord.machine.lock_table import EPOCH_SHIFT, HoldRecord, LockRecord, LockTable, Waiting
+from coord.machine.recalls import CacheState
 from coord.machine.replies import Reply
 from coord.machine.sessions import SessionRecord
 
@@ -25,8 +26,12 @@ def apply(table: LockTable, session: SessionRecord, limits: Limits, index: int, 
 
 
 def empty_queues(table: LockTable, sessions: Mapping[int, SessionRecord], index: int, now: int) -> None:
-    """Remove every waiting request. Clients of all releases resubmit a request that has disappeared."""
-    for lock in sorted((lock for lock in table.records() if lock.queue), key=lambda lock: lock.name):
+    """Remove every waiting request, and recall the cached holds.
+
+    Clients of all releases resubmit a request that has disappeared.
+    """
+    for lock in sorted((lock for lock in table.records() if lock.queue or lock.cache), key=lambda lock: lock.name):
+        table.recall(lock, now)
         for waiting in list(lock.queue):
             table.remove_waiting(lock, waiting)
             del sessions[waiting.session].requests[waiting.request]
@@ -50,7 +55,7 @@ def _acquire(table: LockTable, session: SessionRecord, limits: Limits, index: in
     if slot < 0:
         if not wait and table.gate.opens_at:
             return replies.DENIED, "", replies.GATE_CLOSED, table.gate.remaining(now)
-        if not wait:
+        if not wait and not _may_be_idle(lock, limits):
             return replies.DENIED, "" if lock is None or not lock.holders else lock.first_holder().owner
         if (0 if lock is None else len(lock.queue)) >= limits.waiters:
             return replies.QUEUE_FULL, limits.waiters
@@ -73,11 +78,52 @@ def _acquire(table: LockTable, session: SessionRecord, limits: Limits, index: in
             table.pump(lock, index, now)
     else:
         table.enqueue(lock, waiter)
+        if not wait and lock.cache is not None:
+            table.set_cache(lock, lock.cache._replace(attempts=(*lock.cache.attempts, (id, request))))
         table.pump(lock, index, now)
         hold = table.hold(id, request)
     if table.gate.opens_at:
         return replies.WAITING, replies.GATE_CLOSED, table.gate.remaining(now)
     return replies.WAITING_REPLY if hold is None else (replies.GRANTED, hold.token, hold.slot)
+
+
+def _may_be_idle(lock: LockRecord | None, limits: Limits) -> bool:
+    """Return whether a non-blocking request should wait for a recall, because all holds are cached."""
+    if lock is None or lock.cache is None:
+        return False
+    return 0 < len(lock.holders) == len(lock.cache.holds) and len(lock.queue) < limits.waiters
+
+
+def _cache(table: LockTable, session: SessionRecord, index: int, now: int, command: Command) -> Reply:
+    _, id, _, _, name, request = command
+    lock, hold = table.record(name), table.hold(id, request)
+    if lock is None or hold is None or hold.name != name:
+        return replies.NOT_HELD_REPLY
+    cache = lock.cache or CacheState(())
+    # A pin or a second permit would come between two uses of the hold.
+    if lock.queue or cache.recall_ends or lock.pins or lock.permits != 1:
+        _remove(table, session, index, now, name, request, "")
+        return replies.OK, index, 1
+    table.set_cache(lock, CacheState(tuple(sorted({*cache.holds, (id, request)}))), [(id, request)])
+    return replies.GRANTED, hold.token, hold.slot
+
+
+def _uncache(table: LockTable, session: SessionRecord, index: int, now: int, command: Command) -> Reply:
+    _, id, _, _, name, request = command
+    lock = table.record(name)
+    if lock is None or lock.cache is None or (id, request) not in lock.cache.holds:
+        return replies.OK, index, 0
+    others = tuple(hold for hold in lock.cache.holds if hold != (id, request))
+    table.set_cache(lock, lock.cache._replace(holds=others), [(id, request)])
+    table.pump(lock, index, now)
+    return replies.OK, index, 1
+
+
+def _recall(table: LockTable, session: SessionRecord, index: int, now: int, command: Command) -> Reply:
+    _, _, _, _, name = command
+    if (lock := table.record(name)) is not None:
+        table.recall(lock, now)
+    return replies.OK, index, 0
 
 
 def _release(table: LockTable, session: SessionRecord, index: int, now: int, command: Command) -> Reply:
@@ -156,4 +202,7 @@ _REQUEST_HANDLERS: dict[int, Callable[[LockTable, SessionRecord, int, int, Comma
     commands.SET_VALUE: _set_value,
     commands.DOWNGRADE: _downgrade,
     commands.RENEW_HOLD: _renew,
+    commands.CACHE: _cache,
+    commands.UNCACHE: _uncache,
+    commands.RECALL: _recall,
 }

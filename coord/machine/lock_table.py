@@ -17,11 +17,13 @@ from coord.machine.digests import MASK, lock_digest
 from coord.machine.expiry import Expiry
 from coord.machine.gate import NO_GATE
 from coord.machine.hold_ttls import HoldTtls, RequestId
+from coord.machine.recalls import RECALL_NANOSECONDS, CacheState
 
 #: A fencing token is the epoch followed by this many bits for the log index of the grant. It is always below 2**63.
 EPOCH_SHIFT = 39
 
-#: Events for a request. GONE: it no longer holds or waits. CHANGED: its hold has a new value or mode.
+#: Events for a request. GONE: it no longer holds or waits. CHANGED: its hold has a new value or mode, or was cached or
+#: recalled.
 GRANTED, GONE, CHANGED = "granted", "gone", "changed"
 
 #: A lock-delay: (end for exclusive requests, end for shared requests, the lost owner or "" if there were several).
@@ -100,7 +102,7 @@ class LockRecord:
     Only the exclusive end time therefore needs a timer.
     """
 
-    __slots__ = ("delays", "digest", "holders", "name", "permits", "pins", "queue", "taken")
+    __slots__ = ("cache", "delays", "digest", "holders", "name", "permits", "pins", "queue", "taken")
 
     def __init__(self, name: str, permits: int) -> None:
         self.name = name
@@ -116,6 +118,7 @@ class LockRecord:
         #: (transaction, slot, shared): the slot counts as held until that transaction is finished. Digests and
         #: snapshots store pins with their transactions.
         self.pins: tuple[tuple[str, int, bool], ...] = ()
+        self.cache: CacheState | None = None
         #: This lock's contribution to the table's digest when that was last computed.
         self.digest = 0
 
@@ -153,7 +156,8 @@ class LockRecord:
         """Compute the lock's digest. The owners of live sessions are omitted, because the session digests already
         include them."""
         holders, queue = map(_hold_row, self.holders.values()), map(_waiting_row, self.queue)
-        return lock_digest((self.name, self.permits, sorted(self.delays.items()), [*holders], [*queue]))
+        row = (self.name, self.permits, sorted(self.delays.items()), [*holders], [*queue])
+        return lock_digest(row if self.cache is None else (*row, *self.cache))
 
 
 class TableCopy(NamedTuple):
@@ -186,7 +190,19 @@ class LockTable:
     lock's holds in grant order.
     """
 
-    __slots__ = ("_events", "_expiry", "_holds", "_locks", "_sum", "_touched", "_waits", "epoch", "gate", "ttls")
+    __slots__ = (
+        "_events",
+        "_expiry",
+        "_holds",
+        "_locks",
+        "_recalls",
+        "_sum",
+        "_touched",
+        "_waits",
+        "epoch",
+        "gate",
+        "ttls",
+    )
 
     def __init__(self, epoch: int = 0) -> None:
         #: The prefix of every fencing token. No lock is granted while it is 0.
@@ -198,6 +214,8 @@ class LockTable:
         self._waits: dict[RequestId, Waiting] = {}
         #: For each lock in a lock-delay, the time at which its next delay ends.
         self._expiry: Expiry[str] = Expiry()
+        #: For each lock whose cached holds have been recalled, the time at which the recall ends.
+        self._recalls: Expiry[str] = Expiry()
         #: Sum of the digests of all locks. For those in `_touched` it still has the old digests.
         self._sum = 0
         self._touched: dict[str, LockRecord] = {}
@@ -238,6 +256,17 @@ class LockTable:
         lock = self._locks.get(name)
         return [] if lock is None else list(lock.queue)
 
+    def cached(self, name: str) -> tuple[RequestId, ...]:
+        """Return the holds of the lock `name` that may be idle, including those whose recall is pending."""
+        lock = self._locks.get(name)
+        return () if lock is None or lock.cache is None else lock.cache.holds
+
+    def is_reusable(self, session: int, request: int) -> bool:
+        """Return whether a hold is cached and has not been recalled."""
+        hold = self._holds.get((session, request))
+        cache = None if hold is None else self._locks[hold.name].cache
+        return cache is not None and not cache.recall_ends and (session, request) in cache.holds
+
     def permits(self, name: str) -> int:
         """Return how many requests can hold `name` at a time, or 0 if the lock does not exist."""
         lock = self._locks.get(name)
@@ -274,16 +303,13 @@ class LockTable:
         return self._locks.get(name)
 
     def next_due(self) -> int | None:
-        """Return the earliest cluster time at which a lock-delay or the TTL of a held lock expires, or None.
+        """Return the earliest cluster time at which a lock-delay, a recall or the TTL of a held lock ends, or None.
 
         While the gate is closed nothing can be granted, so the result is the time at which the gate opens.
         """
         if self.gate.opens_at:
             return self.gate.opens_at
-        delay = self._expiry.next()
-        if not self.ttls.records or (hold := self.ttls.expiry.next()) is None:
-            return delay
-        return hold if delay is None else min(delay, hold)
+        return min(filter(None, (self._expiry.next(), self.ttls.expiry.next(), self._recalls.next())), default=None)
 
     def digest(self) -> int:
         """Return the table's digest. The digests of changed locks are computed lazily, in this call."""
@@ -365,10 +391,47 @@ class LockTable:
                 del self._waits[head.session, head.request]
                 granted += 1
             del queue[:granted]
+        if lock.cache is not None:
+            self._update_cache(lock, lock.cache, now)
         if not (lock.holders or queue or lock.delays or lock.pins):
             del self._locks[lock.name]
             self._touched.pop(lock.name, None)
             self._sum -= lock.digest
+
+    def set_cache(self, lock: LockRecord, cache: CacheState | None, changed: Iterable[RequestId] = ()) -> None:
+        """Replace the cache state of a lock, and report an event for each hold in `changed`."""
+        lock.cache = cache
+        self._recalls.set(lock.name, 0 if cache is None else cache.recall_ends)
+        self._touched[lock.name] = lock
+        self._events += [(CHANGED, lock.name, *id) for id in changed]
+
+    def recall(self, lock: LockRecord, now: int) -> None:
+        """Recall the cached holds of a lock, if it has any. Idempotent."""
+        if (cache := lock.cache) is not None and not cache.recall_ends:
+            self.set_cache(lock, cache._replace(recall_ends=min(now + RECALL_NANOSECONDS, TIME_MAX)), cache.holds)
+
+    def _update_cache(self, lock: LockRecord, cache: CacheState, now: int) -> None:
+        """Forget the requests that have ended or were granted, and start or end a recall."""
+        holds = tuple(id for id in cache.holds if id in lock.holders)
+        attempts = tuple(id for id in cache.attempts if id in self._waits)
+        # Once all holders have answered, the next tick removes the remaining attempts.
+        ends = cache.recall_ends if holds else max(now, 1)
+        self.set_cache(lock, CacheState(holds, ends, attempts) if holds or attempts else None)
+        if lock.queue:
+            self.recall(lock, now)
+
+    def end_recalls(self, index: int, now: int, most: int) -> list[RequestId]:
+        """End up to `most` recalls that are due. Remove and return the non-blocking requests that waited for them."""
+        removed: list[RequestId] = []
+        for name in self._recalls.take_due(now, most):
+            lock = self._locks[name]
+            assert lock.cache is not None
+            for id in lock.cache.attempts:
+                self.remove_waiting(lock, self._waits[id])
+                removed.append(id)
+            self.set_cache(lock, None)
+            self.pump(lock, index, now)
+        return removed
 
     def pump_all(self, index: int, now: int) -> None:
         """Call `pump` for every lock, in name order."""
@@ -530,7 +593,7 @@ class LockTable:
         self._events.extend(self._differences(other))
         self._locks, self._expiry, self._sum, self._touched = other._locks, other._expiry, other._sum, other._touched
         self.epoch, self.gate = other.epoch, other.gate
-        self.ttls = other.ttls
+        self.ttls, self._recalls = other.ttls, other._recalls
         self._holds = other._holds
         self._waits = other._waits
 

@@ -396,7 +396,8 @@ class Machine:
         writes: list[Write] = [(key, self.store.row(key), None) for key in due]
         self._commit(index, writes, self.store.sizes_after(writes)[0])
         self.locks.tick(index, self._clock.now, TICK_LOCKS_MAX)
-        for session, request in self.locks.expire(index, self._clock.now, TICK_LOCKS_MAX):
+        expired = self.locks.expire(index, self._clock.now, TICK_LOCKS_MAX)
+        for session, request in expired + self.locks.end_recalls(index, self._clock.now, TICK_LOCKS_MAX):
             del self._sessions.live[session].requests[request]
 
     def _report_hash(self, command: Command) -> None:

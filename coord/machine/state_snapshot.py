@@ -33,6 +33,10 @@ Format 4 is written only for a state that needs protocol version 3. It adds deci
     floor        opened, number                                       live sessions by opened, then as they ended
     gate         the fields of `Gate`
 
+Format 5 is written only while a lock is cached, which needs protocol version 4. It adds::
+
+    cache        lock, the fields of `CacheState`                      by lock
+
 The order is fixed and the change history is omitted, so all members produce identical snapshots at a given log index.
 The reader validates every field and then the state hash.
 """
@@ -55,6 +59,7 @@ from coord.machine.gate import NO_GATE, Gate
 from coord.machine.hold_ttls import Ttl
 from coord.machine.lock_table import EPOCH_SHIFT, Delay, HoldRecord, LockTable, Waiting
 from coord.machine.move import NO_MOVE, Move
+from coord.machine.recalls import CacheState
 from coord.machine.records import Row
 from coord.machine.replies import is_reply
 from coord.machine.roster import Roster, read_roster
@@ -62,9 +67,9 @@ from coord.machine.sessions import ENDED_MAX, SessionRecord, SessionTable
 from coord.machine.transaction_table import ABORTED, COMMITTED, IN_DOUBT, INTENT, Decision, TransactionTable
 
 MAGIC = b"coord state"
-FORMAT_VERSION = 4
+FORMAT_VERSION = 5
 #: The older formats, which are still written for states that fit them.
-PLAIN_FORMAT, PROTOCOL_2_FORMAT = 2, 3
+PLAIN_FORMAT, PROTOCOL_2_FORMAT, PROTOCOL_3_FORMAT = 2, 3, 4
 #: The approximate size of a chunk. It is small enough that encoding one does not stall the application's threads.
 CHUNK_BYTES = 256 << 10
 #: The longest frame that is accepted: a chunk, and one more row with the largest value in it.
@@ -99,14 +104,16 @@ class MachineState:
 
     @property
     def is_plain(self) -> bool:
-        """Whether this state can be stored in snapshot format 2. This check ignores the lock gate."""
+        """Whether this state can be stored in snapshot format 2. This check ignores the lock gate and caches."""
         return not (self.transactions or self.roster.epoch or self.locks.ttls.records) and self.move == NO_MOVE
 
     @property
     def format(self) -> int:
         """The oldest format that can represent this state."""
-        if self.transactions.needs_version_3 or self.locks.gate != NO_GATE:
+        if any(lock.cache for lock in self.locks.records()):
             return FORMAT_VERSION
+        if self.transactions.needs_version_3 or self.locks.gate != NO_GATE:
+            return PROTOCOL_3_FORMAT
         return PLAIN_FORMAT if self.is_plain else PROTOCOL_2_FORMAT
 
     def digest(self) -> int:
@@ -150,6 +157,7 @@ class StateCapture:
             self._more.append(("move", *state.move))
         if state.locks.gate != NO_GATE:
             self._more.append(("gate", *state.locks.gate))
+        self._more += sorted(("cache", lock.name, *lock.cache) for lock in state.locks.records() if lock.cache)
         counts = (
             len(self._sessions),
             sum(len(replies) for _, replies in self._sessions),
@@ -269,7 +277,7 @@ def _read(source: _ChunkReader, yield_gil: Callable[[], None], *, format: int) -
 
 #: The reader for each supported format version. It reads everything after the version byte.
 _READERS: dict[int, Callable[[_ChunkReader, Callable[[], None]], MachineState]] = {
-    format: partial(_read, format=format) for format in (PLAIN_FORMAT, PROTOCOL_2_FORMAT, FORMAT_VERSION)
+    format: partial(_read, format=format) for format in range(PLAIN_FORMAT, FORMAT_VERSION + 1)
 }
 
 
@@ -592,6 +600,17 @@ def _read_gate(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     state.locks.gate = Gate(*row)
 
 
+def _read_cache(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
+    _check(len(row) == 1 + len(CacheState._fields) and type(row[0]) is str, "lock cache")
+    lock, cache = state.locks.record(row[0]), CacheState(*row[1:])
+    _check(lock is not None and _is_number(cache.recall_ends, 0, TIME_MAX), "cached lock")
+    assert lock is not None
+    queued = [(waiting.session, waiting.request) for waiting in lock.queue]
+    for ids, known in ((cache.holds, list(lock.holders)), (cache.attempts, queued)):
+        _check(type(ids) is tuple and all(id in known for id in ids) and len(set(ids)) == len(ids), "cached requests")
+    state.locks.set_cache(lock, cache)
+
+
 _KINDS: dict[str, Callable[[MachineState, _Row, Iterator[Any]], None]] = {
     "closed": _read_closed,
     "decision": _read_decision,
@@ -603,4 +622,5 @@ _KINDS: dict[str, Callable[[MachineState, _Row, Iterator[Any]], None]] = {
     "ttl": _read_ttl,
     "move": _read_move,
     "gate": _read_gate,
+    "cache": _read_cache,
 }

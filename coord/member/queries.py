@@ -144,6 +144,7 @@ def lock(replica: QueriedState, name: str) -> LockFacts:
         locks.holders(name),
         locks.queue(name),
         locks.delayed(name),
+        cached=locks.cached(name),
     )
 
 

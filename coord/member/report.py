@@ -216,6 +216,7 @@ def _lock(lock: LockRecord, now: int) -> dict[str, Any]:
                 # JavaScript rounds numbers above 2**53.
                 "token_text": str(hold.token),
                 "held": max(0, now - hold.granted_at) / NANOSECONDS,
+                **({"cached": True} if lock.cache and (hold.session, hold.request) in lock.cache.holds else {}),
             }
             for hold in islice(lock.holders.values(), _REQUESTS_MAX)
         ],

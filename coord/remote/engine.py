@@ -56,6 +56,7 @@ from coord.wire.client_messages import (
     WatchUpdate,
 )
 from coord.wire.frame import Identity
+from coord.wire.version import active
 
 #: A client returns to its preferred member only if that member lags by at most this many entries.
 _BEHIND_MAX = 1000
@@ -249,6 +250,10 @@ class Remote(EngineBase):
     @property
     def can_send(self) -> bool:
         return self.connection.address is not None
+
+    @property
+    def can_cache_locks(self) -> bool:
+        return active("cached locks", self.connection.protocol)
 
     def may_decide(self) -> bool:
         """Return whether the group can be expected to answer a request soon."""

@@ -14,7 +14,7 @@ from coord.machine import sessions
 from coord.machine.lock_table import CHANGED, LockEvent
 from coord.machine.lock_table import GONE as LOCK_GONE
 from coord.machine.replies import Reply
-from coord.wire.client_messages import GONE, HELD, LockRow
+from coord.wire.client_messages import CACHED, GONE, HELD, LockRow
 
 
 class Holding(NamedTuple):
@@ -23,6 +23,7 @@ class Holding(NamedTuple):
     token: int
     slot: int
     shared: bool
+    reusable: bool = False
 
 
 class ClientLocks:
@@ -48,6 +49,10 @@ class ClientLocks:
         """
         return True if session == self._session and request in self._waiting else None
 
+    def is_reusable(self, session: int, request: int) -> bool:
+        hold = self.hold(session, request)
+        return hold is not None and hold.reusable
+
     def is_known(self, request: int) -> bool:
         return request in self._held or request in self._waiting or request in self._gone
 
@@ -61,16 +66,16 @@ class ClientLocks:
 
         `open_sequences` contains the sequence numbers of the commands that have no reply yet.
         """
-        self._held = {row[0]: Holding(row[2], row[3], row[4]) for row in rows if row[1] == HELD}
-        self._waiting = {row[0] for row in rows if row[1] != HELD}
+        self._held = {row[0]: Holding(*row[2:], row[1] == CACHED) for row in rows if row[1] in (HELD, CACHED)}
+        self._waiting = {row[0] for row in rows if row[0] not in self._held}
         self._gone.intersection_update(open_sequences)
 
     def change(self, rows: Iterable[LockRow]) -> list[LockEvent]:
         events = []
         for request, state, token, slot, shared in rows:
             self._waiting.discard(request)
-            if state == HELD:
-                self._held[request] = Holding(token, slot, shared)
+            if state in (HELD, CACHED):
+                self._held[request] = Holding(token, slot, shared, state == CACHED)
             else:
                 self._held.pop(request, None)
                 if state == GONE:

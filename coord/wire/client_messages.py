@@ -62,8 +62,9 @@ WELCOMES = (ATTACHED, FULL, OTHER_GROUP)
 
 #: `AttachResponse.state`. OVER: the session is not open as of `index`; if it ever was, it has ended.
 OPEN, OVER = "open", "over"
-#: State of a request in a lock row.
-HELD, WAITING, GONE = "held", "waiting", "gone"
+#: State of a request in a lock row. CACHED: held, and reusable until a recall makes it HELD again. Only a client that
+#: has cached the hold, which requires protocol version 4, receives that state.
+HELD, CACHED, WAITING, GONE = "held", "cached", "waiting", "gone"
 
 #: `QueryResponse.status`. LATE: the query timed out. COMPACTED: the state at that revision is no longer available, so
 #: start again without a revision. NOT_LEADER: only the leader can do that; `value` is its name, or "" if unknown.
@@ -87,8 +88,8 @@ REASONS = (HELLO, CLIENTS, WINDOW_FULL, BYTES, QUERIES, WATCHES, FORBIDDEN)
 #: The option that sets the limit, for each reason that has a configurable limit.
 LIMITS = {BYTES: "max_clients_bytes", QUERIES: "max_client_questions"}
 
-#: (request, HELD | WAITING | GONE, token, slot, shared): the status of a lock request. `request` is the sequence number
-#: of the acquire command. The token and slot are 0 unless the status is HELD. A downgrade changes the token.
+#: (request, state, token, slot, shared): the status of a lock request. `request` is the sequence number of the acquire
+#: command. The token and slot are 0 unless the lock is held. A downgrade changes the token.
 LockRow = tuple[int, str, int, int, bool]
 #: (key, value, revision, created, version, session, expires_at), as in `coord.machine.records.KeyRecord`. A key that
 #: was deleted at `revision` is (key, None, revision, 0, 0, 0, 0).
@@ -196,7 +197,8 @@ class QueryRequest:
       b"".
     - "count" (prefix): the number of keys with the prefix.
     - "lock" (name): (cluster time, whether the group can grant anything yet, permits or 0, holders, queue, delays,
-      number of holders, length of the queue). At most ROWS_MAX of each. Holders have the fields of
+      number of holders, length of the queue). A client that supports protocol version 4 also gets the
+      (session, request) of each cached hold, as further fields. At most ROWS_MAX of each. Holders have the fields of
       `coord.machine.lock_table.HoldRecord`, those in the queue the fields of `Waiting`, all with b"" as `value`. Delays
       are (slot, not before, not before for shared requests, owner).
     - "locks" (prefix, after): (names, whether there are more). In order, from the first above `after` on.

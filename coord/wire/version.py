@@ -12,7 +12,7 @@ from coord.errors import IdentityError
 
 #: The range of protocol versions whose frames this release accepts. A version is one byte, and is never 0.
 OLDEST = 1
-NEWEST = 3
+NEWEST = 4
 
 #: The first protocol version that allows each feature. Features include commands, kinds of messages and batches, disk
 #: formats, and changed semantics. Remove an entry once OLDEST has reached its version.
@@ -31,6 +31,7 @@ features: dict[str, int] = {
     "transaction id prefix": 3,
     "follower commit": 3,
     "elastic groups": 3,
+    "cached locks": 4,
 }
 
 

@@ -47,6 +47,7 @@ from coord.wire.client_messages import (
     QueryRequest,
     QueryResponse,
 )
+from coord.wire.version import active
 
 if TYPE_CHECKING:
     from coord.member.clients.connections import AttachedClient
@@ -285,6 +286,7 @@ class QueryService:
             *(facts.time, facts.ready, facts.permits),
             *(_lock_rows(facts.holders), _lock_rows(facts.queue), tuple(delays[:ROWS_MAX])),
             *(len(facts.holders), len(facts.queue)),
+            *(facts.cached[: ROWS_MAX // 2] if active("cached locks", pending.client.version) else ()),
         )
 
     def _locks(self, pending: _Pending, prefix: object, after: object) -> Reply:

@@ -10,6 +10,7 @@ from coord.member.clients.connections import AttachedClient
 from coord.member.clients.context import ClientService
 from coord.member.clients.queries import ServiceContext
 from coord.wire.client_messages import (
+    CACHED,
     GONE,
     HELD,
     OPEN,
@@ -141,7 +142,8 @@ class SessionReports:
         rows: list[LockRow] = []
         for request in requests:
             if (hold := locks.hold(session, request)) is not None:
-                rows.append((request, HELD, hold.token, hold.slot, hold.shared))
+                state = CACHED if locks.is_reusable(session, request) else HELD
+                rows.append((request, state, hold.token, hold.slot, hold.shared))
             elif (waiting := locks.waiting(session, request)) is not None:
                 rows.append((request, WAITING, 0, 0, waiting.shared))
             else:

@@ -14,7 +14,7 @@ from typing import Any
 
 import coord
 from coord.calls.inline_caller import MAX_WAIT_SECONDS
-from coord.engine.lock_request import GRANTED, HELD, OVER, LockRequest
+from coord.engine.lock_request import BORROWED, GRANTED, HELD, OVER, LockRequest
 from coord.engine.proposals import Proposal
 from coord.machine import commands, replies
 from coord.machine.records import KeyChange
@@ -316,14 +316,20 @@ class SimClient:
 
     def _acquire(self) -> None:
         if self.wants:
-            self.request = LockRequest(LOCK, delay=0, notify=self._granted, lost=self._lost)
-            self.remote.requests.acquire(self.request)
+            last, cached = self.request, self.grants % 4 < 3
+            self.request = LockRequest(LOCK, delay=0, cached=cached, notify=self._granted, lost=self._lost)
+            if cached and self.remote.requests.acquire_locally(self.request, self.sim.timeline.now):
+                assert self.request.token == last.token == max(self.sim.tokens), "a stale token is reused"
+                self.grants += 1
+                self.later(partial(self._release, self.request), 0.3)
+            else:
+                self.remote.requests.acquire(self.request)
 
     def relies(self) -> bool:
         request = self.request
         return (
             request is not None
-            and request.state == HELD
+            and request.state in (HELD, BORROWED)
             and request.notified
             and request.lease is not None
             and request.lease.is_valid(self.sim.timeline.now)
@@ -337,7 +343,9 @@ class SimClient:
         self.later(partial(self._release, request), 0.3)
 
     def _release(self, request: LockRequest) -> None:
-        if request.state == HELD:
+        if request.cached and self.remote.requests.release_locally(request, self.sim.timeline.now):
+            self.later(self._acquire)
+        elif request.state == HELD:
             self.remote.requests.release(request, lambda reply: self.later(self._acquire))
 
     def _lost(self, request: LockRequest, reason: str) -> None:

@@ -124,6 +124,8 @@ class Knobs:
     lock_hold: float = 0.3
     #: Lock-delay, at most.
     lock_delay: float = 0.0
+    #: The share of lock requests that use the cache.
+    cached_locks: float = 0.0
     #: The acknowledgement of a renewal is held up, for up to one and a half times as long as a session lasts.
     acknowledgements_late: float = 0.0
 
@@ -265,6 +267,7 @@ def draw(seed: int) -> Knobs:
         locks=int(one_of("locks", 1, 3, 4)),
         lock_think=one_of("lock think", 0.02, 0.2, 0.5),
         lock_hold=one_of("lock hold", 0.02, 0.2, 1),
+        cached_locks=one_of("cached locks", 0, 0.5, 0.9),
         lock_delay=one_of("lock delay", 0, 1, 4) * pace,
         acknowledgements_late=one_of("late acknowledgements", 0, 0, 0, 0.3, 0.9),
     )

@@ -46,6 +46,7 @@ class Asked:
         """`told` once the outcome is known; `lost` when what was granted is lost. The rest is as for `LockRequest`."""
         self.process = process
         self.request = LockRequest(name, notify=self._was_told, lost=self._was_lost, **arguments)
+        self.uses_cache = self.request.cached
         #: As told; "" before.
         self.outcome = ""
         #: How it ended for its caller: "" while it may rely on it.
@@ -70,7 +71,13 @@ class Asked:
     # -- what a user does, in any thread
 
     def ask(self) -> None:
-        self._post(partial(self.process.replica.requests.acquire, self.request))
+        requests = self.process.replica.requests
+        if self.uses_cache and requests.acquire_locally(self.request, self.process.local()):
+            self.request.give_up()  # a local grant cannot time out
+            self._leases.borrowed(self)
+            self._was_told(self.request)
+        else:
+            self._post(partial(requests.acquire, self.request))
 
     def give_up(self) -> bool:
         """The caller's time is up. False: it was told meanwhile."""
@@ -90,7 +97,11 @@ class Asked:
         self._post(abandon)
 
     def release(self, done: Callable[[Any], None] = lambda reply: None, successor: str = "") -> None:
+        self.request.cached &= self.believes()
         self._end(RELEASED)
+        if self.request.cached and self.process.replica.requests.release_locally(self.request, self.process.local()):
+            done((replies.OK,))
+            return
 
         def answered(reply: Any) -> None:
             self._leases.released(self, reply)
@@ -104,6 +115,7 @@ class Asked:
         self._post(release)
 
     def downgrade(self, done: Callable[[Any], None] = lambda reply: None) -> None:
+        self.request.cached = False
         self._post(lambda: self.process.replica.requests.downgrade(self.request, done))
 
     def set_value(self, value: bytes, done: Callable[[Any], None] = lambda reply: None) -> None:
@@ -221,6 +233,14 @@ class Leases:
             if other.request.name == request.name and other is not asked:
                 self._is_true(other)
 
+    def borrowed(self, asked: Asked) -> None:
+        """A local grant must not overtake a waiter that its member knows of, or share its hold with another caller."""
+        request = asked.request
+        self._truth.note("lock taken from the cache")
+        self.require(not asked.process.replica.machine.locks.queue(request.name), f"L8: {asked} jumps the queue", asked)
+        users = [(other.request.session, other.request.id) for other in self.believers]
+        self.require((request.session, request.id) not in users, f"L8: {asked} is already in use", asked)
+
     def _is_true(self, asked: Asked) -> None:
         request, truth = asked.request, self._truth
         if not asked.believes():
@@ -243,7 +263,7 @@ class Leases:
     def released(self, asked: Asked, reply: Any) -> None:
         """A release was answered."""
         session = asked.request.session
-        if isinstance(reply, Exception):
+        if isinstance(reply, Exception) or (asked.uses_cache and reply[0] == replies.GRANTED):
             return
         hold = self._truth.machine.locks.hold(session, asked.request.id)
         self.require(hold is None, f"L5: is told that {asked} is released: {reply}; and it has {hold}", asked)

@@ -68,6 +68,7 @@ class LockClient:
     def __init__(self, sim: GroupSimulation, number: int) -> None:
         self._sim = sim
         self._rng = stream(sim.seed, "lock client", number)
+        self._cache_rng = stream(sim.seed, "lock cache", number)
         self._process: SimProcess | None = None
         #: Its one request, until all is done that it leads to.
         self.asked: Asked | None = None
@@ -120,6 +121,7 @@ class LockClient:
             delay=int(delay * _NANOSECONDS),
             reclaim=reclaim,
             value=self._value() if value else b"",
+            cached=permits == 1 and self._cache_rng.random() < knobs.cached_locks,
         )
         self._ask(asked)
         if timeout < float("inf"):
@@ -197,7 +199,7 @@ class LockClient:
             return
         rng, request = self._rng, asked.request
         does = rng.random()
-        if self._sim.calm or does < 0.4:
+        if self._sim.calm or does < 0.4 or (asked.uses_cache and self._cache_rng.random() < 0.7):
             self._release(asked)
         elif does < 0.45:
             # As when its thread is interrupted.
@@ -222,7 +224,7 @@ class LockClient:
 
     def _release(self, asked: Asked) -> None:
         successor = self._rng.choice(sorted(self._sim.current_places)) if self._rng.random() < 0.2 else ""
-        if self._rng.random() < 0.5:
+        if self._rng.random() < 0.5 and not asked.uses_cache:  # a cached hold outlives its release
             self._keep_stale(asked)
         self._say("releases", asked)
         asked.release(partial(self._released, asked), successor)
@@ -235,7 +237,23 @@ class LockClient:
         if late and stale is not None and stale[1] == process.replica.numbering.session:
             # A release that comes late, and a second time. In another session its numbers could mean another's.
             self._propose(process, commands.release, (stale[0], stale[2], stale[3], ""))
-        self._over(f"has released ({reply})", asked)
+        if asked.uses_cache and self._cache_rng.random() < 0.8:
+            self._sim.timeline.after(self._cache_rng.expovariate(5), self._again, asked)
+        else:
+            self._over(f"has released ({reply})", asked)
+
+    def _again(self, asked: Asked) -> None:
+        """Repeat a cached request. After a pause, the caller's thread may run before the loop's."""
+        process, last = asked.process, asked.request
+        if asked is not self.asked or process.dead or process.failure is not None:
+            return
+        if self._sim.calm:
+            self._over("has released", asked)
+        elif (resumes_at := process.paused_until - 0.001) > self._sim.timeline.now:
+            self._sim.timeline.at(resumes_at, self._again, asked)
+        else:
+            options = {"shared": last.shared, "delay": last.delay, "cached": True}
+            self._ask(Asked(self._sim.leases, process, last.name, self._told, self._lost, **options))
 
     def _downgraded(self, asked: Asked, token: int, reply: Any) -> None:
         """A release that was meant for what it had before comes too late."""

@@ -5,6 +5,7 @@ The checker shares no code with the lock table. It only compares the table's con
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgpack
@@ -18,8 +19,10 @@ if TYPE_CHECKING:
 
 _OPEN, _TICK, _EPOCH, _TRANSACTION = 1, 3, 6, 34
 _ACQUIRE, _RELEASE, _CANCEL, _SET_VALUE, _DOWNGRADE = 48, 49, 50, 51, 52
-_OF_LOCKS = frozenset((_ACQUIRE, _RELEASE, _CANCEL, _SET_VALUE, _DOWNGRADE))
+_CACHE = 55
+_OF_LOCKS = frozenset((_ACQUIRE, _RELEASE, _CANCEL, _SET_VALUE, _DOWNGRADE, _CACHE))
 _COMPARE_HOLD = 2
+_RECALL_NANOSECONDS = 1_000_000_000
 _OK, _CONFLICT, _HOLD_GONE = 0, 4, 15
 #: Answers to an acquire that leave nothing.
 _REFUSED = frozenset((1, 2, 3, 6, 11, 13, 14, 16))
@@ -50,6 +53,8 @@ class LockRules:
         #: All that were ever granted, and all that were cancelled.
         self._granted: set[RequestId] = set()
         self._cancelled: set[RequestId] = set()
+        #: Non-blocking requests, which may wait for a recall.
+        self._attempts: set[RequestId] = set()
         #: The token of the newest write that was made under each lock.
         self._fenced: dict[str, int] = {}
         truth.on_entry.append(self._on_entry)
@@ -102,6 +107,12 @@ class LockRules:
             after.closed = {slot: closed for slot, closed in before.closed.items() if max(closed[:2]) > now}
         if command[0] == _CANCEL and outcome[2][0] == _OK:
             self._cancelled.add((command[1], command[5]))
+        if command[0] == _ACQUIRE and not command[8]:
+            self._attempts.add(command[1:3])
+        if command[0] == _TICK:
+            before.queue = [
+                one for one in before.queue if one in queue or one[0] in holds or one[0] not in self._attempts
+            ]
         ours = command[0] in _OF_LOCKS and command[4] == name
         for id in before.holds.keys() - holds.keys():
             self._removed(before.holds[id], index, batch, command, over)
@@ -130,7 +141,7 @@ class LockRules:
             hold.request,
             hold.token,
         )
-        cancelled = command[0] == _CANCEL and (command[1], command[5]) == id
+        cancelled = command[0] in (_CANCEL, _CACHE) and (command[1], command[5]) == id
         if not (released or cancelled or hold.session in over):
             self._fail(f"L1: {hold} is taken from its holder", index)
         self._sim.leases.hold_gone(*id, batch.term, by_session=hold.session in over)
@@ -259,6 +270,11 @@ class LockRules:
             wanted = machine.next_due()
             if wanted is None or wanted > min(due):
                 self._fail(f"L5: {name} opens at {min(due)}, and the next tick is wanted at {wanted}", index)
+        for waiter in machine.locks.queue(name):
+            if (waiter.session, waiter.request) in self._attempts:
+                self._truth.note("a non-blocking request waits for a recall")
+                if (machine.next_due() or math.inf) > max(now, waiter.requested_at + _RECALL_NANOSECONDS):
+                    self._fail(f"L8: {waiter} is non-blocking, and no tick will end its wait in time", index)
         if not lock.queue or not machine.epoch or any(until <= now for until in due):
             return
         head = machine.locks.queue(name)[0]

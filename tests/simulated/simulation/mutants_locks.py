@@ -6,6 +6,7 @@ The origin names a system that has or had the bug. It is "rule" if no such syste
 from __future__ import annotations
 
 from coord.engine.lease import Lease
+from coord.engine.lock_cache import LockCache
 from coord.engine.lock_requests import LockRequests
 from coord.engine.session import OwnSession
 from coord.machine import lock_commands
@@ -16,6 +17,7 @@ from coord.member.leader_tasks import LeaderTasks
 from coord.member.replica import Replica
 from coord.options import Options
 from simulation.mutation import (
+    cached_locks,
     contended_locks,
     delayed_locks,
     held_locks,
@@ -418,4 +420,28 @@ FOUND_HERE = [
     ),
 ]
 
-LOCKS = [*LEASES, *GRANTS, *TOKENS, *DELAYS, *CALLERS, *FOUND_HERE]
+CACHE = [
+    mutant(name, "rule", edit, profile=cached_locks)
+    for name, edit in {
+        "a waiter recalls no cached lock": (LockTable, "_update_cache", "if lock.queue:", "if False:"),
+        "a process ignores a recall": (LockRequests, "_answer_recalls", "self.cache.recall(name)", "pass"),
+        "a recall releases a cached lock that is in use": (LockCache, "remove", "hold.slot.pop(0, None)", "None"),
+        "a contended lock is cached": (lock_commands, "_cache", "lock.queue or ", ""),
+        "a cached lock is reused without a valid session": (
+            LockCache,
+            "lend",
+            "hold.lease.state(now) != VALID",
+            "False",
+        ),
+        "a reused lock gets a token of its own": (LockCache, "lend", "grant.token,", "grant.token + 1,"),
+        "a cached lock and its token are reused after a recall": (
+            LockCache,
+            "remove",
+            "holds.pop(name)",
+            "holds[name]",
+        ),
+        "an idle lock stays cached": (LockCache, "add", "now + IDLE_SECONDS", "math.inf"),
+    }.items()
+]
+
+LOCKS = [*LEASES, *GRANTS, *TOKENS, *DELAYS, *CALLERS, *CACHE, *FOUND_HERE]

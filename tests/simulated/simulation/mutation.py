@@ -65,7 +65,7 @@ class Mutant:
 
     def knobs_of(self, seed: int) -> Knobs:
         knobs = draw(seed)
-        knobs.registers = False  # they have mutants of their own
+        knobs.registers, knobs.cached_locks = False, 0.0  # they have mutants of their own
         # Load hides bugs that show only in an idle group. Profiles that need these two enable them.
         knobs.steady_load, knobs.reset_every = False, NEVER
         del knobs.options["snapshot_bytes"]  # each simulation chooses how often it takes snapshots
@@ -374,6 +374,13 @@ def held_locks(knobs: Knobs) -> None:
     knobs.partition_every, knobs.pause_every, knobs.stop_every, knobs.conditions.loss = 3.0, 2.5, 6.0, 0.0
     knobs.crash_every = knobs.transfer_every = knobs.clog_every = knobs.stall_every = knobs.jump_every = NEVER
     knobs.clients, knobs.client_timeout, knobs.kill_new_leader, knobs.chaos = 1, 6.0, 0.0, 10.0
+
+
+def cached_locks(knobs: Knobs) -> None:
+    """Few callers reuse their cached locks, until they are partitioned or paused."""
+    held_locks(knobs)
+    knobs.lock_clients, knobs.lock_hold, knobs.cached_locks = 2, 0.02, 0.9
+    knobs.pause_every, knobs.chaos = 0.7, 20.0
 
 
 def delayed_locks(knobs: Knobs) -> None:

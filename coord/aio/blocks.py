@@ -16,6 +16,7 @@ from coord.api.blocks import in_tasks
 from coord.api.hold import Hold, end_of
 from coord.calls.caller import Caller
 from coord.system.event_loops import Interruption, running_event_loop
+from coord.system.scopes import exit_stack_of, statement_frame
 
 #: The methods through which another context manager enters and leaves ours.
 _DELEGATING = ("__aenter__", "__aexit__", "enter_async_context")
@@ -29,8 +30,9 @@ class AsyncLockBlock:
         self.handle, self.hold, self.interruption = handle, hold, Interruption(hold.lost)
         owner = _owner(caller)
         self._owner = id(owner)
-        #: Keeps the id from being reused: `pop_all` moves the block to another stack, and the first one is discarded.
+        #: Keeps the id from being reused.
         self._manager = None if owner is caller else owner
+        self.is_in_exit_stack = exit_stack_of(statement_frame(caller)) is not None
         in_generator = bool(caller.f_code.co_flags & CO_ASYNC_GENERATOR)
         #: Another task may end the block.
         self._is_movable = in_generator or caller.f_code.co_name in _DELEGATING
@@ -88,15 +90,21 @@ def ending(blocks: list[AsyncLockBlock], caller: FrameType) -> AsyncLockBlock | 
 
     `caller` is the frame that awaited `__aexit__`.
     """
-    candidates = [block for block in blocks if block.is_left_by(caller)] or blocks
-    if len(candidates) == 1:
-        return candidates[0]
-    return next((block for block in reversed(candidates) if block.interruption.is_current()), None)
+    matching = [block for block in blocks if block.is_left_by(caller)]
+    candidates = matching or blocks
+    # Statements of one frame, and blocks of one exit stack, end in reverse order.
+    if len(candidates) == 1 or (matching and (matching[-1].is_in_exit_stack or _owner(caller) is caller)):
+        return candidates[-1]
+    own = [block for block in candidates if block.interruption.is_current()]
+    return own[0] if len(own) == 1 and not own[0].is_in_exit_stack else None
 
 
 def _owner(caller: FrameType) -> object:
-    """Return the frame of the `async with` statement, or the context manager that wraps the lock."""
-    return caller.f_locals.get("self", caller) if caller.f_code.co_name in _DELEGATING else caller
+    """Return the frame of the `async with` statement, or the exit stack or context manager that wraps the lock."""
+    if caller.f_code.co_name not in _DELEGATING:
+        return caller
+    stack = exit_stack_of(statement_frame(caller))
+    return caller.f_locals.get("self", caller) if stack is None else stack
 
 
 def _module(frame: FrameType | None) -> str | None:

@@ -16,6 +16,7 @@ from coord.api.hold import Hold, end_of, give_up, leave, release_if_borrowed
 from coord.api.lock import LockInfo, timed_out
 from coord.errors import AlreadyHeld
 from coord.system.event_loops import TaskWaiter, this_task
+from coord.system.scopes import calling_frame
 
 
 class Lock:
@@ -93,7 +94,7 @@ class Lock:
         hold = await _acquire(self._bridge, self.sync, True, self.timeout, user, True)
         if hold is None:
             raise timed_out(self.sync)
-        self._blocks.append(blocks.AsyncLockBlock(self, self._bridge.caller, hold, sys._getframe(1)))
+        self._blocks.append(blocks.AsyncLockBlock(self, self._bridge.caller, hold, calling_frame()))
         return hold
 
     async def __aexit__(
@@ -105,7 +106,7 @@ class Lock:
             assert self._acquired is not None, "__aexit__ was called without a matching __aenter__"
             await self._bridge.finish(leave, self._acquired, error)
             return
-        block = blocks.ending(own, sys._getframe(1))
+        block = blocks.ending(own, calling_frame())
         if block is None:
             self._unmatched_exits += 1
         else:

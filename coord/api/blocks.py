@@ -40,9 +40,9 @@ in_tasks: dict[Any, tuple[tuple[object, str], Callable[[], bool]]] = {}
 
 def add(block: LockBlock, is_released: Callable[[Any], bool]) -> None:
     """Register a block. `is_released` is a function that returns whether the application has released a lock."""
-    if block.scope.is_in_exit_stack and len(_open) > _RELEASED_MAX:
+    if block.scope.exit_stack is not None and len(_open) > _RELEASED_MAX:
         # After `ExitStack.pop_all()` and `release()`, the `__exit__` of a block may never come.
-        released = [old for old in _open.copy() if old.scope.is_in_exit_stack and is_released(old.hold)]
+        released = [old for old in _open.copy() if old.scope.exit_stack is not None and is_released(old.hold)]
         for old in released[:-_RELEASED_MAX]:
             remove(old)
     _open[block] = None
@@ -81,11 +81,14 @@ def ending(handle: object, caller: FrameType, acquired: bool) -> LockBlock | Non
         if block.scope.is_left_by(caller):
             return block
     managed = [block for block in blocks if block.scope.is_managed_by(caller)]
-    if len(managed) == 1:
-        return managed[0]
+    # An exit stack ends its blocks in reverse order.
+    if len(managed) == 1 or (managed and managed[-1].scope.exit_stack is not None):
+        return managed[-1]
     if len(blocks) == 1 and not acquired:
         return blocks[0]
-    return innermost(managed or blocks)
+    # Direct calls of `__enter__` and `__exit__` are paired within a task, as with a `threading.RLock`.
+    own = [block for block in managed or blocks if block.scope.is_current()]
+    return own[0] if len(own) == 1 and own[0].scope.exit_stack is None else None
 
 
 def innermost(blocks: list[LockBlock]) -> LockBlock | None:

@@ -7,7 +7,6 @@ with the clock, so a hold expires on time even if no message arrives and no othe
 from __future__ import annotations
 
 import os
-import sys
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -34,7 +33,7 @@ from coord.errors import (
 from coord.machine import commands, replies
 from coord.system.callbacks import check_ignored, check_sync
 from coord.system.logs import Log
-from coord.system.scopes import Scope
+from coord.system.scopes import Scope, calling_frame
 from coord.system.threads import BRIEF_WAIT_SECONDS, copy_error, is_awaited
 
 if TYPE_CHECKING:
@@ -284,7 +283,7 @@ class Hold:
     def __enter__(self) -> Hold:
         check_granted(self)
         blocks.add(
-            blocks.LockBlock(self, (self._caller, self._request.name), Scope(sys._getframe(1)), self), is_released
+            blocks.LockBlock(self, (self._caller, self._request.name), Scope(calling_frame()), self), is_released
         )
         return self
 

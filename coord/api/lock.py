@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 import threading
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
@@ -38,7 +37,7 @@ from coord.machine import commands
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.security.permissions import ELECTION as ELECTION
 from coord.system.clock import clock
-from coord.system.scopes import Scope
+from coord.system.scopes import Scope, calling_frame
 from coord.system.threads import Waiter, copy_error
 from coord.wire.owner_names import shown
 
@@ -222,7 +221,7 @@ class Lock:
         return _describe(facts_in_use(self._caller, self.name), self, self._caller.view.pins(self.name))
 
     def __enter__(self) -> Hold:
-        block = blocks.LockBlock(self, (self._caller, self.name), Scope(sys._getframe(1)))
+        block = blocks.LockBlock(self, (self._caller, self.name), Scope(calling_frame()))
         hold = None
         try:
             acquisition = Acquisition(self, True, self.timeout, None, in_block=True)
@@ -245,10 +244,10 @@ class Lock:
     ) -> None:
         acquired, block = self._user is not None and self._hold is not None and not end_of(self._hold), None
         try:
-            block = blocks.ending(self, sys._getframe(1), acquired)
+            block = blocks.ending(self, calling_frame(), acquired)
         finally:
             # Search again if a KeyboardInterrupt interrupted the first search.
-            block = block or blocks.ending(self, sys._getframe(1), acquired)
+            block = block or blocks.ending(self, calling_frame(), acquired)
             if block is not None:
                 blocks.remove(block)
                 try:

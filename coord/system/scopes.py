@@ -11,6 +11,7 @@ thread, context and `ThreadPoolExecutor` job.
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import threading
 from collections.abc import Iterator
@@ -22,6 +23,7 @@ from weakref import ref
 
 #: The scopes that were entered in this context, or in the context that it was copied from.
 _entered: ContextVar[tuple[ref[Scope], ...]] = ContextVar("coord.scopes", default=())
+_DELEGATING = ("__enter__", "__exit__", "__aenter__", "__aexit__")
 
 
 class _CallContext(NamedTuple):
@@ -39,7 +41,9 @@ class Scope:
     def __init__(self, caller: FrameType) -> None:
         """Record the scope. `caller` is the frame that called `__enter__`."""
         self._caller = caller
-        self._frame = frame = _statement_frame(caller)
+        #: Identifies the `ExitStack` that entered the block, even after `pop_all`.
+        self.exit_stack = exit_stack_of(frame := statement_frame(caller))
+        self._frame = frame
         self._instruction = frame.f_lasti
         #: The thread that entered the block.
         self.thread = threading.current_thread()
@@ -50,21 +54,19 @@ class Scope:
         self._callers = _callers(frame) if in_generator or _module(frame) == "contextlib" else None
         _entered.set((*[scope for scope in _entered.get() if scope() is not None], ref(self)))
 
-    @property
-    def is_in_exit_stack(self) -> bool:
-        return _module(self._caller) == "contextlib" and self._caller.f_code.co_name == "enter_context"
-
     def is_left_by(self, caller: FrameType) -> bool:
         """Return whether `caller` is exiting this block's own `with` statement.
 
         `caller` is the frame that called `__exit__`.
         """
-        return self._is_statement(_statement_frame(caller))
+        return self._is_statement(statement_frame(caller))
 
     def is_managed_by(self, caller: FrameType) -> bool:
         """Return whether `caller` is a method of the object that entered the block, such as an `ExitStack`."""
         if caller.f_code is self._caller.f_code:
             return False  # a pool's worker, which calls `__enter__` and `__exit__` of unrelated blocks
+        if self.exit_stack is not None:
+            return self.exit_stack is exit_stack_of(statement_frame(caller))
         manager = caller.f_locals.get("self")
         return manager is not None and self._caller.f_locals.get("self") is manager
 
@@ -98,9 +100,28 @@ class Scope:
         return frame is self._frame and frame.f_lasti != self._instruction
 
 
-def _statement_frame(frame: FrameType) -> FrameType:
-    """Skip context managers that delegate to ours, and return the frame of the `with` statement."""
-    while frame.f_code.co_name in ("__enter__", "__exit__") and frame.f_back is not None:
+def calling_frame() -> FrameType:
+    """Return the frame that called the current function, or the function's own frame if C code, such as `atexit`, did."""
+    own = sys._getframe(1)
+    return own.f_back or own
+
+
+def exit_stack_of(frame: FrameType) -> object | None:
+    """If `frame` is a method of a sync or async `ExitStack`, return an object that identifies the stack's contents.
+
+    `pop_all` moves this private queue to the new stack. Should a Python release drop it, the stack itself is used, and
+    a block that has moved can no longer be identified.
+    """
+    if frame.f_globals is not vars(contextlib):
+        return None
+    stack = frame.f_locals.get("self")
+    is_stack = isinstance(stack, contextlib.ExitStack | contextlib.AsyncExitStack)
+    return getattr(stack, "_exit_callbacks", stack) if is_stack else None
+
+
+def statement_frame(frame: FrameType) -> FrameType:
+    """Skip context managers that delegate to ours, and return the frame of the `with` statement or `ExitStack`."""
+    while frame.f_code.co_name in _DELEGATING and frame.f_back and exit_stack_of(frame) is None:
         frame = frame.f_back
     return frame
 

@@ -269,3 +269,19 @@ def test_task_that_waits_when_its_event_loop_is_closed_withdraws(form):
             gc.collect()
             assert task() is None
         until(lambda: not requests())
+
+
+def test_a_task_that_closes_another_tasks_popped_stack_keeps_its_own_slot():
+    async def open_device(slots):
+        async with AsyncExitStack() as stack:
+            return await stack.enter_async_context(slots), stack.pop_all()
+
+    async def main():
+        async with one() as here:
+            slots = here.lock("slots", permits=2)
+            (theirs, older), (mine, younger) = await in_new_task(open_device(slots)), await open_device(slots)
+            await older.aclose()
+            assert (theirs.held(), mine.held()) == (False, True)
+            await younger.aclose()
+
+    run(main())

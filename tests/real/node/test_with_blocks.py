@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import contextvars
 import gc
@@ -11,6 +12,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from operator import methodcaller
 from typing import Any
 
 import pytest
@@ -286,3 +288,40 @@ def test_blocks_that_were_popped_from_their_stack_and_released_do_not_accumulate
             stack.pop_all()
         lock.release()
     assert len(blocks.of_handle(lock)) <= 6
+
+
+@pytest.mark.parametrize("wrap", [lambda lock: lock, Delegate])
+@pytest.mark.parametrize("closed", [0, 1])
+def test_a_block_is_identified_after_pop_all(alone, wrap, closed):
+    """This also fails if a Python release changes the private queue that `scopes.exit_stack_of` reads."""
+    manager, holds, stacks = wrap(alone.lock("exports", permits=2)), [], []
+    for _ in range(2):
+        with ExitStack() as stack:
+            holds.append(stack.enter_context(manager))
+            stacks.append(stack.pop_all())
+    stacks[closed].close()
+    assert not holds[closed].held() and holds[1 - closed].held()
+    stacks[1 - closed].close()
+
+
+def test_an_ambiguous_exit_in_one_thread_releases_nothing_early(alone):
+    lock = alone.lock("exports", permits=2)
+
+    def enter():
+        return lock.__enter__()
+
+    holds = [enter(), enter()]
+    lock.__exit__(None, None, None)
+    assert all(hold.held() for hold in holds)
+    lock.__exit__(None, None, None)
+    until(lambda: not lock.describe().holders, "both releases")
+
+
+@pytest.mark.parametrize("of_hold", [False, True])
+def test_a_caller_without_a_python_frame(alone, of_hold):
+    lock, results = alone.lock("account"), []
+    manager = lock.acquire() if of_hold else lock
+    calls = manager.__enter__, lock.locked, partial(manager.__exit__, None, None, None), lock.locked
+    _thread.start_new_thread(results.extend, (map(methodcaller("__call__"), calls),))
+    until(lambda: len(results) == 4, "the calls")
+    assert results[1::2] == [True, False]

@@ -1,7 +1,7 @@
 """Locks, leader election and a replicated config map for Python processes, with no separate server to operate.
 
 Importing starts no thread and opens no socket or file. It loads the whole library, so the process keeps working if the
-package is later replaced or becomes unreadable.
+package is later replaced or becomes unreadable. Only the `coord` command loads less: it knows at startup what it needs.
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from coord._version import __version__ as __version__
-from coord.system.platforms import check_platform, is_supported
+from coord.system.platforms import check_platform, is_command, is_supported
 
-if TYPE_CHECKING or is_supported():
+if TYPE_CHECKING or (is_supported() and not is_command()):
     from coord.public import *  # noqa: F403
     from coord.public import __all__ as __all__
 else:
@@ -19,6 +19,9 @@ else:
     from coord.errors import *  # noqa: F403
 
     def __getattr__(name: str) -> object:
-        if not name.startswith("__"):
+        if not name.startswith("__") or (name == "__all__" and is_supported()):
             check_platform()
+            import coord.public
+
+            return getattr(coord.public, name)
         raise AttributeError(name)

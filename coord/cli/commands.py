@@ -3,67 +3,32 @@
 from __future__ import annotations
 
 import argparse
+from importlib import import_module
 
 from coord._version import __version__
-from coord.cli import (
-    bench,
-    completion,
-    config,
-    doctor,
-    group,
-    hash,
-    keygen,
-    lock,
-    member,
-    monitoring,
-    move,
-    node,
-    once,
-    recover,
-    register,
-    run,
-    session,
-    shards,
-    snapshot,
-    status,
-    txn,
-    wal,
-)
-from coord.cli.demo import command as demo
 from coord.cli.output import EXIT_CODES
 from coord.cli.parser import Parser
 
-#: In the order of `coord --help`. Each module's `add_parser` adds its subcommands, each with a `func` that takes the
-#: parsed arguments and returns the exit code.
-_MODULES = (
-    demo,
-    node,
-    status,
-    group,
-    member,
-    config,
-    register,
-    lock,
-    session,
-    txn,
-    run,
-    once,
-    shards,
-    snapshot,
-    recover,
-    move,
-    hash,
-    bench,
-    doctor,
-    keygen,
-    monitoring,
-    completion,
-    wal,
-)
+#: The module of each command, in the order of `coord --help`. A module's `add_parser` adds its commands, each with a
+#: `func` that takes the parsed arguments and returns the exit code.
+MODULES = {
+    "demo": "demo.command",
+    "node": "node",
+    "status": "status",
+    **dict.fromkeys(("members", "leader", "history", "transfer"), "group"),
+    "member": "member",
+    **dict.fromkeys(("get", "put", "delete", "ls", "watch"), "config"),
+    **{name: name for name in ("register", "lock", "session", "txn")},
+    "run-if-leader": "run",
+    **{name: name for name in ("once", "shards", "snapshot", "recover", "move", "hash", "bench", "doctor")},
+    **{name: name for name in ("keygen", "monitoring", "completion", "wal")},
+}
+#: These commands may run a member, which must survive the replacement of the package.
+_RUN_A_MEMBER = ("demo", "node", "once", "bench")
 
 
-def build_parser() -> Parser:
-    """Build the top-level argument parser, including all subcommands."""
+def build_parser(command: str = "") -> Parser:
+    """Build the argument parser. If `command` is known, load only the module that implements it."""
     parser = Parser(
         prog="coord",
         description="Run, inspect and manage a coord group, which provides distributed locks, leader elections\n"
@@ -74,6 +39,9 @@ def build_parser() -> Parser:
     parser.add_argument("--version", action="version", version=f"coord {__version__}")
     parser.set_defaults(parser=parser)  # for `coord completion`
     subparsers = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    for module in _MODULES:
-        module.add_parser(subparsers)
+    if command in _RUN_A_MEMBER:
+        import_module("coord.public")
+    needs_all = command not in MODULES or command == "completion"
+    for module in dict.fromkeys(MODULES.values()) if needs_all else [MODULES[command]]:
+        import_module(f"coord.cli.{module}").add_parser(subparsers)
     return parser

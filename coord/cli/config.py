@@ -9,7 +9,7 @@ from typing import Any
 from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
 from coord.cli.json_values import from_json
 from coord.cli.output import complain, print_json, print_value, printable, show_value
-from coord.cli.stopped import reader_of
+from coord.cli.reading import reader_of
 from coord.control.errors import FAILED, OK, TIMEOUT, USAGE, CommandError
 from coord.machine.values import encode_value
 from coord.system.strings import decode

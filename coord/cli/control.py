@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 
-from coord.cli.remote import attach
 from coord.control.client import ControlClient, control_address
 from coord.control.errors import USAGE, CommandError
 from coord.system.paths import expand_path
@@ -90,6 +89,8 @@ def client_of(args: argparse.Namespace) -> ControlClient:
     if not (endpoints or member or variable("COORD_CONTROL") or variable("COORD_DATA_DIR")):
         endpoints = variable("COORD_ENDPOINTS")
     if endpoints:
+        from coord.cli.remote import attach  # loads most of the library
+
         given = {name: getattr(args, f"remote_{name}") or variable(f"COORD_{name.upper()}") for name in REMOTE}
         return attach(endpoints, getattr(args, "timeout", None), **given)
     addresses = addresses_of([args.data_dir] if args.data_dir else [], [args.control] if args.control else [])

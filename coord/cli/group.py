@@ -8,8 +8,8 @@ from typing import Any
 
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, table
+from coord.cli.reading import reader_of
 from coord.cli.status import UNKNOWN, for_json
-from coord.cli.stopped import reader_of
 from coord.control.client import ControlClient
 from coord.control.errors import NO_QUORUM, OK, USAGE, CommandError
 

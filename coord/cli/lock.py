@@ -12,8 +12,8 @@ from coord.cli.child import Child, Signals, find
 from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
 from coord.cli.init import fork_if_pid_1
 from coord.cli.output import complain, print_json, table
+from coord.cli.reading import reader_of
 from coord.cli.session import SESSION_END_HELP, end_all, sessions
-from coord.cli.stopped import reader_of
 from coord.cli.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
 from coord.control.errors import FAILED, OK, CommandError
 

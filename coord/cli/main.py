@@ -52,7 +52,7 @@ def _run(arguments: Sequence[str]) -> int:
     from coord.cli.commands import build_parser  # the subcommands cannot be imported on an unsupported platform
 
     try:
-        parser = build_parser()
+        parser = build_parser(*arguments[:1])
         if not arguments:
             parser.print_help(sys.stderr)
             return USAGE

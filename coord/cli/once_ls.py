@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Any
 
 from coord.cli.output import complain, print_json, table
-from coord.cli.stopped import reader_of
+from coord.cli.reading import reader_of
 from coord.control.client import ControlClient, Unreachable
 from coord.control.errors import FAILED, OK, CommandError
 from coord.wire.job_summary import RECORDS, JobSummary, summarize

@@ -7,7 +7,7 @@ from typing import Any
 
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, printable, table
-from coord.cli.stopped import reader_of
+from coord.cli.reading import reader_of
 from coord.control.client import ControlClient
 from coord.control.errors import FAILED, OK, CommandError
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from coord.cli.control import add_node_arguments
 from coord.cli.output import print_json, table
-from coord.cli.stopped import reader_of
+from coord.cli.reading import reader_of
 from coord.control.client import ControlClient
 from coord.control.errors import FAILED, OK, CommandError
 from coord.machine.records import KeyRecord

@@ -5,7 +5,6 @@ The directory is neither locked nor changed, so a member can start there at any 
 
 from __future__ import annotations
 
-import argparse
 import os
 import socket
 import threading
@@ -16,9 +15,7 @@ from dataclasses import dataclass
 from coord.api.job_records import timestamp
 from coord.backup.survey import replay
 from coord.calls.caller import caller_of
-from coord.cli.control import client_of, data_dir_of
-from coord.cli.output import complain
-from coord.control.client import ControlClient, Unreachable, control_address
+from coord.control.client import ControlClient, control_address
 from coord.control.held_locks import CommandHolds
 from coord.control.protocol import ConnectionClosed
 from coord.control.requests import ControlRequest
@@ -54,18 +51,6 @@ class StoppedMember:
         if self.omitted:
             text += f" Log entries ignored because they may be uncommitted: {self.omitted}."
         return text
-
-
-def reader_of(args: argparse.Namespace) -> ControlClient:
-    """Connect like `client_of`. If the member is not running, read its data directory instead and print a warning."""
-    try:
-        return client_of(args)
-    except Unreachable:
-        path = data_dir_of(args)
-        if path is None or (stored := read_directory(path)) is None:
-            raise
-    complain(stored.warning())
-    return StoredClient(stored)
 
 
 def read_directory(path: str) -> StoppedMember | None:

@@ -19,3 +19,11 @@ def check_platform() -> None:
             "coord does not run on Windows. It needs POSIX file locks and Unix sockets. Run it in WSL (Windows "
             "Subsystem for Linux) or in a Linux container."
         )
+
+
+def is_command() -> bool:
+    """Return whether this process is starting as the `coord` command."""
+    program = next(iter(getattr(sys, "argv", ())), "")
+    if program == "-m" and len(sys.orig_argv) > len(sys.argv):  # Python is still importing the module's package
+        program = sys.orig_argv[-len(sys.argv)]
+    return program.rpartition("/")[2] in ("coord", "coord.cli")

@@ -101,7 +101,7 @@ class Scope:
 
 
 def calling_frame() -> FrameType:
-    """Return the frame that called the current function, or the function's own frame if C code, such as `atexit`, did."""
+    """Return the frame that called the current function, or its own frame if there is none, as under `atexit`."""
     own = sys._getframe(1)
     return own.f_back or own
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import coord
+from coord.cli import commands
 from support.checkout import search_path
 
 
@@ -165,3 +166,26 @@ for function, name in ((coord.connect, "keys"), (coord.Client.status, "return"),
 def test_annotations_can_be_evaluated_before_anything_was_made() -> None:
     lines = run(ANNOTATIONS).splitlines()
     assert len(lines) == 3 and all("coord." in line and "Error" not in line for line in lines), lines
+
+
+def test_each_command_is_listed_with_its_module():
+    def names(parser):
+        return list(parser._subparsers._group_actions[0].choices)
+
+    assert names(commands.build_parser()) == list(commands.MODULES)
+    assert all(name in names(commands.build_parser(name)) for name in commands.MODULES)
+
+
+@pytest.mark.parametrize("as_module", [False, True])
+@pytest.mark.parametrize(("command", "loads_member"), [("get", False), ("lock", False), ("node", True)])
+def test_a_command_loads_the_member_only_if_it_may_run_one(command, loads_member, as_module, tmp_path):
+    (tmp_path / "coord").write_text("from coord.cli.__main__ import main\nmain()")
+    line = [sys.executable, "-X", "importtime", *(["-m"] * as_module), "coord", command, "--help"]
+    environment = {**os.environ, "PYTHONPATH": search_path()}
+    imports = subprocess.run(line, cwd=tmp_path, env=environment, capture_output=True, text=True, check=True).stderr
+    assert ("coord.member.replica" in imports) == loads_member
+
+
+def test_an_application_that_is_named_like_the_command_gets_the_public_names():
+    script = "import sys; sys.argv[0] = 'bin/coord'; from coord import *; print(Lock.__module__, open.__module__)"
+    assert run(script) == "coord coord.opening\n"

@@ -15,6 +15,7 @@ import time
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 from benchmarks.systems import Client
@@ -24,9 +25,10 @@ from coord.cli import load
 _SUMMED = 10_000_000
 
 
-def worker_lock(target: load.LoadTarget) -> load.Call:
-    """Return a call that acquires and releases a lock that only this process uses."""
-    lock = target.lock(f"worker/{os.getpid()}")
+def one_lock(client: Client, *, own: bool, cached: bool) -> load.Call:
+    """Return a call that acquires and releases a lock. With `own`, only this process uses the lock."""
+    name = f"worker/{os.getpid()}" if own else "common"
+    lock = client.cached_lock(name) if cached else client.lock(name)
 
     def call(_: int) -> None:
         with lock:
@@ -35,14 +37,16 @@ def worker_lock(target: load.LoadTarget) -> load.Call:
     return call
 
 
-CALLS = {
+CALLS: dict[str, Callable[[Client], load.Call]] = {
     "put": load.puts,
     "read": load.reads,
     "local read": load.local_reads,
     "mixed": load.mixed,
     "own lock": load.own_lock,
     "shared lock": load.shared_lock,
-    "worker lock": worker_lock,
+    "worker lock": partial(one_lock, own=True, cached=False),
+    "cached worker lock": partial(one_lock, own=True, cached=True),
+    "cached shared lock": partial(one_lock, own=False, cached=True),
 }
 
 

@@ -325,11 +325,17 @@ def _deployed(table: str) -> dict[str, Workload]:
     row = partial(Workload, terms=DEPLOYED[table][1], prepare=_warm_up_workers, table=table, peer="etcd")
     rows = {
         "paced-put": row("put at a low rate, p50", _all_workers("put", low_rate=True), "ms"),
-        "paced-lock": row("acquire and release at a low rate, p50", _all_workers("worker lock", low_rate=True), "ms"),
         "put": row("puts, all workers", _all_workers("put")),
-        "lock": row("acquire and release, a lock each", _all_workers("worker lock")),
-        "hand-off": row("hand-offs of one lock", _all_workers("shared lock")),
     }
+    for name, title, call, low_rate in (
+        ("paced-lock", "acquire and release at a low rate, p50", "worker lock", True),
+        ("lock", "acquire and release, a lock each", "worker lock", False),
+        ("moving-lock", "one lock that moves between workers at a low rate, p50", "shared lock", True),
+        ("hand-off", "hand-offs of one lock", "shared lock", False),
+    ):
+        unit = "ms" if low_rate else "/s"
+        rows[name] = row(title, _all_workers(call, low_rate=low_rate), unit)
+        rows[f"{name}-cached"] = row(f"{title}, cached", _all_workers(f"cached {call}", low_rate=low_rate), unit)
     if table == "3x3":
         rows["script"] = row("script: start, take a lock, stop", _script, "s", peer="Redis")
     return {f"{table}-{name}": workload for name, workload in rows.items()}

@@ -12,6 +12,7 @@ import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
@@ -26,6 +27,10 @@ READY_SECONDS = 60.0
 
 class Client(LoadTarget):
     """A client of one member of a system."""
+
+    def cached_lock(self, name: str) -> AbstractContextManager[object]:
+        """Return a cached lock, or an ordinary lock if the system has no such option."""
+        return self.lock(name)
 
     def leader(self) -> str | None:
         """Return the leader according to this member, or None if it knows of no leader or does not respond."""

@@ -18,6 +18,9 @@ class CoordClient(CoordTarget, MemberClient):
         MemberClient.__init__(self)
         self._node = node
 
+    def cached_lock(self, name: str) -> coord.Lock:
+        return self._node.lock(name, cached=True)
+
     def leader(self) -> str | None:
         return self._node.status().leader
 

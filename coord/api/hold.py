@@ -239,6 +239,7 @@ class Hold:
         except BaseException:
             # A KeyboardInterrupt may arrive before the release was posted. Posting it twice is safe.
             self._mark_ended(RELEASED)
+            request.cached = False
             loop.post(partial(loop.engine.requests.release, request, ignore))
             raise
         answer = waiter.answer

@@ -3,26 +3,19 @@
 from __future__ import annotations
 
 import argparse
-from importlib import import_module
+from collections.abc import Callable
+from typing import Any
 
 from coord._version import __version__
 from coord.cli.output import EXIT_CODES
 from coord.cli.parser import Parser
 
-#: The module of each command, in the order of `coord --help`. A module's `add_parser` adds its commands, each with a
-#: `func` that takes the parsed arguments and returns the exit code.
-MODULES = {
-    "demo": "demo.command",
-    "node": "node",
-    "status": "status",
-    **dict.fromkeys(("members", "leader", "history", "transfer"), "group"),
-    "member": "member",
-    **dict.fromkeys(("get", "put", "delete", "ls", "watch"), "config"),
-    **{name: name for name in ("register", "lock", "session", "txn")},
-    "run-if-leader": "run",
-    **{name: name for name in ("once", "shards", "snapshot", "recover", "move", "hash", "bench", "doctor")},
-    **{name: name for name in ("keygen", "monitoring", "completion", "wal")},
-}
+#: In the order of `coord --help`.
+COMMANDS = (
+    *("demo", "node", "status", "members", "leader", "history", "transfer", "member", "get", "put", "delete", "ls"),
+    *("watch", "register", "lock", "session", "txn", "run-if-leader", "once", "shards", "snapshot", "recover", "move"),
+    *("hash", "bench", "doctor", "keygen", "monitoring", "completion", "wal"),
+)
 #: These commands may run a member, which must survive the replacement of the package.
 _RUN_A_MEMBER = ("demo", "node", "once", "bench")
 
@@ -40,8 +33,64 @@ def build_parser(command: str = "") -> Parser:
     parser.set_defaults(parser=parser)  # for `coord completion`
     subparsers = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     if command in _RUN_A_MEMBER:
-        import_module("coord.public")
-    needs_all = command not in MODULES or command == "completion"
-    for module in dict.fromkeys(MODULES.values()) if needs_all else [MODULES[command]]:
-        import_module(f"coord.cli.{module}").add_parser(subparsers)
+        import coord.public  # noqa: F401
+    needs_all = command not in COMMANDS or command == "completion"
+    for add_parser in dict.fromkeys(map(_load, COMMANDS if needs_all else [command])):
+        add_parser(subparsers)
     return parser
+
+
+def _load(command: str) -> Callable[[Any], None]:
+    """Import a command, with a statement that tools such as PyInstaller can find.
+
+    The result adds the commands of that module to a parser, each with a `func` that takes the parsed arguments and
+    returns the exit code.
+    """
+    match command:
+        case "demo":
+            from coord.cli.demo.command import add_parser
+        case "node":
+            from coord.cli.node import add_parser
+        case "status":
+            from coord.cli.status import add_parser
+        case "members" | "leader" | "history" | "transfer":
+            from coord.cli.group import add_parser
+        case "member":
+            from coord.cli.member import add_parser
+        case "get" | "put" | "delete" | "ls" | "watch":
+            from coord.cli.config import add_parser
+        case "register":
+            from coord.cli.register import add_parser
+        case "lock":
+            from coord.cli.lock import add_parser
+        case "session":
+            from coord.cli.session import add_parser
+        case "txn":
+            from coord.cli.txn import add_parser
+        case "run-if-leader":
+            from coord.cli.run import add_parser
+        case "once":
+            from coord.cli.once import add_parser
+        case "shards":
+            from coord.cli.shards import add_parser
+        case "snapshot":
+            from coord.cli.snapshot import add_parser
+        case "recover":
+            from coord.cli.recover import add_parser
+        case "move":
+            from coord.cli.move import add_parser
+        case "hash":
+            from coord.cli.hash import add_parser
+        case "bench":
+            from coord.cli.bench import add_parser
+        case "doctor":
+            from coord.cli.doctor import add_parser
+        case "keygen":
+            from coord.cli.keygen import add_parser
+        case "monitoring":
+            from coord.cli.monitoring import add_parser
+        case "completion":
+            from coord.cli.completion import add_parser
+        case "wal":
+            from coord.cli.wal import add_parser
+    return add_parser

@@ -40,7 +40,6 @@ class LockRequest:
         "ended",
         "error",
         "granted_at",
-        "holder",
         "id",
         "lease",
         "lost",
@@ -103,8 +102,6 @@ class LockRequest:
         #: "granted", "denied", or "refused", with `error`; "" until `notify` is called.
         self.outcome = ""
         self.error: CoordError | None = None
-        #: The owner of the lock if the request was denied, or "" if the lock has no holder.
-        self.holder = ""
         self.token = 0
         self.slot = 0
         self.lease: Lease | None = None

@@ -130,6 +130,7 @@ class LockRequests:
             request.lease = lease
             self._announce(request, GRANTED, now)
         elif reply[0] == replies.DENIED and not replies.gate_wait(reply):
+            self._finish(request)
             self._announce(request, DENIED, now)
         # The grant of a queued request wakes the loop.
         return request.notified or (request.wait and reply == replies.WAITING_REPLY)
@@ -372,7 +373,7 @@ class LockRequests:
             self.gate.record(request.name, reply, self._context.now)
         if request.lease is not None:
             self._adopt(request, request.lease)
-        elif self._error is not None and not request.notified:
+        elif self._error is not None:
             self._finish(request)
             self._refuse(request, self._error)
         elif isinstance(reply, OutcomeUnknown):
@@ -395,7 +396,6 @@ class LockRequests:
             self._refresh(request, self._notify_granted)
         elif reply[0] == replies.DENIED:
             self._finish(request)
-            request.holder = reply[1]
             self._announce(request, DENIED, self._context.now)
         else:
             self._finish(request)

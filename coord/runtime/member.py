@@ -135,14 +135,8 @@ class MemberBackend:
         try:
             # If the log is damaged, the member has stopped by now, whatever the rest of the group does.
             loop.check()
-            if member_of(loop).core.lone and not loop.when(
-                lambda: member_of(loop).session_open or None, loop.clock() + timeout
-            ):
-                raise Unavailable(
-                    f"member {self.name!r} was not ready within {timeout:g} s. Its first write has not completed."
-                )
-            if directory and isinstance(directory.files, OsFiles) and member_of(loop).core.lone and not self._seeds:
-                warn_about_container(self.name, self._real_data_dir())
+            if member_of(loop).core.lone:
+                self._start_alone(loop, directory, timeout)
             member_of(loop).counters.insecure = self._exposed
             self._unexpose = self._expose(loop)
             if self._healthcheck is not None:
@@ -159,6 +153,15 @@ class MemberBackend:
                 self._real_data_dir(),
                 partial(_stop_forgotten, loop, self._control, self._unexpose, self._liveness),
             )
+
+    def _start_alone(self, loop: Loop, directory: DataDirectory | None, timeout: float) -> None:
+        """Wait for the session of a member that needs no other voter."""
+        if not loop.when(lambda: member_of(loop).session_open or None, loop.clock() + timeout):
+            raise Unavailable(
+                f"member {self.name!r} was not ready within {timeout:g} s. Its first write has not completed."
+            )
+        if directory and isinstance(directory.files, OsFiles) and not self._seeds:
+            warn_about_container(self.name, self._real_data_dir())
 
     def begin_finishing(self) -> None:
         if self._caller.loop is not None:

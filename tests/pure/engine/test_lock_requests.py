@@ -260,11 +260,11 @@ def test_a_release_is_answered_and_leaves_nothing(replica: Replica) -> None:
     assert heard[1:] == [(replies.NOT_HELD,)]
 
 
-def test_what_does_not_wait_is_denied_with_the_holder(replica: Replica) -> None:
+def test_what_does_not_wait_is_denied(replica: Replica) -> None:
     replica.other("lock")
     request = ask(replica, wait=False)
     replica.settle_down()
-    assert (request.told_of, request.holder, len(replica.requests)) == (["denied"], "other", 0)
+    assert (request.told_of, len(replica.requests)) == (["denied"], 0)
 
 
 @pytest.mark.parametrize(

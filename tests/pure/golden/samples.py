@@ -196,6 +196,24 @@ COMMANDS_OF[3] = [
 ]
 
 
+def _attempt(sequence: int) -> tuple[bytes, tuple[Any, ...]]:
+    sender = own(ONE, sequence)
+    return make.acquire(*sender, "l", wait=False), (48, *sender, "l", False, 1, 0, False, 0, False, b"")
+
+
+COMMANDS_OF[4] = [
+    ("set epoch", make.set_epoch(EPOCH), (6, EPOCH)),
+    ("open session", make.open_session(ONE, "a", 7, 10 * SECOND), (1, ONE, "a", 7, 10 * SECOND, 0, False)),
+    ("acquire", *_attempt(1)),
+    ("cache", make.cache(*own(ONE, 2), "l", 1), (55, ONE, 2, 0, "l", 1)),
+    ("recall", make.recall(*own(ONE, 3), "l"), (57, ONE, 3, 0, "l")),
+    ("uncache", make.uncache(*own(ONE, 4), "l", 1), (56, ONE, 4, 0, "l", 1)),
+    ("acquire, denied", *_attempt(5)),
+    ("cache again", make.cache(*own(ONE, 6), "l", 1), (55, ONE, 6, 0, "l", 1)),
+    ("acquire, recalling", *_attempt(7)),
+]
+
+
 def time_of(index: int) -> int:
     """The cluster time of each entry: half a second apart."""
     return index * SECOND // 2

@@ -120,7 +120,7 @@ def test_commands_and_what_they_do(version: int, rewrite: bool) -> None:
         assert command_checks.decode(bytes.fromhex(written), version) == decoded
 
 
-@pytest.mark.parametrize(("version", "name"), [(2, "state_v3.txt"), (3, "state_v4.txt")])
+@pytest.mark.parametrize(("version", "name"), [(2, "state_v3.txt"), (3, "state_v4.txt"), (4, "state_v5.txt")])
 def test_the_state_of_a_protocol_version(version: int, name: str, rewrite: bool) -> None:
     *_, (machine, _) = samples.replay(version)
     _, data = from_text(agrees(name, to_text("state", b"".join(machine.capture().chunks())), rewrite))
@@ -224,4 +224,4 @@ def test_all_golden_files_are_looked_at() -> None:
     names = {f"{name}_v{version}.txt" for name in ("wire", "client") for version in VERSIONS}
     names |= {f"commands_v{version}.txt" for version in COMMANDS_OF}
     names |= {f"{name}_v1.txt" for name in ("batches", "identity", "segment", "snapshot", "backup", "control")}
-    assert {path.name for path in HERE.glob("*.txt")} == names | {"state_v3.txt", "state_v4.txt"} | OF_PAXOS
+    assert {path.name for path in HERE.glob("*.txt")} == names | {f"state_v{n}.txt" for n in (3, 4, 5)} | OF_PAXOS

@@ -27,6 +27,40 @@ def name(prefix):
 # -- acquiring and releasing
 
 
+def test_a_cached_lock_looks_like_any_other(here, other, fork, name):
+    lock, rival = here.lock(name, cached=True), other.lock(name)
+    fork()
+    tokens = []
+    for _ in range(3):
+        with lock as hold:
+            tokens.append(hold.token)
+        assert not hold.held() and not lock.locked()
+    hold = lock.acquire()
+    assert rival.acquire(blocking=False) is None and rival.locked()
+    lock.release()
+    assert not hold.held()
+    with rival as hold:
+        assert tokens == sorted(tokens) and hold.token > tokens[-1]
+
+
+def test_a_cached_lock_is_recalled_from_a_busy_process(here, other, name):
+    served = threading.Event()
+
+    def spin():
+        while not served.is_set():
+            with here.lock(name, cached=True):
+                spinning.set()
+
+    spinning = threading.Event()
+    spinner = in_thread(spin)
+    try:
+        assert spinning.wait(MAX_WAIT)
+        take(other, name).release()
+    finally:
+        served.set()
+    spinner.result(MAX_WAIT)
+
+
 def test_acquire_and_release(here, fork, name):
     lock = here.lock(name)
     fork()

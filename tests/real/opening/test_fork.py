@@ -53,3 +53,24 @@ def test_objects_created_before_the_fork_work_in_the_child(tmp_path: Path) -> No
         "leader while the parent lives: parent",
         "leader after the parent: child",
     ]
+
+
+CACHED = """
+import os, sys, coord
+from coord.engine import lock_cache
+lock_cache.IDLE_SECONDS = 300
+with coord.open(data_dir=sys.argv[1], on_fork="attach") as here:
+    token = here.locked("l", cached=True)(lambda hold: hold.token)
+    while (parents := token()) != token():
+        pass
+    if not os.fork():
+        print(token() > parents, flush=True)
+        here.stop()
+        os._exit(0)
+    os.wait()
+    print(token() > parents)
+"""
+
+
+def test_a_child_inherits_no_cached_lock(tmp_path: Path) -> None:
+    assert run("-c", CACHED, str(tmp_path / "d")).split() == ["True", "True"]

@@ -5,13 +5,17 @@ import os
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 
 import pytest
 
 import coord
+from coord.api.hold import give_up
 from coord.calls import inline_caller
+from coord.engine import lock_cache
+from coord.engine.lock_requests import LockRequests
+from coord.machine import commands
 from coord.machine.commands import WINDOW
 from coord.remote import engine as remote
 from coord.system import gil
@@ -44,9 +48,9 @@ def engine(coordinator):
 
 @contextmanager
 def blocked_loop(coordinator):
-    """Block the coordinator's background thread."""
+    """Block the coordinator's background thread, in a timer because lock calls wait for posted functions."""
     arrived, go_on = threading.Event(), threading.Event()
-    coordinator._caller.running_loop().post(lambda: (arrived.set(), go_on.wait(3 * MAX_WAIT)))
+    coordinator._caller.running_loop().later(0, lambda: (arrived.set(), go_on.wait(3 * MAX_WAIT)))
     assert arrived.wait(MAX_WAIT)
     try:
         yield
@@ -196,3 +200,139 @@ def test_a_forked_child_leaves_the_inline_connection_to_its_parent(client):
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
     client.config.put("k", 2, **LONG)
     assert list(client.network.inline_pool._spare) == [connection]
+
+
+# -- Locks
+
+
+@pytest.fixture
+def locker(client, monkeypatch):
+    monkeypatch.setattr(client._caller, "default_timeout", 2 * MAX_WAIT)
+    with client.lock("warm-up"):
+        return client
+
+
+def assert_nothing_is_left(client):
+    remote = engine(client)
+    locks = remote.machine.locks
+    client._caller.running_loop().wake()
+    until(lambda: not (remote.requests or remote.numbering or locks._held or locks._waiting), "the cleanup")
+    assert not client.lock("l").locked()
+
+
+def after_the_reply(monkeypatch, act):
+    """Call `act` once, when the next inline call has received its reply and has not handled it yet."""
+
+    def exchange_and_act(*given):
+        monkeypatch.setattr(inline_connection.InlineConnection, "exchange", exchange)
+        answer = exchange(*given)
+        act()
+        return answer
+
+    exchange = inline_connection.InlineConnection.exchange
+    monkeypatch.setattr(inline_connection.InlineConnection, "exchange", exchange_and_act)
+
+
+def test_lock_calls_need_no_background_thread_and_no_lock_update(locker):
+    before = engine(locker).machine.updates_index
+    with blocked_loop(locker):
+        for _ in range(3):
+            with locker.lock("l"):
+                assert engine(locker).requests.held == 1
+                assert locker.lock("l").acquire(blocking=False) is None
+            assert engine(locker).requests.snapshot(0) == ([], [])
+    assert_nothing_is_left(locker)
+    assert engine(locker).machine.updates_index == before
+
+
+def test_a_grant_that_overtakes_the_reply_reaches_the_waiter(three, locker, monkeypatch):
+    first = three.leader().lock("l").acquire()
+    after_the_reply(monkeypatch, lambda: (first.release(), until(lambda: engine(locker).machine.locks._held)))
+    locker.lock("l").acquire(**LONG).release()
+    assert_nothing_is_left(locker)
+
+
+def test_a_grant_in_a_session_that_ends_during_the_call_is_not_used(locker, monkeypatch):
+    remote, loop = engine(locker), locker._caller.running_loop()
+    lease = remote.lease
+
+    def end_session():
+        loop.post(lambda: remote.submit(commands.close_session, (), lambda reply: None))
+        until(lambda: lease.ended and remote.session_open)
+
+    after_the_reply(monkeypatch, end_session)
+    with locker.lock("l"):
+        assert [holder.session for holder in locker.lock("l").describe().holders] == [remote.lease.session]
+    assert lease.ended
+
+
+def test_a_stop_reports_the_loss_of_an_inline_grant(locker):
+    hold = locker.lock("l").acquire()
+    locker.stop()
+    assert hold.lost.is_set()
+
+
+def test_lock_calls_whose_inline_replies_are_lost_take_effect_once(locker, monkeypatch):
+    exchange = inline_connection.InlineConnection.exchange
+    monkeypatch.setattr(inline_connection.InlineConnection, "exchange", lambda *given: exchange(*given) and None)
+    for _ in range(3):
+        with locker.lock("l"):
+            assert not locker.lock("l").describe().waiting
+    assert_nothing_is_left(locker)
+
+
+def test_an_inline_acquire_does_not_overtake_a_background_release(locker):
+    for _ in range(50):
+        hold = locker.lock("l").acquire(blocking=False)
+        assert hold is not None
+        give_up(hold)
+
+
+@pytest.mark.parametrize(
+    ("inside", "cached"),
+    [
+        (inline_caller.send_acquire, False),
+        (inline_caller.send_release, False),
+        (LockRequests.acquire_locally, True),
+        (LockRequests.release_locally, True),
+    ],
+    ids=["acquire", "release", "cached acquire", "cached release"],
+)
+def test_ctrl_c_at_any_line_leaks_no_lock(locker, inside, cached, monkeypatch):
+    def interrupt():
+        raise KeyboardInterrupt
+
+    def use():
+        locker.lock("l", cached=cached).acquire(**LONG).release()
+
+    monkeypatch.setattr(lock_cache, "IDLE_SECONDS", 3 * MAX_WAIT)
+    loop = locker._caller.running_loop()
+    for number in itertools.count():
+        use()
+        with suppress(KeyboardInterrupt):
+            interruptions.at_line(number, interrupt, use, inside)
+            break
+        loop.call(engine(locker).requests.cache.clear, MAX_WAIT)
+        assert_nothing_is_left(locker)
+    assert number > (10 if cached else 100), "the call took another path"
+
+
+@pytest.mark.parametrize("inside", [LockRequests.acquire_locally, LockRequests.release_locally])
+def test_a_recall_at_any_line_leaves_one_holder(three, locker, inside, monkeypatch):
+    def use():
+        if hold := locker.lock(name, cached=True).acquire(blocking=False):
+            assert not any(rivals)
+            hold.release()
+
+    def recall():
+        rivals.append(three.leader().lock(name).acquire(blocking=False))
+
+    monkeypatch.setattr(lock_cache, "IDLE_SECONDS", 3 * MAX_WAIT)
+    outcomes = set()
+    for number in range(35):
+        name, rivals = f"l{number}", []
+        use()
+        if interruptions.at_line(number, recall, use, inside):
+            outcomes.add(any(rivals))
+            (rivals[0] or three.leader().lock(name).acquire(timeout=MAX_WAIT)).release()
+    assert outcomes == {False, True}

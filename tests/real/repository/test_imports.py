@@ -172,8 +172,8 @@ def test_each_command_is_listed_with_its_module():
     def names(parser):
         return list(parser._subparsers._group_actions[0].choices)
 
-    assert names(commands.build_parser()) == list(commands.MODULES)
-    assert all(name in names(commands.build_parser(name)) for name in commands.MODULES)
+    assert names(commands.build_parser()) == list(commands.COMMANDS)
+    assert all(name in names(commands.build_parser(name)) for name in commands.COMMANDS)
 
 
 @pytest.mark.parametrize("as_module", [False, True])

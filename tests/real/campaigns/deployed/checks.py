@@ -28,7 +28,10 @@ def check_config(recorded: Recorded, final: Iterable[dict[str, list[Any]]]) -> d
 
 
 def check_locks(recorded: Recorded) -> dict[str, int]:
-    """Check that tokens rise, and that nobody was granted a lock while `held()` was true for its previous holder."""
+    """Check that tokens rise, and that nobody was granted a lock while `held()` was true for its previous holder.
+
+    The holds that share the token of a cached lock count as one, so no other process may have come between them.
+    """
     holds: dict[tuple[str, str, int], list[Call]] = {}
     for call in recorded.calls:
         if call.outcome == OK:
@@ -36,7 +39,8 @@ def check_locks(recorded: Recorded) -> dict[str, int]:
             holds.setdefault((call.process, call.asked["key"], token), []).append(call)
     operations = [one for (_, _, token), calls in holds.items() for one in _operations(token, calls)]
     linearizability.check_locks(operations).require_ok()
-    return {"lock holds": len(holds)}
+    acquires = sum(call.op == "acquire" for calls in holds.values() for call in calls)
+    return {"lock holds": len(holds), "holds from a cache": acquires - len(holds)}
 
 
 def _operations(token: int, calls: list[Call]) -> list[history.Operation]:

@@ -82,7 +82,7 @@ def check_locks(*later: tuple[str, float, str], next_token: int = 8) -> dict[str
     ids=["killed", "released", "lost"],
 )
 def test_a_lock_may_pass_on(later: list[tuple[str, float, str]]) -> None:
-    assert check_locks(*later) == {"lock holds": 2}
+    assert check_locks(*later) == {"lock holds": 2, "holds from a cache": 0}
 
 
 @pytest.mark.parametrize("op", ["held", "release"])

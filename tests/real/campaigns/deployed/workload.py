@@ -75,6 +75,7 @@ class Workload(Clients):
             self._thread(self._read_after_age, "age reader"),
             self._thread(partial(self._hold, "short", _SHORT_HOLD), "short holder"),
             self._thread(partial(self._hold, "long", _LONG_HOLD), "long holder"),
+            self._thread(self._hold_repeatedly, "cached holder"),
         ]
         self._threads += more
         for thread in more:
@@ -143,14 +144,24 @@ class Workload(Clients):
     # -- Locks
 
     def _hold(self, kind: str, longest: float, client: str, rng: random.Random) -> None:
+        if not self._ending.wait(rng.uniform(0, 0.4)):
+            self._hold_once(f"{kind}/{rng.randrange(_LOCKS)}", rng.uniform(0, longest), client, TIMEOUTS[1])
+
+    def _hold_repeatedly(self, client: str, rng: random.Random) -> None:
+        """Use one lock several times, mostly cached. Other workers recall it with and without waiting."""
+        name = f"cached/{rng.randrange(8 * _LOCKS)}"
+        for _ in range(rng.randrange(60)):
+            if self._ending.wait(rng.uniform(0, 0.1)):
+                return
+            seconds, timeout = rng.choice((0, 0, _SHORT_HOLD)), rng.choice((0, TIMEOUTS[1]))
+            self._hold_once(name, seconds, client, timeout, cached=rng.random() < 0.98)
+
+    def _hold_once(self, name: str, seconds: float, client: str, timeout: float, cached: bool = False) -> None:
         """Acquire a lock, poll `held()` for a while, and release the lock."""
-        if self._ending.wait(rng.uniform(0, 0.4)):
-            return
-        name = f"{kind}/{rng.randrange(_LOCKS)}"
         number = self._locks.begin(client, "acquire", key=name)
         try:
             # A fenced lock has no lock-delay that would hide a `held()` that stays true for too long.
-            hold = self._node.lock(name, fenced=True).acquire(timeout=TIMEOUTS[1])
+            hold = self._node.lock(name, fenced=True, cached=cached).acquire(timeout=timeout)
         except coord.Unavailable:
             hold = None
         if hold is None:
@@ -163,7 +174,7 @@ class Workload(Clients):
             self._release(hold)
             return
         self._locks.end(number, OK, token=token)
-        until = clock() + rng.uniform(0, longest)
+        until = clock() + seconds
         while clock() < until and not hold.lost.is_set() and not self._ending.wait(_POLL_SECONDS):
             number = self._locks.begin(f"{client} poll", "held", key=name, token=token)
             self._locks.end(number, OK if hold.held() else REFUSED)

@@ -217,6 +217,14 @@ class Reference:
         """fields: name, request, token."""
         return self._in_session(session, sequence, low, lambda _: self.locks.downgrade(self.at, session, *fields))
 
+    def _cache(self, term: int, session: int, sequence: int, low: int, *fields: Any) -> Any:
+        """fields: name, request."""
+        return self._in_session(session, sequence, low, lambda _: self.locks.cache(self.at, session, *fields))
+
+    def _uncache(self, term: int, session: int, sequence: int, low: int, *fields: Any) -> Any:
+        """fields: name, request."""
+        return self._in_session(session, sequence, low, lambda _: self.locks.uncache(self.at, session, *fields))
+
     # -- ends
 
     def _end(self, session: int, lost: bool) -> int:

@@ -11,6 +11,7 @@ OK, QUOTA = 0, 6
 GRANTED, WAITING, DENIED, NOT_HELD, PERMITS_DIFFER, QUEUE_FULL = 9, 10, 11, 12, 13, 14
 #: A token is the epoch in front of a generation of this many bits.
 GENERATION_BITS = 39
+RECALL = 1_000_000_000
 NEVER = (1 << 63) - 1
 
 Request = dict[str, Any]
@@ -25,6 +26,8 @@ class Locks:
         #: Holders stand in the order in which they were granted, the queue in the order in which it is served. "x" is
         #: the time before which nobody has the slot alone, "s" the time before which nobody shares it; 0: any time.
         self.locks: dict[str, dict[str, Any]] = {}
+        #: When the recall of each lock's holders with the key "cached" ends.
+        self.recalls: dict[str, int] = {}
         #: What happened since `take_events`: (kind, name, session, request).
         self.events: list[tuple[str, str, int, int]] = []
 
@@ -64,10 +67,13 @@ class Locks:
             "value": value,
             "asked_at": at[1],
             "asked": at[0],
+            "wait": wait,
         }
         slot = self._reclaimable(lock, who[2], at[1]) if reclaim else None
         free = self._free_slot(lock, request, at[1])
-        if slot is None and not wait and (lock["queue"] or free is None):
+        all_cached = lock["holders"] and all("cached" in hold for hold in lock["holders"])
+        may_queue = wait or (all_cached and len(lock["queue"]) < limits["waiters"])
+        if slot is None and not may_queue and (lock["queue"] or free is None):
             return (DENIED, lock["holders"][0]["owner"] if lock["holders"] else "")
         place = self._place(lock["queue"], priority)
         if slot is None and len(lock["queue"]) >= limits["waiters"] and (lock["queue"] or free is None):
@@ -132,6 +138,20 @@ class Locks:
         self._serve(at, name)
         return reply
 
+    def cache(self, at: tuple[int, int], session: int, name: str, request: int) -> tuple[int, ...]:
+        if (hold := self._hold(name, session, request)) is None:
+            return (NOT_HELD,)
+        if self.locks[name]["queue"] or name in self.recalls or self.locks[name]["permits"] != 1:
+            return self.cancel(at, session, name, request)
+        hold["cached"] = True
+        return (GRANTED, hold["token"], hold["slot"])
+
+    def uncache(self, at: tuple[int, int], session: int, name: str, request: int) -> tuple[int, ...]:
+        if not (self._hold(name, session, request) or {}).pop("cached", False):
+            return (OK, at[0], 0)
+        self._serve(at, name)
+        return (OK, at[0], 1)
+
     def tick(self, at: tuple[int, int]) -> None:
         for name in sorted(self.locks):
             delays = self.locks[name]["delays"]
@@ -139,6 +159,12 @@ class Locks:
             for slot in over:
                 del delays[slot]
             if over:
+                self._serve(at, name)
+            if self.recalls.get(name, NEVER) <= at[1]:
+                lock = self.locks[name]
+                lock["queue"] = [waiter for waiter in lock["queue"] if waiter["wait"]]
+                for hold in lock["holders"]:
+                    hold.pop("cached", None)
                 self._serve(at, name)
 
     def end_session(self, at: tuple[int, int], session: int, lost: bool) -> None:
@@ -156,11 +182,12 @@ class Locks:
             self._serve(at, name)
 
     def held(self, name: str, session: int, request: int, token: int) -> Request | None:
-        for hold in self.locks[name]["holders"] if name in self.locks else []:
-            if (hold["session"], hold["request"], hold["token"]) == (session, request, token):
-                found: Request = hold
-                return found
-        return None
+        hold = self._hold(name, session, request)
+        return hold if hold is not None and hold["token"] == token else None
+
+    def _hold(self, name: str, session: int, request: int) -> Request | None:
+        holders = self.locks[name]["holders"] if name in self.locks else []
+        return next((hold for hold in holders if (hold["session"], hold["request"]) == (session, request)), None)
 
     def next_due(self) -> int | None:
         """When the first delay of a slot is over. Of its two times the earlier is never the one that is waited for:
@@ -232,6 +259,13 @@ class Locks:
         lock = self.locks[name]
         while (slot := self.first_free_slot(name, at[1])) is not None:
             self._grant(at, name, lock["queue"].pop(0), slot)
+        if any("cached" in hold for hold in lock["holders"]):
+            if lock["queue"]:
+                self.recalls.setdefault(name, at[1] + RECALL)
+        elif all(waiter["wait"] for waiter in lock["queue"]):
+            self.recalls.pop(name, None)
+        else:
+            self.recalls[name] = at[1]
         if not lock["holders"] and not lock["queue"] and not lock["delays"]:
             del self.locks[name]
 

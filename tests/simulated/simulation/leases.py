@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord.engine.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
+from coord.engine.lock_cache import IDLE_SECONDS
 from coord.engine.lock_request import GRANTED, LockRequest
 from coord.machine import replies
 from coord.testing.process import SimProcess
@@ -313,6 +314,8 @@ class Leases:
     def after_iteration(self, process: SimProcess) -> None:
         """A lease that stands again brings beliefs back; by then they must be true."""
         replica = process.replica
+        for name, hold in replica.requests.cache.holds.items():
+            self._truth.require(replica.now < hold.used_at + 2 * IDLE_SECONDS, f"L8: {name} stays cached", process)
         lease = replica.own.lease
         confirmed = lease.session, lease.confirmed_at
         if self._confirmed.get(process.name) == confirmed:

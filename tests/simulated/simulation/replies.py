@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 _LIMITS = ("value_bytes", "transaction_bytes", "state_bytes", "keys", "sessions", "lock_requests", "waiters")
 #: The commands of locks, by number.
-_OF_LOCKS = {48: "acquire", 49: "release", 50: "cancel", 51: "set_value", 52: "downgrade"}
+_OF_LOCKS = {48: "acquire", 49: "release", 50: "cancel", 51: "set_value", 52: "downgrade", 55: "cache", 56: "uncache"}
 _OK, _SESSION_ENDED, _STALE = 0, 2, 3
 
 

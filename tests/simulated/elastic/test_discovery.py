@@ -10,6 +10,7 @@ from coord.member.seeds import DnsAnswer
 from coord.testing.network import NetworkConditions
 from coord.transports.base import UNNAMED_PREFIX
 from coord.wire.peer_messages import BootstrapMessage
+from coord.wire.version import NEWEST
 from elastic.simulation import ElasticSimulation
 from support.slow import seed_parameters, slow
 
@@ -231,7 +232,7 @@ def test_a_static_list_needs_only_the_expected_seeds():
     pods = sim.deploy(8, dns=None, addresses=addresses)
     sim.wait_until_settled()
     sim.wait_for(lambda: any(pod.replica.discovery.spare for pod in pods), "a spare")
-    assert sim.leader().replica.core.membership.protocol == 3
+    assert sim.leader().replica.core.membership.protocol == NEWEST
 
 
 @pytest.mark.slow

@@ -320,7 +320,7 @@ CALLERS = [
     mutant(
         "a request abandoned in flight is not cancelled",
         "etcd #21128",
-        (LockRequests, "abandon", "and self._withdrawn(request):", "and (self._withdrawn(request) or True):"),
+        (LockRequests, "abandon", "and self._withdrawn(request.id):", "and (self._withdrawn(request.id) or True):"),
         profile=contended_locks,
     ),
     mutant(
@@ -364,9 +364,9 @@ CALLERS = [
         (
             LockRequests,
             "release",
-            "self._submit(request, commands.release, arguments, partial(self._released, request))",
+            "self._submit(request, commands.release, arguments, partial(self.released, request))",
             "self._context.core.leader and self._submit(\n"
-            "        request, commands.release, arguments, partial(self._released, request))",
+            "        request, commands.release, arguments, partial(self.released, request))",
         ),
         profile=old_leaders_and_locks,
     ),

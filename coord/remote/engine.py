@@ -428,6 +428,9 @@ class Remote(EngineBase):
                 # The replies were discarded with the session, so the outcome of its commands is unknown.
                 self.own.lose_sent()
                 known.ended()
+            elif not known.opened_at:
+                # The session has no locks yet. Without this, its first update would appear to follow a lost one.
+                known.updates_index = max(known.updates_index, index)
         else:
             known.opened(index)
             expected = [proposal.sequence for proposal in self.numbering.unanswered()]
@@ -489,6 +492,10 @@ class Remote(EngineBase):
             locks.answered(sequence)
         elif proposal.kind in (commands.RELEASE, commands.CANCEL) and reply[0] == replies.OK:
             locks.released(proposal.arguments[1])
+        elif proposal.kind == commands.DOWNGRADE and reply[0] == replies.GRANTED:
+            # The caller must see the new mode and token even if their update was lost.
+            if locks.hold(known.session, request := proposal.arguments[1]) is not None:
+                self._events += locks.change([(request, HELD, reply[1], reply[2], True)])
         elif proposal.kind == commands.CLOSE_SESSION:
             known.ended()
         if replies.lacks_value(reply):

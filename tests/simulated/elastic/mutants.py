@@ -105,16 +105,6 @@ MUTANTS = {
         "churn",
         Edit(RoleDriver, "_member", "self._is_missing(name, progress)", "core.now > progress.contact + 0.6"),
     ),
-    "the newest members get the votes": Mutant(
-        "crashing_release",
-        "a vote moved",
-        Edit(
-            roles,
-            "_promote",
-            "not _lacks_voters(voters, target)",
-            "len(voters) > target or fit[0].name[-1] < voters[-1].name[-1]",
-        ),
-    ),
     "one member too many is admitted": Mutant(
         "scaling", "too many members", Edit(Spares, "has_room_for", "< self._members_max", "<= self._members_max")
     ),

@@ -28,7 +28,7 @@ def check_config(recorded: Recorded, final: Iterable[dict[str, list[Any]]]) -> d
 
 
 def check_locks(recorded: Recorded) -> dict[str, int]:
-    """Check that tokens rise, and that nobody was granted a lock while `held()` was true for its previous holder.
+    """Check that tokens rise, and that no client got a lock while `held()` was true for its previous holder.
 
     The holds that share the token of a cached lock count as one, so no other process may have come between them.
     """

@@ -147,7 +147,7 @@ def test_a_spare_works_as_a_client_and_joins_when_there_is_room(hosts: Hosts) ->
     assert "s" not in members(a)
     assert {spare.home, runner.home} <= set("abcdefg")
     assert runner.status().role == "client"
-    for command in ("members", "leader", "history", "get key", "put key 1", "ls", "lock ls", "session ls"):
+    for command in ("members", "leader", "history", "get key", "put key on", "ls", "lock ls", "session ls"):
         assert "--endpoints" in error_line(2, *command.split(), "-d", str(hosts.directory / "s")), command
     status = run("status", "-d", str(hosts.directory / "s")).stdout
     assert "is a spare" in status and "quorum" not in status

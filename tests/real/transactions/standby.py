@@ -68,8 +68,11 @@ class Standby(Postgres):
         return self.primary.ask(f"SELECT query {_WAITING}")
 
     def cancel_waits(self):
-        """Cancel the waiting statements, and return them. Each succeeds with a warning, on the primary alone."""
-        return self.primary.ask(f"SELECT query, pg_cancel_backend(pid) {_WAITING}")
+        """Cancel the waiting statements, and count them. Each succeeds with a warning, on the primary alone."""
+        cancelled = set(self.primary.ask(f"SELECT query_start, pg_cancel_backend(pid) {_WAITING}"))
+        # If replication resumed before the server handled the signal, the signal would cancel the next statement.
+        until(lambda: cancelled.isdisjoint(self.primary.ask(f"SELECT query_start {_WAITING}")), "the cancellation")
+        return len(cancelled)
 
     def fail_over(self):
         """Crash the primary and promote this server. The log that has not arrived is lost."""

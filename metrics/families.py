@@ -204,6 +204,10 @@ _ACTIVITY_COUNTERS: _Counted = {
     "coord_hook_errors": (_counter("Exceptions in election hooks and shard functions."), lambda c: c.hook_errors),
     "coord_jobs": (_counter("Job calls on this node, by outcome.", "result"), lambda c: c.jobs),
     "coord_txn": (_counter("Transactions with participants, by outcome.", "result"), lambda c: c.transactions),
+    "coord_lock_cache_events": (
+        _counter("Acquires served from the lock cache, and recalls of cached locks.", "event"),
+        lambda c: c.lock_cache,
+    ),
     "coord_lock_losses": (
         _counter("Locks and election leaderships that were lost before being released.", "reason"),
         lambda c: c.locks_lost,

@@ -10,7 +10,9 @@ from coord.errors import OutcomeUnknown, QueueFull, QuotaExceeded, Unavailable
 from coord.machine import commands, replies
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.recalls import RECALL_NANOSECONDS
+from coord.system.logs import Log
 
+_log = Log("coord.locks")
 _POLL_SECONDS = 0.01
 
 
@@ -31,6 +33,8 @@ def facts_in_use(caller: Caller, name: str) -> LockFacts:
             while reply[0] == replies.OK and unknown.intersection(facts.cached) and loop.clock() < deadline:
                 loop.back_off(_POLL_SECONDS)
                 facts = caller.view.lock(name, max(0.0, deadline - loop.clock()))
+        if unknown.intersection(facts.cached):
+            _log.warning("The cached lock %r could not be recalled. It is reported as held, but may be idle.", name)
     elif own is not None and not own.slot and own_id in facts.cached:
         holders = [hold for hold in facts.holders if (hold.session, hold.request) != own_id]
         facts = facts._replace(holders=holders, permits=facts.permits if holders or facts.queue or facts.delays else 0)

@@ -124,6 +124,8 @@ class Counters:
     lock_wait: Durations = field(default_factory=_long)
     lock_hold: Durations = field(default_factory=_long)
     locks_lost: dict[str, int] = field(default_factory=lambda: dict.fromkeys(LOSSES, 0))
+    #: Acquires that the lock cache served, and cached locks that were given back for another request.
+    lock_cache: dict[str, int] = field(default_factory=lambda: {"hit": 0, "recall": 0})
     #: Calls of jobs (`Coordinator.once`), by outcome; a run that raised is "failed".
     jobs: dict[str, int] = field(default_factory=lambda: dict.fromkeys(JOB_OUTCOMES, 0))
     #: Transactions with participants that this process ran, by outcome; "recovered": branches that it finished later.

@@ -101,6 +101,7 @@ class LockRequests:
     def acquire_locally(self, request: LockRequest, now: float) -> bool:
         """Grant a `cached` request without the group if possible. See `LockCache.lend`."""
         if granted := self.cache.lend(request, now):
+            self._context.counters.lock_cache["hit"] += 1
             self._context.counters.lock_granted(request.name, 0.0)
         return granted
 
@@ -573,6 +574,7 @@ class LockRequests:
         locks = self._context.machine.locks
         for name, hold in list(self.cache.holds.items()):
             if not locks.is_reusable(hold.grant.session, hold.grant.id):
+                self._context.counters.lock_cache["recall"] += 1
                 self.cache.recall(name)
 
     def _make_ordinary(self, request: LockRequest) -> None:

@@ -15,11 +15,12 @@ from coord.api.hold import give_up
 from coord.calls import inline_caller
 from coord.engine import lock_cache
 from coord.engine.lock_requests import LockRequests
-from coord.machine import commands
+from coord.machine import commands, lock_table
 from coord.machine.commands import WINDOW
 from coord.remote import engine as remote
 from coord.system import gil
 from coord.transports import inline_connection
+from coord.wire.client_messages import LockUpdate
 from coord.wire.version import NEWEST
 from support import interruptions
 from support.waiting import MAX_WAIT, until
@@ -266,6 +267,21 @@ def test_a_grant_in_a_session_that_ends_during_the_call_is_not_used(locker, monk
     assert lease.ended
 
 
+def test_a_downgrade_does_not_depend_on_its_lock_update(locker, monkeypatch):
+    hold = locker.lock("l").acquire()
+    before = hold.token
+    monkeypatch.setitem(remote._HANDLERS, LockUpdate, lambda *ignored: None)
+    hold.downgrade()
+    assert hold.token > before
+
+
+def test_the_first_lock_update_of_a_session_is_not_taken_for_a_gap(locker):
+    locker.lock("l").acquire().downgrade()
+    known = engine(locker).machine
+    until(lambda: known.updates_index > known.opened_at, "the update")
+    assert known.complete < known.updates_index, "the client requested its whole state again"
+
+
 def test_a_stop_reports_the_loss_of_an_inline_grant(locker):
     hold = locker.lock("l").acquire()
     locker.stop()
@@ -328,6 +344,7 @@ def test_a_recall_at_any_line_leaves_one_holder(three, locker, inside, monkeypat
         rivals.append(three.leader().lock(name).acquire(blocking=False))
 
     monkeypatch.setattr(lock_cache, "IDLE_SECONDS", 3 * MAX_WAIT)
+    monkeypatch.setattr(lock_table, "RECALL_NANOSECONDS", int(MAX_WAIT * 1e9))
     outcomes = set()
     for number in range(35):
         name, rivals = f"l{number}", []

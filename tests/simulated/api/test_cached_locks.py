@@ -11,6 +11,7 @@ from coord.machine import commands
 from coord.machine.state_machine import Machine
 from coord.testing import Group
 from coord.wire import version
+from support.waiting import until
 
 
 @pytest.fixture
@@ -116,6 +117,14 @@ def test_listings_and_metrics(group, owner):
     with owner.lock("l", cached=True):
         assert requests.held == 1
     assert sum(counters.lock_wait.buckets) == sum(counters.lock_hold.buckets) == 2
+    group.leader().lock("l").acquire()
+    assert counters.lock_cache == {"hit": 1, "recall": 1}
+
+
+def test_a_failed_recall_is_logged(group, owner, caplog):
+    group.partition([owner])
+    assert group.leader().lock("l").locked()
+    until(lambda: "could not be recalled" in caplog.text)
 
 
 def test_a_released_hold_has_no_power_over_the_next_one(owner):

@@ -8,7 +8,6 @@ from coord.api.election import Election
 from coord.api.hold import Hold
 from coord.api.leadership import Leader, Leadership, Observation
 from coord.api.lock import Holder, Lock, LockInfo, WaiterInfo
-from coord.api.once import JobRun
 from coord.api.pickles import add_old_modules, exported_by, publish
 from coord.api.recipes.barrier import Barrier, DoubleBarrier
 from coord.api.recipes.counter import Counter
@@ -55,6 +54,7 @@ from coord.errors import (
     Unsupported,
 )
 from coord.fencing.guard import FenceGuard
+from coord.jobs.once import JobRun
 from coord.node import Node
 from coord.opening import open
 from coord.options import Options

@@ -1,6 +1,6 @@
 """The `once` decorator for coroutine functions.
 
-The caller's task waits for the job's lock and runs the job's function. `coord.api.job_run` reads and writes the job's
+The caller's task waits for the job's lock and runs the job's function. `coord.jobs.invocation` reads and writes the job's
 records.
 """
 
@@ -18,7 +18,7 @@ from coord.aio.bridge import Bridge, spawn
 from coord.aio.lock import acquire
 from coord.api.callables import Decorated, Name
 from coord.api.lock import Lock
-from coord.api.once import JobRun, JobSettings
+from coord.jobs.once import JobRun, JobSettings
 from coord.system.callbacks import check_callable, check_result, is_async
 from coord.system.event_loops import Interruption, outcome_of, this_task
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     import asyncio
 
     from coord.api.hold import Hold
-    from coord.api.job_run import JobInvocation
+    from coord.jobs.invocation import JobInvocation
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)

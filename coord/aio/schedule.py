@@ -1,6 +1,6 @@
 """`schedule` for coroutine functions.
 
-It uses the timer of `coord.api.schedule`. Each run's thread waits while the event loop awaits the function. A manual
+It uses the timer of `coord.jobs.schedule`. Each run's thread waits while the event loop awaits the function. A manual
 call runs in the caller's task, like a call of `once`.
 """
 
@@ -19,9 +19,9 @@ from coord.aio.bridge import Bridge
 from coord.aio.callbacks import block_on
 from coord.aio.jobs import AsyncJob, execute
 from coord.api.callables import Decorated
-from coord.api.once import JobRun
-from coord.api.schedule import INJECTED, declare
-from coord.api.schedule_job import Schedule
+from coord.jobs.definition import Schedule
+from coord.jobs.once import JobRun
+from coord.jobs.schedule import INJECTED, declare
 from coord.system.callbacks import check_result
 
 if TYPE_CHECKING:

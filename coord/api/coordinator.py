@@ -11,16 +11,13 @@ from typing import Any, Literal, TypeVar, overload
 
 from coord.api import election as elections
 from coord.api import lock as locks
-from coord.api import once as jobs
 from coord.api import register as registers
-from coord.api import schedule as schedules
 from coord.api.backend import Backend
 from coord.api.checks import timeout_seconds
 from coord.api.cluster import Cluster
 from coord.api.config_map import ConfigMap
 from coord.api.election import Election
 from coord.api.lock import Lock
-from coord.api.once import Job
 from coord.api.recipes.barrier import Barrier, DoubleBarrier
 from coord.api.recipes.counter import Counter
 from coord.api.recipes.party import Party
@@ -31,6 +28,9 @@ from coord.calls.caller import Caller
 from coord.calls.status import Status
 from coord.errors import ClosedError, ConfigurationError
 from coord.health import Health
+from coord.jobs import once as jobs
+from coord.jobs import schedule as schedules
+from coord.jobs.once import Job
 from coord.options import Options
 from coord.system import forks
 from coord.transactions.registry import Transactions

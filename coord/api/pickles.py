@@ -20,6 +20,7 @@ from coord.security import keys, permissions
 #: The names under which earlier releases pickled classes that have since been moved or renamed, by module.
 _OLD_MODULES = {
     "coord.api.config_writes": "Entry",
+    "coord.api.once": "JobRun",
     "coord.api.status": "LeaderChange Member Status",
     "coord.api.transactions.records": "TransactionStatus",
     "coord.config_map": "Entry",

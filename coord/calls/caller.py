@@ -66,7 +66,7 @@ class Starter(Protocol):
 
 
 class Jobs:
-    """The currently running jobs of `coord.api.once`, and the state of `coord.api.finishing`."""
+    """The currently running jobs of `coord.jobs.once`, and the state of `coord.api.finishing`."""
 
     def __init__(self) -> None:
         #: Guards the other attributes.
@@ -128,7 +128,7 @@ class Caller:
         self._kept: set[Registration] = set()
         #: The jobs that the application has defined, so that their metrics exist before their first run.
         self.job_names: dict[str, None] = {}
-        #: The declared schedules by name: see `coord.api.schedule`.
+        #: The declared schedules by name: see `coord.jobs.schedule`.
         self.schedules: dict[str, Any] = {}
         #: The handles of shards that have a function, by name: see `coord.api.recipes.shards.handle`.
         self.shards: dict[str, Any] = {}
@@ -170,7 +170,7 @@ class Caller:
         #: The double barriers that wait for their shared renewal timer; None while that timer is not set.
         self.double_barriers: MutableSet[Any] | None = None
         self.jobs = Jobs()
-        #: See `coord.api.schedule_timer`; None until a schedule is declared and the coordinator has started.
+        #: See `coord.jobs.timer`; None until a schedule is declared and the coordinator has started.
         self.schedule_timer: Any = None
         #: See `coord.api.recipes.shards.worker`.
         self.shard_workers: list[Any] = []

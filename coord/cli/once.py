@@ -1,6 +1,6 @@
 """`coord once ls` and `coord once run`: jobs that run once per period, for cron and shell scripts.
 
-The node holds the job's lock. This command applies the library's rules (`coord.api.job_rules`), and sends the resulting
+The node holds the job's lock. This command applies the library's rules (`coord.jobs.rules`), and sends the resulting
 transactions to the node.
 """
 
@@ -13,10 +13,7 @@ from contextlib import ExitStack, suppress
 from functools import cached_property, partial
 from typing import Any
 
-from coord.api import job_rules
 from coord.api.checks import NAME_BYTES_MAX, check_name
-from coord.api.job_records import DONE, GIVEN_UP, LOCK, RESTING, RETRY_SECONDS, check_key, timestamp
-from coord.api.job_rules import Check, Period, RunStart, Update
 from coord.cli.child import Child, Signals, find
 from coord.cli.control import add_node_arguments, data_dir_of, seconds
 from coord.cli.init import fork_if_pid_1
@@ -26,6 +23,9 @@ from coord.cli.output import complain
 from coord.cli.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
 from coord.control.client import ControlClient, Unreachable
 from coord.control.errors import FAILED, NO_QUORUM, OK, TIMEOUT, USAGE, CommandError
+from coord.jobs import rules as job_rules
+from coord.jobs.records import DONE, GIVEN_UP, LOCK, RESTING, RETRY_SECONDS, check_key, timestamp
+from coord.jobs.rules import Check, Period, RunStart, Update
 from coord.transports.address import Address
 
 #: In seconds: the timeout of one request, how long to retry recording a run's result, and the retry delay.

@@ -12,8 +12,6 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from coord.api.job_records import LOCK
-from coord.api.job_rules import Period
 from coord.calls.caller import caller_of
 from coord.cli.control import client_of, data_dir_of
 from coord.cli.remote import start_within_limit
@@ -22,6 +20,8 @@ from coord.cli.stopped import StoredClient, read_directory
 from coord.client import Client
 from coord.control.client import ControlClient, Unreachable
 from coord.control.errors import FAILED, USAGE, CommandError
+from coord.jobs.records import LOCK
+from coord.jobs.rules import Period
 from coord.runtime.host import ATTACH
 from coord.runtime.member_config import ALONE
 from coord.storage import liveness

@@ -12,7 +12,6 @@ import time
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
-from coord.api.job_records import timestamp
 from coord.backup.survey import replay
 from coord.calls.caller import caller_of
 from coord.control.client import ControlClient, control_address
@@ -22,6 +21,7 @@ from coord.control.requests import ControlRequest
 from coord.control.server import answer_next
 from coord.control.stored_state import StoredCoordinator
 from coord.errors import StorageError
+from coord.jobs.records import timestamp
 from coord.storage.directory import IDENTITY
 from coord.storage.offline import last_written, read_stopped
 

@@ -14,11 +14,7 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from coord._version import __version__
-from coord.api import job_records
 from coord.api.checks import NAME_BYTES_MAX, check_name
-from coord.api.job_cleanup import commit_start
-from coord.api.job_rules import Period
-from coord.api.job_run import count
 from coord.calls.config_writes import outcome
 from coord.control.errors import FAILED, NO_QUORUM, NOT_LEADER, USAGE, CommandError
 from coord.control.lock_listing import list_locks, list_sessions
@@ -26,6 +22,10 @@ from coord.control.protocol import ConnectionClosed
 from coord.control.requests import ControlOperation, ControlRequest
 from coord.control.state_export import report_hashes, snapshot_state
 from coord.errors import Conflict, Unavailable
+from coord.jobs import records as job_records
+from coord.jobs.cleanup import commit_start
+from coord.jobs.invocation import count
+from coord.jobs.rules import Period
 from coord.machine import commands
 from coord.machine.sessions import ENDING
 from coord.member.replica import Replica, member_of

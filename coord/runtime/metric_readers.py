@@ -11,12 +11,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from coord.api.config_map import ConfigMap
-from coord.api.job_records import NEWEST
 from coord.calls.caller import Caller
 from coord.calls.status import Status
 from coord.engine.counters import Counters
 from coord.engine.loop import Loop
 from coord.errors import CoordError, QueueFull, Unavailable
+from coord.jobs.records import NEWEST
 from coord.member.jobs import job_summaries
 from coord.member.metric_values import metric_values_of, round_trips_of
 from coord.member.replica import member_of

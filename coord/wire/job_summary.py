@@ -1,4 +1,4 @@
-"""Reads job records and summarizes a job from its latest record. `coord.api.job_rules` writes the records."""
+"""Reads job records and summarizes a job from its latest record. `coord.jobs.rules` writes the records."""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from coord.api.schedule_rules import (
+from coord.jobs.plan import (
     JITTER_SECONDS,
     RENEW_SECONDS,
     SchedulePlan,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from coord.api.job_records import NEWEST, RECORDS, RETRY_DELAYS
+from coord.jobs.records import NEWEST, RECORDS, RETRY_DELAYS
 from coord.machine import command_checks, commands, replies
 from coord.machine.commands import CLOSED, HANDED_OVER, OPEN
 from coord.machine.state_snapshot import read_state

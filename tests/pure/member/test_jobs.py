@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.api import job_rules
-from coord.api.job_rules import Period
+from coord.jobs import rules as job_rules
+from coord.jobs.rules import Period
 from coord.machine.config_store import ConfigStore
 from coord.machine.records import make_row
 from coord.machine.values import decode_value, encode_value

@@ -126,7 +126,7 @@ WALL_CLOCK_USERS = {
     "coord/member/report.py": "how long a schedule is overdue, shown to people",
     "coord/cli/once_ls.py": "the same",
     "metrics/multiprocess.py": "which process wrote last, as prometheus_client compares it",
-    "coord/api/job_records.py": "when a job began and ended, shown to people",
+    "coord/jobs/records.py": "when a job began and ended, shown to people",
     "coord/api/cluster.py": "when somebody began to lead, shown to people",
     "coord/etcd/locks.py": "when a lock was asked for and granted, shown to people",
     "coord/etcd/view.py": "the same",

@@ -14,7 +14,7 @@ import pytest
 
 import coord
 import coord.aio
-from coord.api.job_run import JobInvocation
+from coord.jobs.invocation import JobInvocation
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

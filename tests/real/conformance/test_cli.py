@@ -15,8 +15,8 @@ import pytest
 import coord
 from cli.harness import run
 from conformance.holds import catch_up, election_lock, enqueue, in_thread
-from coord.api.job_records import record_path
-from coord.api.once import records
+from coord.jobs.once import records
+from coord.jobs.records import record_path
 from coord.machine.sessions import ending_key
 from coord.testing.participants import HookedParticipant
 from coord.transactions.participants.adapt import adapt

@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from conformance.holds import catch_up, sync
-from coord.api.once import records
+from coord.jobs.once import records
 from coord.wire.timetable import Timetable, period_key
 from schedules.outage import LONG_PERIOD, key_after_outage
 from support.waiting import MAX_WAIT, until

@@ -15,11 +15,11 @@ from urllib3.connection import HTTPConnection
 
 import coord
 from api.holds import take
-from coord.api.job_records import NEWEST
-from coord.api.once import records
 from coord.etcd import feeds, kv
 from coord.etcd.epoch import raise_epoch
 from coord.etcd.layout import Layout
+from coord.jobs.once import records
+from coord.jobs.records import NEWEST
 from coord.machine.lock_table import EPOCH_SHIFT
 from coord.system.clock import clock
 from support.etcd_servers import Etcd, Server, program, soon

@@ -12,8 +12,8 @@ import pytest
 import coord
 import coord.aio
 from cli.harness import run
-from coord.api import job_cleanup
-from coord.api.once import records
+from coord.jobs import cleanup as job_cleanup
+from coord.jobs.once import records
 
 SMALL = coord.Options(max_keys=32)
 PERIODS = [f"{number:02}" for number in range(35)]

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import coord
-from coord.api.once import records
+from coord.jobs.once import records
 from coord.security.keys import generate
 from frameworks.server import Server
 from support.etcd_servers import Etcd

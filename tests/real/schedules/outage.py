@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from coord.api.schedule_rules import next_fields
+from coord.jobs.plan import next_fields
 from coord.wire.timetable import Timetable
 
 #: Seconds. No due time of this period falls into a test.

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from coord.api import job_cleanup
-from coord.api.once import records
+from coord.jobs import cleanup as job_cleanup
+from coord.jobs.once import records
 from security.test_permissions import restricted_client  # noqa: F401
 
 

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 import coord
-from coord.api import job_rules
-from coord.api.job_records import RECORDS
-from coord.api.once import records
+from coord.jobs import rules as job_rules
+from coord.jobs.once import records
+from coord.jobs.records import RECORDS
 from coord.testing import Group
 from support.slow import slow
 

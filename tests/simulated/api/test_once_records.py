@@ -10,10 +10,10 @@ from contextlib import ExitStack
 import pytest
 
 import coord
-from coord.api import job_cleanup
-from coord.api.job_records import NEWEST, RETRY_DELAYS, record_path
-from coord.api.once import JobSettings, records
 from coord.calls.caller import caller_of
+from coord.jobs import cleanup as job_cleanup
+from coord.jobs.once import JobSettings, records
+from coord.jobs.records import NEWEST, RETRY_DELAYS, record_path
 from coord.system import logs
 from coord.testing import Group
 from support.slow import slow

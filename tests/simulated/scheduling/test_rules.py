@@ -7,7 +7,7 @@ import logging
 
 import pytest
 
-from coord.api.job_records import record_path
+from coord.jobs.records import record_path
 from coord.system import logs
 from scheduling.deployment import DAY, HOUR, MINUTE, Deployment, utc
 

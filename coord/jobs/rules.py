@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from coord.api.job_keys import KeyUse
-from coord.api.job_records import (
+from coord.jobs.key_history import KeyUse
+from coord.jobs.records import (
     DONE,
     FAILED,
     GIVEN_UP,

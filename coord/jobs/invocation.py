@@ -1,7 +1,7 @@
 """The steps of a single job invocation, shared by `Coordinator.once` and `coord.aio`.
 
 A lock prevents a job's runs from overlapping. The start and the end of a run are recorded in transactions that require
-the hold, so a worker that was paused beyond its lease cannot record anything. `coord.api.job_rules` decides what is
+the hold, so a worker that was paused beyond its lease cannot record anything. `coord.jobs.rules` decides what is
 recorded.
 """
 
@@ -13,12 +13,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord.api import job_rules
 from coord.api.config_map import ConfigMap
 from coord.api.hold import Hold, end_of, give_up
-from coord.api.job_cleanup import commit_start
-from coord.api.job_keys import KeyHistory, KeyUse
-from coord.api.job_records import BUSY, DONE, FAILED, GIVEN_UP, LOCK, RAN, RUNNING
 from coord.api.lock import Lock, gate_notice
 from coord.errors import (
     AlreadyHeld,
@@ -31,6 +27,10 @@ from coord.errors import (
     QuotaExceeded,
     Unavailable,
 )
+from coord.jobs import rules
+from coord.jobs.cleanup import commit_start
+from coord.jobs.key_history import KeyHistory, KeyUse
+from coord.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, LOCK, RAN, RUNNING
 from coord.system.clock import clock
 from coord.system.logs import Log
 
@@ -62,7 +62,7 @@ class JobInvocation:
     _hold: Hold
     _jobs: Jobs
 
-    def __init__(self, caller: Caller, period: job_rules.Period, history: KeyHistory | None = None) -> None:
+    def __init__(self, caller: Caller, period: rules.Period, history: KeyHistory | None = None) -> None:
         """Create a run. `history` holds the period keys that the job's key function returned earlier."""
         self.key = period.key
         self.lock_name = LOCK + period.name
@@ -83,7 +83,7 @@ class JobInvocation:
 
     def is_done(self) -> bool:
         """Return whether the period is known to be done, without taking the lock. May renew its record."""
-        check = job_rules.check(self._period, self._read, self._now(), self._key_use)
+        check = rules.check(self._period, self._read, self._now(), self._key_use)
         if self._history is not None and not check.key_reused:
             self._history.accept(self._period.name, self.key)
         if check.done:
@@ -99,7 +99,7 @@ class JobInvocation:
         stored = self._read(self._period.path, False)
         if not isinstance(record := stored[0], dict):
             return None
-        reason = job_rules.obstacle(self._period, self._read, record, self._caller.view.local_member(), self._now())
+        reason = rules.obstacle(self._period, self._read, record, self._caller.view.local_member(), self._now())
         if reason == GIVEN_UP and record.get("state") == RUNNING:
             # The last attempt may be in progress. A run records its end before it releases the lock.
             is_running = Lock(self._caller, self.lock_name).describe().holders
@@ -171,9 +171,9 @@ class JobInvocation:
             while True:
                 self._hold.check()
                 host = self._caller.view.local_member()
-                start = job_rules.begin(self._period, self._read, self._caller.name, self._now(), host)
+                start = rules.begin(self._period, self._read, self._caller.name, self._now(), host)
                 if isinstance(start, str):
-                    self._renew(job_rules.check(self._period, self._read, self._now(), self._key_use))
+                    self._renew(rules.check(self._period, self._read, self._now(), self._key_use))
                     self.outcome = start
                     return False
                 try:
@@ -219,9 +219,9 @@ class JobInvocation:
         self._wall_clock = self._wall_clock or self._caller.running_loop().wall_clock
         return self._wall_clock()
 
-    def _renew(self, check: job_rules.Check) -> None:
+    def _renew(self, check: rules.Check) -> None:
         if check.key_reused and (self._history is None or self._history.reject(self._period.name, self.key)):
-            _log.warning(job_rules.key_reused_warning(self._period))
+            _log.warning(rules.key_reused_warning(self._period))
         if check.renewal is not None:
             try:
                 self._commit(check.renewal, None)
@@ -278,7 +278,7 @@ class JobInvocation:
 
     def _record_end(self, record: dict[str, Any], error: str | None, now: float) -> None:
         self._hold.check()
-        self._commit(job_rules.end(self._period, self._read, record, error, now), self._hold)
+        self._commit(rules.end(self._period, self._read, record, error, now), self._hold)
 
     def _release(self) -> None:
         try:
@@ -294,7 +294,7 @@ class JobInvocation:
         self._report_record(path, entry.value)
         return entry.value, entry.revision
 
-    def _commit(self, update: job_rules.Update, hold: Hold | None) -> None:
+    def _commit(self, update: rules.Update, hold: Hold | None) -> None:
         with self._config.transaction() as transaction:
             if hold is not None:
                 transaction.require(hold)

@@ -1,6 +1,6 @@
 """The `coordinator.schedule(...)` decorator, which runs a `once` job from a built-in timer.
 
-`coord.api.schedule_timer` starts the runs, and `coord.api.schedule_rules` decides when.
+`coord.jobs.timer` starts the runs, and `coord.jobs.plan` decides when.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from coord.api.callables import Decorated
-from coord.api.once import Job, JobRun, execute
-from coord.api.schedule_job import Schedule
-from coord.api.schedule_timer import start
 from coord.errors import ConfigurationError
+from coord.jobs.definition import Schedule
+from coord.jobs.once import Job, JobRun, execute
+from coord.jobs.timer import start
 from coord.system.logs import Log
 
 if TYPE_CHECKING:

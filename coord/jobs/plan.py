@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from coord.api.job_records import KEEP_SECONDS
+from coord.jobs.records import KEEP_SECONDS
 from coord.wire.timetable import Timetable
 
 #: Seconds between two renewals of the timetable's key by one process.

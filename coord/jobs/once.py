@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from coord.api.callables import Decorated, Name
 from coord.api.checks import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
-from coord.api.job_keys import KeyHistory
-from coord.api.job_records import KEEP_SECONDS, NOT_NOW, RECORDS, RETRY_SECONDS, check_key, job_of
-from coord.api.job_rules import Period
-from coord.api.job_run import JobInvocation, count, declare
 from coord.api.lock import Lock
 from coord.errors import ConfigurationError
+from coord.jobs.invocation import JobInvocation, count, declare
+from coord.jobs.key_history import KeyHistory
+from coord.jobs.records import KEEP_SECONDS, NOT_NOW, RECORDS, RETRY_SECONDS, check_key, job_of
+from coord.jobs.rules import Period
 from coord.system.callbacks import check_result, check_sync
 
 if TYPE_CHECKING:

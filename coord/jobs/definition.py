@@ -6,20 +6,20 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, TypeVar
 
-from coord.api import schedule_rules as rules
 from coord.api.callables import Decorated
 from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.api.config_map import ConfigMap
-from coord.api.job_records import DONE, RAN, record_path
-from coord.api.once import JobRun, JobSettings
 from coord.errors import ConfigurationError, Conflict, CoordError
+from coord.jobs import plan as rules
+from coord.jobs.once import JobRun, JobSettings
+from coord.jobs.records import DONE, RAN, record_path
 from coord.system.logs import Log
 from coord.wire.timetable import Timetable, period_key
 
 if TYPE_CHECKING:
     from coord.api.hold import Hold
-    from coord.api.job_run import JobInvocation
     from coord.calls.caller import Caller
+    from coord.jobs.invocation import JobInvocation
 
 _log = Log("coord.jobs")
 
@@ -32,7 +32,7 @@ class Schedule:
     It has no mutable state, so it keeps working after a fork or restart.
     """
 
-    #: Set by `coord.api.schedule.declare`.
+    #: Set by `coord.jobs.schedule.declare`.
     function: Decorated
 
     def __init__(

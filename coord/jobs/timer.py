@@ -1,4 +1,4 @@
-"""Runs the schedules of a coordinator according to `coord.api.schedule_rules`.
+"""Runs the schedules of a coordinator according to `coord.jobs.plan`.
 
 The loop's thread compares the wall clock with each plan. The timer thread starts a thread for each check that is due,
 because the loop's thread must not wait for that. A check that gets the job's lock also runs the job. All threads and
@@ -14,13 +14,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord.api.config_map import ConfigMap
-from coord.api.job_records import DONE, GIVEN_UP, RAN
 from coord.api.lock import Lock
-from coord.api.once import execute
-from coord.api.schedule_rules import SchedulePlan
 from coord.calls.config_writes import outcome
 from coord.calls.serving import recycling_postponed
 from coord.errors import CoordError, OutcomeUnknown, QueueFull, Unavailable
+from coord.jobs.once import execute
+from coord.jobs.plan import SchedulePlan
+from coord.jobs.records import DONE, GIVEN_UP, RAN
 from coord.machine import commands
 from coord.machine.values import encode_value
 from coord.system.logs import Log
@@ -28,11 +28,11 @@ from coord.wire.timetable import SERVING, period_key
 
 if TYPE_CHECKING:
     from coord.api.hold import Hold
-    from coord.api.job_run import JobInvocation
-    from coord.api.schedule_job import Schedule
     from coord.calls.caller import Caller
     from coord.engine.loop import Loop
     from coord.engine.proposals import Maker
+    from coord.jobs.definition import Schedule
+    from coord.jobs.invocation import JobInvocation
     from coord.system.threads import Dispatcher
 
 _log = Log("coord.jobs")

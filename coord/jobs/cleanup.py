@@ -11,12 +11,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
-from coord.api import job_rules
 from coord.api.config_map import ConfigMap
-from coord.api.job_records import LOCK, NEWEST, RECORDS, RETRY_DELAYS, job_of, record_path
-from coord.api.job_rules import Period
 from coord.calls.config_writes import Entry, entry_of
 from coord.errors import Conflict, CoordError, QuotaExceeded
+from coord.jobs import rules
+from coord.jobs.records import LOCK, NEWEST, RECORDS, RETRY_DELAYS, job_of, record_path
+from coord.jobs.rules import Period
 from coord.system.logs import Log
 
 if TYPE_CHECKING:
@@ -91,9 +91,9 @@ def _clean_up(caller: Caller, period: Period, *, full: bool) -> int:
     for entry in listing.records:
         if entry.key == current:
             continue
-        if host and job_rules.has_expired(period, entry, host, now):
+        if host and rules.has_expired(period, entry, host, now):
             expired.append(entry)
-        elif current and job_rules.is_period(entry):
+        elif current and rules.is_period(entry):
             periods.append(entry)
     room = len(periods) // 2 if full and not expired else len(periods)
     if period.attempts != 1:

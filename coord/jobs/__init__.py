@@ -1,0 +1,1 @@
+"""Jobs: `once`, `schedule`, and the operations on them."""

@@ -133,7 +133,7 @@ def _all_workers(call: str, *, low_rate: bool = False) -> Measure:
         result = Result.joined(Result.from_json(answer.result()) for answer in answers)
         measurement = _rate_and_costs(group, result, before)
         # The histogram is exact to within 1 %.
-        if (fastest := result.took.quantile(0)) < 0.99 * group.terms.delay:
+        if (fastest := result.took.quantile(0)) < 0.99 * group.terms.delay and not call.startswith("cached"):
             raise Failed(f"A call took only {1000 * fastest:.2f} ms, so it did not wait for a delayed round trip.")
         return replace(measurement, value=1000 * result.took.quantile(0.5)) if low_rate else measurement
 

@@ -54,7 +54,7 @@ from coord.errors import (
     Unsupported,
 )
 from coord.fencing.guard import FenceGuard
-from coord.jobs.once import JobRun
+from coord.jobs.records import JobRun
 from coord.node import Node
 from coord.opening import open
 from coord.options import Options

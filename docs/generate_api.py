@@ -42,7 +42,8 @@ SECTIONS = [
     (
         "Jobs",
         "`Coordinator.schedule` runs a function on a [schedule](../guides/schedules.md). `Coordinator.once` is for\n"
-        "[jobs](../guides/jobs.md) that have their own trigger. With both, `job.run()` returns a `JobRun`.",
+        "[jobs](../guides/jobs.md) that have their own trigger. With both, `job.run()` returns a `JobRun`.\n"
+        "A job also has [`pause`, `resume` and `trigger`](../operations/operating-jobs.md#from-python).",
         "JobRun",
     ),
     ("Shards", "Guide: [shards](../guides/shards.md).", "Shards Shard"),

@@ -83,7 +83,7 @@ ALERTS = (
         f"{_JOB_FAILURES} >= 2 or {_UNNAMED_JOB_FAILURES} > 3",
         "{{ if $labels.name }}Job {{ $labels.name }}{{ else }}A job{{ end }} of group {{ $labels.group }} "
         "keeps failing.",
-        "Run `coord once ls` to see the job's last exception. If the job is no longer in use, delete its records.",
+        "Run `coord job show NAME` to see the tracebacks. If the job is no longer in use, run `coord job remove NAME`.",
     ),
     Alert(
         "CoordScheduleOverdue",
@@ -93,8 +93,16 @@ ALERTS = (
         f"{per_schedule('coord_schedule_overdue_seconds')} > seconds(9m) "
         f"unless {_JOB_FAILURES} >= 2 unless on (group) {_UNAVAILABLE}",
         f"Schedule {_NAME} is overdue by {{{{ $value | humanizeDuration }}}}.",
-        "Check that at least one running process defines this schedule. Run `coord once ls` to see the last run. If "
-        "that run is hanging, restart its process. If the schedule was removed, delete its keys under coord/schedule/.",
+        "Run `coord job show NAME` to see the last run and the workers. If the run hangs, use `coord job cancel`. If "
+        "the schedule was removed from the code, use `coord job remove`.",
+    ),
+    Alert(
+        "CoordJobPaused",
+        WARNING,
+        "5m",
+        "max by (group, name) (coord_job_paused_seconds unless on (group, node) coord_raft_has_leader == 0) > 86400",
+        f"Job {_NAME} has been paused for {{{{ $value | humanizeDuration }}}}.",
+        "Run `coord job show NAME` to see who paused the job and why, and `coord job resume NAME` to resume it.",
     ),
     Alert(
         "CoordElectionNoLeader",
@@ -128,7 +136,7 @@ ALERTS = (
         WARNING,
         "0m",
         "sum by (group, node) ("
-        + increase('coord_lock_losses_total{reason!~"closed|stopped"}', "10m", "reason")
+        + increase('coord_lock_losses_total{reason!~"closed|stopped|revoked"}', "10m", "reason")
         + ") > 0",
         f"{_NODE} lost a lock or an election leadership before releasing it.",
         "Two holders may have worked at the same time, unless they use fencing tokens. The node's log gives the "

@@ -81,6 +81,8 @@ class MetricsReading(NamedTuple):
     session: int = 0
     #: On a member: the ids of all open sessions. None if they are not known.
     sessions: Sequence[int] | None = None
+    #: The name of each paused job, and the seconds since it was paused.
+    paused: Sequence[tuple[str, float]] = ()
 
 
 class MetricsReader(Protocol):
@@ -133,6 +135,7 @@ class PerNameTotals:
             in_use = chain(reading.declared, reading.led, reading.waiting, (name for name, _, _ in reading.holds))
             used += map(self._subject, filter(_has_series, dict.fromkeys(in_use)))
             used += self._schedules_by_label(reading.schedules)
+            used += ((JOB, self._label(name)) for name, _ in reading.paused)
             known += islice(self._job_histories(reading.jobs), names.CAPS[JOB] + 1)  # no more can be admitted
         self._admit(used, known)
         totals, table = self._totals, self.table
@@ -211,6 +214,8 @@ class PerNameTotals:
                 yield "coord_named_lock_waiters", subject, 1
         for subject in map(self._subject, filter(_has_series, reading.led)):
             yield "coord_election_has_leader", subject, 1
+        for name, seconds in reading.paused:
+            yield "coord_job_paused_seconds", (JOB, self._label(name)), seconds
 
     def _schedule_gauges(self, reading: MetricsReading, table: Table) -> Iterator[tuple[str, Subject, float]]:
         others = self._schedules_by_label(reading.schedules).copy()

@@ -128,6 +128,7 @@ _JOBS = Panel(
             per_job(f"coord_job_consecutive_failures{{{_NAME}}}", _LAST_SUCCESS),
             _RED_FROM_ONE,
         ),
+        PanelQuery("Paused for", f"max by (group, name) (coord_job_paused_seconds{{{_NAME}}})", _SECONDS),
         PanelQuery("Running", _current("coord_job_running")),
         PanelQuery("Succeeded", _total("coord_job_runs_total", result="succeeded")),
         PanelQuery("Failed", _total("coord_job_runs_total", result="failed"), _RED_FROM_ONE),
@@ -200,7 +201,7 @@ _JOB_RUNS = tuple(
     PanelQuery(f"{_BY_NAME} {result}", _total("coord_job_runs_total", _INTERVAL, result))
     for result in ("succeeded", "failed")
 )
-_LOCKS_LOST = increase(f'coord_lock_losses_total{{{_NODE},reason!~"closed|stopped"}}', _RANGE, "reason")
+_LOCKS_LOST = increase(f'coord_lock_losses_total{{{_NODE},reason!~"closed|stopped|revoked"}}', _RANGE, "reason")
 _HOOK_ERRORS = increase(f"coord_hook_errors_total{{{_NODE}}}", _RANGE)
 _WRITES = increase(f"coord_raft_proposals_total{{{_NODE}}}", _RANGE, "result")
 _WRITES_GIVEN_UP = increase(f'coord_raft_proposals_total{{{_NODE},result="given_up"}}', _RANGE)

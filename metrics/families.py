@@ -260,6 +260,7 @@ FAMILIES: dict[str, Family] = {
         JOB, "gauge", "Time of the job's last successful run on any node, or 0 if it has never succeeded."
     ),
     "coord_job_consecutive_failures": _named(JOB, "gauge", "Failed or interrupted runs since the job's last success."),
+    "coord_job_paused_seconds": _named(JOB, "gauge", "Seconds since the job was paused. Only paused jobs have it."),
     "coord_schedule_overdue_seconds": _named(
         JOB, "gauge", "Seconds by which the scheduled run is overdue. The first attempt has a grace time of one period."
     ),
@@ -285,7 +286,7 @@ FAMILIES: dict[str, Family] = {
     "coord_named_lock_wait_seconds": _named(LOCK, "summary", "Time spent waiting to acquire the lock."),
     "coord_named_lock_hold_seconds": _named(LOCK, "summary", "Time the lock was held until it was released or lost."),
     "coord_named_lock_losses": _named(
-        LOCK, "counter", "Number of times the lock was lost, except through a shutdown or a closed session."
+        LOCK, "counter", "Number of times the lock was lost, except through a shutdown or a revocation."
     ),
 }
 

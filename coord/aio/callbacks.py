@@ -10,6 +10,7 @@ import asyncio
 import os
 import queue
 import threading
+import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
@@ -31,8 +32,11 @@ _CHECK_SECONDS = 1.0
 #: One call of a callback.
 Call = Callable[[], Awaitable[object]]
 
-#: Inside an async hook, holds the hook's task and the queue of the thread that is waiting for that task.
-_hook: ContextVar[tuple[asyncio.Task[Any], queue.SimpleQueue[Any]] | None] = ContextVar("coord.hook", default=None)
+#: Inside an async hook, holds the hook's task and the queue of the thread that is waiting for that task. The task
+#: owns the variable, so a strong reference would keep its exception and frames until a full garbage collection.
+_hook: ContextVar[tuple[weakref.ref[asyncio.Task[Any]], queue.SimpleQueue[Any]] | None] = ContextVar(
+    "coord.hook", default=None
+)
 
 
 class Callbacks:
@@ -160,7 +164,7 @@ def block_on(
     inbox: queue.SimpleQueue[Any] = queue.SimpleQueue()
 
     async def run() -> Any:
-        _hook.set((this_task(), inbox))
+        _hook.set((weakref.ref(this_task()), inbox))
         return await result
 
     def start(loop: asyncio.AbstractEventLoop) -> None:
@@ -182,7 +186,10 @@ def block_on(
                     continue
                 if isinstance(item, asyncio.Task):
                     _discard(result)
-                    return item.result()
+                    try:
+                        return item.result()
+                    finally:
+                        del item  # the traceback of the task's exception refers to this frame
                 item()
     _discard(result)
     raise ClosedError(
@@ -197,7 +204,7 @@ def hook_thread() -> Callable[[Callable[[], None]], None] | None:
     That is the thread waiting for the hook to finish. Return None if the caller is not inside a running async hook.
     """
     hook = _hook.get()
-    return None if hook is None or hook[0].done() else hook[1].put
+    return None if hook is None or (task := hook[0]()) is None or task.done() else hook[1].put
 
 
 def _discard(awaitable: object) -> None:

@@ -303,6 +303,9 @@ class Coordinator:
         attempts: int | None = None,
         retry: float = 60.0,
         keep: float = 172_800.0,
+        time_limit: float | None = None,
+        lock_delay: float | None = None,
+        fenced: bool = False,
     ) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
         """Decorate a coroutine function as a job that runs once per period, in the caller's task.
 
@@ -312,7 +315,17 @@ class Coordinator:
         the function is cancelled and the call raises LockLost.
         """
         return once(
-            self._bridge, name, key=key, on_busy=on_busy, timeout=timeout, attempts=attempts, retry=retry, keep=keep
+            self._bridge,
+            name,
+            key=key,
+            on_busy=on_busy,
+            timeout=timeout,
+            attempts=attempts,
+            retry=retry,
+            keep=keep,
+            time_limit=time_limit,
+            lock_delay=lock_delay,
+            fenced=fenced,
         )
 
     def schedule(
@@ -323,7 +336,10 @@ class Coordinator:
         tz: str = "UTC",
         grace: float | None = None,
         attempts: int | None = None,
-        retry: float = 60.0,
+        retry: float | None = None,
+        time_limit: float | None = None,
+        lock_delay: float | None = None,
+        fenced: bool = False,
     ) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
         """Decorate a coroutine function to run on a schedule.
 
@@ -332,7 +348,18 @@ class Coordinator:
         Each run is a task on the coordinator's event loop, and is cancelled if the lock is lost. A process starts no
         runs while that loop is not running. `await job(due=...)` runs a due time manually, in the caller's task.
         """
-        return schedule(self._bridge, name, when, tz=tz, grace=grace, attempts=attempts, retry=retry)
+        return schedule(
+            self._bridge,
+            name,
+            when,
+            tz=tz,
+            grace=grace,
+            attempts=attempts,
+            retry=retry,
+            time_limit=time_limit,
+            lock_delay=lock_delay,
+            fenced=fenced,
+        )
 
     async def check_sequencer(self, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
         """Return whether the lock acquisition identified by `text` (see `Hold.sequencer`) is still valid."""

@@ -1,7 +1,7 @@
 """The `once` decorator for coroutine functions.
 
-The caller's task waits for the job's lock and runs the job's function. `coord.jobs.invocation` reads and writes the job's
-records.
+The caller's task waits for the job's lock and runs the job's function. `coord.jobs.invocation` reads and writes the
+job's records.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import contextvars
 import threading
 import weakref
 from collections.abc import Awaitable, Callable
+from datetime import datetime
 from functools import partial
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
@@ -17,8 +18,10 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from coord.aio.bridge import Bridge, spawn
 from coord.aio.lock import acquire
 from coord.api.callables import Decorated, Name
-from coord.api.lock import Lock
-from coord.jobs.once import JobRun, JobSettings
+from coord.jobs.controls import JobControls
+from coord.jobs.invocation import NO_THREAD
+from coord.jobs.once import JobSettings
+from coord.jobs.records import JobRun
 from coord.system.callbacks import check_callable, check_result, is_async
 from coord.system.event_loops import Interruption, outcome_of, this_task
 
@@ -31,15 +34,12 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-#: A placeholder thread id for `JobInvocation.move_to`. It lets `stop` wait for the run on any thread, even the event
-#: loop's.
-_NO_THREAD = 0
 #: The runs whose function is executing, and the task of each.
 _executing: dict[JobInvocation, weakref.ref[asyncio.Task[Any]]] = {}
 
 
 class AsyncJob(Protocol[T_co]):
-    """A coroutine function decorated with `Coordinator.once`."""
+    """A coroutine function decorated with `Coordinator.once` or `Coordinator.schedule`."""
 
     def __call__(self, *arguments: Any, **keywords: Any) -> Awaitable[T_co | None]:
         """Run the job unless it has already completed for the current period.
@@ -51,6 +51,24 @@ class AsyncJob(Protocol[T_co]):
 
     #: Like a call, but returns a `JobRun`.
     run: Callable[..., Awaitable[JobRun]]
+
+    async def pause(self, duration: float | None = None, *, reason: str = "", name: str | None = None) -> None:
+        """Prevent new runs in all workers, for `duration` seconds or until `resume`."""
+
+    async def resume(self, *, name: str | None = None) -> bool:
+        """End a pause, and return whether the job was paused."""
+
+    async def trigger(self, *, due: datetime | None = None, again: bool = False, timeout: float | None = -1) -> JobRun:
+        """Have a serving worker run this schedule now, and wait for the run. Cancelling the call does not end it."""
+
+
+def async_methods(bridge: Bridge, controls: JobControls) -> dict[str, Callable[..., Any]]:
+    """Return the async versions of a job's methods, by name."""
+
+    async def call(method: Callable[..., T], /, *arguments: Any, **keywords: Any) -> T:
+        return await bridge.wait(partial(method, *arguments, **keywords))
+
+    return {name: partial(call, method) for name, method in controls.methods().items()}
 
 
 def once(bridge: Bridge, name: Name, **options: Any) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
@@ -68,7 +86,7 @@ def once(bridge: Bridge, name: Name, **options: Any) -> Callable[[Callable[..., 
         async def call(*arguments: Any, **keywords: Any) -> Any:
             return (await run(*arguments, **keywords)).result
 
-        decorated: AsyncJob[T] = function.wrap(call, run)
+        decorated: AsyncJob[T] = function.wrap(call, run, **async_methods(bridge, job.controls))
         return decorated
 
     return decorate
@@ -111,7 +129,7 @@ async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Ca
     """Acquire the job's lock and await `call(hold=...)`. The call is skipped if the job's records rule out a run."""
     task = weakref.ref(this_task())
     run.check_not_inside(task, job.timeout)
-    lock = Lock(job.caller, run.lock_name)
+    lock = job.lock(run)
     hold = await acquire(bridge, lock, True, job.timeout)
     if hold is None and not job.waits and (grace := await bridge.query(run.grace)):
         hold = await acquire(bridge, lock, True, grace)
@@ -142,7 +160,9 @@ async def _await_function(run: JobInvocation, hold: Hold, call: Callable[..., Aw
     interruption = Interruption(hold.lost)
     _executing[run] = weakref.ref(this_task())
     try:
-        result = await call(hold=hold)
+        work = call(hold=hold)
+        run.coroutine = weakref.ref(work)
+        result = await work
     except BaseException as error:
         if interruption.end(error):
             hold.check()
@@ -158,7 +178,7 @@ async def _finish(run: JobInvocation, error: BaseException | None) -> None:
 
     It runs on a dedicated thread, because it retries as long as the hold lasts and would delay other calls in a pool.
     """
-    run.move_to(_NO_THREAD)
+    run.move_to(NO_THREAD)
     try:
         work = spawn(partial(run.finish, error))
     except RuntimeError:  # no thread could be started

@@ -7,6 +7,7 @@ call runs in the caller's task, like a call of `once`.
 from __future__ import annotations
 
 import signal
+import weakref
 from asyncio import CancelledError
 from collections.abc import Awaitable, Callable
 from datetime import datetime
@@ -17,15 +18,16 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from coord.aio.bridge import Bridge
 from coord.aio.callbacks import block_on
-from coord.aio.jobs import AsyncJob, execute
+from coord.aio.jobs import AsyncJob, async_methods, execute
 from coord.api.callables import Decorated
 from coord.jobs.definition import Schedule
-from coord.jobs.once import JobRun
+from coord.jobs.records import JobRun
 from coord.jobs.schedule import INJECTED, declare
 from coord.system.callbacks import check_result
 
 if TYPE_CHECKING:
     from coord.api.hold import Hold
+    from coord.jobs.invocation import JobInvocation
 
 T = TypeVar("T")
 
@@ -39,31 +41,34 @@ class _AsyncSchedule(Schedule):
         event_loop = self._callbacks.event_loop
         return event_loop is not None and event_loop.is_running()
 
-    def call(self, due: float, hold: Hold) -> object:
+    def call(self, due: float, hold: Hold, run: JobInvocation) -> object:
         result = self.function.invoke((), {}, {"due": self.timetable.moment(due), "hold": hold})
         if isawaitable(result):
+            exits: list[SystemExit] = []
+            run.coroutine = weakref.ref(work := _catch_exit(result, exits))
             try:
-                result, exited = block_on(_catch_exit(result), self._callbacks.event_loop, "schedule", hold.lost)
+                result = block_on(work, self._callbacks.event_loop, "schedule", hold.lost)
             except CancelledError:
                 hold.check()
                 raise
-            if exited is not None:
-                raise exited
+            if exits:
+                raise exits.pop()
         return check_result(result, "schedule")
 
 
-async def _catch_exit(work: Awaitable[T]) -> tuple[T | None, SystemExit | None]:
-    """Await `work`, and return any SystemExit instead of letting it stop the event loop.
+async def _catch_exit(work: Awaitable[T], exits: list[SystemExit]) -> T | None:
+    """Await `work`, and append any SystemExit to `exits` instead of letting it stop the event loop.
 
     A SystemExit from a signal handler that interrupted the job is re-raised, because it is meant to end the process.
     """
     try:
-        return await work, None
+        return await work
     except SystemExit as error:
         handlers = {getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals()}
         if any(frame.f_code in handlers for frame, _ in walk_tb(error.__traceback__)):
             raise
-        return None, error
+        exits.append(error)
+        return None
 
 
 def schedule(
@@ -88,7 +93,7 @@ def schedule(
             return (await run(*arguments, **keywords)).result
 
         bridge.callbacks.bind()
-        decorated: AsyncJob[T] = function.wrap(call, run)
+        decorated: AsyncJob[T] = function.wrap(call, run, **async_methods(bridge, declared.job.controls))
         declare(declared, function, decorated)
         return decorated
 

@@ -100,10 +100,13 @@ class Decorated:
         result = self.invoke(arguments, keywords, values)
         return check_result(await result if isawaitable(result) else result, self._decorator)
 
-    def wrap(self, wrapper: Callable[..., Any], run: Callable[..., Any] | None = None) -> Any:
+    def wrap(
+        self, wrapper: Callable[..., Any], run: Callable[..., Any] | None = None, **methods: Callable[..., Any]
+    ) -> Any:
         """Copy the function's name, docstring and public signature to `wrapper`, and return the decorated function.
 
         run: becomes the attribute `run`. On a method, it is bound to the same instance or class as the method.
+        methods: become further attributes, and are never bound.
         """
         # Partials and callable objects have no name for `update_wrapper` to copy.
         wrapper.__name__ = self.label.removesuffix(".__call__").rpartition(".")[2]
@@ -113,7 +116,7 @@ class Decorated:
         if run is not None or hasattr(wrapper, "run"):
             _accept_any_keywords(wrapper)
         if run is not None:
-            wrapper.run = run  # type: ignore[attr-defined]
+            vars(wrapper).update(methods, run=run)
             if self._method_type is classmethod:
                 return update_wrapper(_ClassMethodJob(wrapper), wrapper)
             if self._method_type is None and self._is_method():

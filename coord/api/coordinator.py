@@ -389,6 +389,9 @@ class Coordinator:
         attempts: int | None = None,
         retry: float = 60.0,
         keep: float = 172_800.0,
+        time_limit: float | None = None,
+        lock_delay: float | None = None,
+        fenced: bool = False,
     ) -> Callable[[Callable[..., T]], Job[T]]:
         """Decorate a function as a job that runs once per period, no matter how many workers call it.
 
@@ -409,6 +412,10 @@ class Coordinator:
         retry: seconds to wait after a failed run before the job may start again. The caller gets the exception.
         keep: seconds for which the records of explicit keys and of the last 1,000 periods are kept. The current
             period's record does not expire.
+        time_limit: seconds after which a run loses the job's lock and is recorded as failed. The function is not
+            interrupted, so a later run may overlap it. The call raises LockLost when the function returns.
+        lock_delay: seconds that the job's lock stays unavailable after its worker is lost. See `lock`.
+        fenced: the job's writes are protected by `hold.token`, so its lock needs no lock-delay. See `lock`.
 
         Raises TypeError if the function or `key` is a coroutine or generator function, or returns an awaitable or a
         generator. A call raises LockLost if this process was paused or partitioned for longer than its lease. The
@@ -424,6 +431,9 @@ class Coordinator:
             attempts=attempts,
             retry=retry,
             keep=keep,
+            time_limit=time_limit,
+            lock_delay=lock_delay,
+            fenced=fenced,
         )
 
     def schedule(
@@ -434,7 +444,10 @@ class Coordinator:
         tz: str = "UTC",
         grace: float | None = None,
         attempts: int | None = None,
-        retry: float = 60.0,
+        retry: float | None = None,
+        time_limit: float | None = None,
+        lock_delay: float | None = None,
+        fenced: bool = False,
     ) -> Callable[[Callable[..., T]], Job[T]]:
         """Decorate a function to run on a schedule. Each run happens in one of the serving processes that declare it.
 
@@ -450,12 +463,28 @@ class Coordinator:
         tz: the IANA name of the time zone, such as "Europe/Berlin".
         grace: how many seconds after a due time a run or retry may still start. None means until the next due time.
         attempts: the maximum number of starts per due time, including those of workers that died. None means no limit.
-        retry: seconds to wait after a failed run before the job may start again.
+        retry: seconds to wait after a failed run before the job may start again. None starts at one minute, and doubles
+            with each attempt, up to one hour.
+        time_limit: seconds after which a run loses the job's lock and is recorded as failed. Its thread cannot be
+            killed, so a later run may overlap it.
+        lock_delay: seconds that the job's lock stays unavailable after its worker is lost. See `lock`.
+        fenced: the job's writes are protected by `hold.token`, so its lock needs no lock-delay. See `lock`.
 
         Raises ConfigurationError for an invalid argument, or if this coordinator has another schedule with that name.
         Raises TypeError if the function has other required parameters, or is a coroutine or generator function.
         """
-        return schedules.schedule(self._caller, name, when, tz=tz, grace=grace, attempts=attempts, retry=retry)
+        return schedules.schedule(
+            self._caller,
+            name,
+            when,
+            tz=tz,
+            grace=grace,
+            attempts=attempts,
+            retry=retry,
+            time_limit=time_limit,
+            lock_delay=lock_delay,
+            fenced=fenced,
+        )
 
     def check_sequencer(self, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
         """Return whether the lock acquisition identified by `text` (see `Hold.sequencer`) is still valid.

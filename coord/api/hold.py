@@ -19,7 +19,7 @@ from coord.api import blocks
 from coord.api.checks import FOREVER, check_ttl
 from coord.calls.caller import Caller, HasCaller, caller_of
 from coord.calls.inline_caller import send_release
-from coord.engine.lease import TTL, HoldLease
+from coord.engine.lease import REVOKED, TTL, HoldLease
 from coord.engine.lock_request import BORROWED, OVER, LockRequest, ignore, refusal
 from coord.errors import (
     AlreadyHeld,
@@ -54,6 +54,7 @@ _LOSS_MESSAGES = {
     "lapsed": "the group did not respond within session_grace, so the session was abandoned",
     "gone": "the group no longer lists this process as the holder",
     "suspended": "its lease ran out, because the group did not acknowledge a renewal",
+    REVOKED: "an operator or the time_limit of its job revoked it",
     TTL: "its ttl ran out before the group acknowledged a renew() call",
 }
 #: The maximum duration of a TTL timer, in seconds. Timers cannot be cancelled, and keep a released hold in memory.
@@ -199,7 +200,7 @@ class Hold:
         """Call `fn(reason)` when the lock is lost, or immediately if it is already lost. A release does not call `fn`.
 
         `fn` runs on the callback thread, and its exceptions are logged. `reason` is "expired", "superseded", "lapsed",
-        "closed", "stopped", "gone" or "ttl". For a leadership it can also be "suspended".
+        "closed", "stopped", "gone", "ttl" or "revoked". For a leadership it can also be "suspended".
 
         Returns `fn`. Raises TypeError for a coroutine or generator function.
         """
@@ -457,7 +458,7 @@ def release_if_borrowed(hold: Hold) -> bool:
 
 
 def lapse(hold: Hold, reason: str) -> None:
-    """Mark `hold` as lost after its lease has expired, even if the group has not recorded the expiry yet."""
+    """Mark `hold` as lost, even if the group still lists it. Call `give_up` to release the lock."""
     Hold._was_lost(hold, hold._request, reason)
 
 

@@ -13,8 +13,8 @@ from coord.cli.parser import Parser
 #: In the order of `coord --help`.
 COMMANDS = (
     *("demo", "node", "status", "members", "leader", "history", "transfer", "member", "get", "put", "delete", "ls"),
-    *("watch", "register", "lock", "session", "txn", "run-if-leader", "once", "shards", "snapshot", "recover", "move"),
-    *("hash", "bench", "doctor", "keygen", "monitoring", "completion", "wal"),
+    *("watch", "register", "lock", "session", "txn", "run-if-leader", "job", "once", "shards", "snapshot", "recover"),
+    *("move", "hash", "bench", "doctor", "keygen", "monitoring", "completion", "wal"),
 )
 #: These commands may run a member, which must survive the replacement of the package.
 _RUN_A_MEMBER = ("demo", "node", "once", "bench")
@@ -69,6 +69,8 @@ def _load(command: str) -> Callable[[Any], None]:
             from coord.cli.txn import add_parser
         case "run-if-leader":
             from coord.cli.run import add_parser
+        case "job":
+            from coord.cli.job import add_parser
         case "once":
             from coord.cli.once import add_parser
         case "shards":

@@ -81,18 +81,27 @@ def addresses_of(data_dirs: list[str], controls: list[str]) -> list[Address]:
     return [control_address(None, data_dir) for data_dir in data_dirs] + [control_address(c, None) for c in controls]
 
 
-def client_of(args: argparse.Namespace) -> ControlClient:
-    """Connect to the selected node. For a remote group, start a client in this process and connect to that client."""
-    endpoints, member = args.endpoints, args.data_dir or args.control
+def endpoints_of(args: argparse.Namespace) -> str | None:
+    """Return the addresses of the selected remote group, or None if a local member is selected."""
+    endpoints: str | None = args.endpoints
+    member = args.data_dir or args.control
     if endpoints and member:
         raise CommandError("--endpoints cannot be combined with --data-dir or --control.", USAGE)
     if not (endpoints or member or variable("COORD_CONTROL") or variable("COORD_DATA_DIR")):
-        endpoints = variable("COORD_ENDPOINTS")
-    if endpoints:
+        return variable("COORD_ENDPOINTS")
+    return endpoints
+
+
+def remote_settings(args: argparse.Namespace) -> dict[str, str | None]:
+    return {name: getattr(args, f"remote_{name}") or variable(f"COORD_{name.upper()}") for name in REMOTE}
+
+
+def client_of(args: argparse.Namespace) -> ControlClient:
+    """Connect to the selected node. For a remote group, start a client in this process and connect to that client."""
+    if endpoints := endpoints_of(args):
         from coord.cli.remote import attach  # loads most of the library
 
-        given = {name: getattr(args, f"remote_{name}") or variable(f"COORD_{name.upper()}") for name in REMOTE}
-        return attach(endpoints, getattr(args, "timeout", None), **given)
+        return attach(endpoints, getattr(args, "timeout", None), **remote_settings(args))
     addresses = addresses_of([args.data_dir] if args.data_dir else [], [args.control] if args.control else [])
     if len(addresses) > 1:
         raise CommandError("Pass either --data-dir or --control, not both.", USAGE)

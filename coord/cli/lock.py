@@ -11,10 +11,11 @@ from typing import Any
 from coord.cli.child import Child, Signals, find
 from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
 from coord.cli.init import fork_if_pid_1
-from coord.cli.output import complain, print_json, table
+from coord.cli.output import complain, print_json, printable, table
 from coord.cli.reading import reader_of
 from coord.cli.session import SESSION_END_HELP, end_all, sessions
 from coord.cli.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
+from coord.control.client import ControlClient
 from coord.control.errors import FAILED, OK, CommandError
 
 #: Extra seconds to wait for the node's response, beyond the request's timeout.
@@ -79,6 +80,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("name", metavar="NAME")
+    parser.add_argument("--keep-session", action="store_true", help="end only this lock's holds, not the sessions")
     add_node_arguments(parser)
     add_timeout(parser)
     parser.set_defaults(func=release)
@@ -87,11 +89,27 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
 def release(args: argparse.Namespace) -> int:
     with client_of(args) as client:
         locks = [lock for page in client.stream("locks", reply_timeout=60.0, prefix=args.name) for lock in page]
-        holders = {holder["session"] for lock in locks if lock["name"] == args.name for holder in lock["holders"]}
+        holders = [holder for lock in locks if lock["name"] == args.name for holder in lock["holders"]]
         if not holders:
             raise CommandError(f"Lock {args.name!r} is not held. `coord lock ls` lists the locks.", FAILED)
-        end_all(args, client, [row for row in sessions(client) if row["session"] in holders])
+        if args.keep_session:
+            _revoke_all(args, client, holders)
+        else:
+            ids = {holder["session"] for holder in holders}
+            end_all(args, client, [row for row in sessions(client) if row["session"] in ids])
     return OK
+
+
+def _revoke_all(args: argparse.Namespace, client: ControlClient, holders: list[dict[str, Any]]) -> None:
+    if "revoke" not in client.call("status").get("operations", ()):
+        raise CommandError("--keep-session needs a member that is newer than coord 0.2.0. Nothing was changed.")
+    for holder in holders:
+        client.call("revoke", args.timeout, name=args.name, session=holder["session"], token=holder["token"])
+    if args.output == "json":
+        print_json(holders)
+    else:
+        for holder in holders:
+            print(printable(f"the hold of {holder['owner']} with token {holder['token']} was revoked"))
 
 
 def ls(args: argparse.Namespace) -> int:

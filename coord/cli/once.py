@@ -1,7 +1,6 @@
 """`coord once ls` and `coord once run`: jobs that run once per period, for cron and shell scripts.
 
-The node holds the job's lock. This command applies the library's rules (`coord.jobs.rules`), and sends the resulting
-transactions to the node.
+The node holds the job's lock, and the library's `RunRecorder` records the run.
 """
 
 from __future__ import annotations
@@ -9,34 +8,35 @@ from __future__ import annotations
 import argparse
 import sys
 import time
-from contextlib import ExitStack, suppress
-from functools import cached_property, partial
-from typing import Any
+from contextlib import ExitStack
+from functools import partial
 
 from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.cli.child import Child, Signals, find
 from coord.cli.control import add_node_arguments, data_dir_of, seconds
 from coord.cli.init import fork_if_pid_1
+from coord.cli.job_store import ANSWER_SECONDS, ControlStore
 from coord.cli.once_connection import connect
 from coord.cli.once_ls import ls
 from coord.cli.output import complain
 from coord.cli.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
 from coord.control.client import ControlClient, Unreachable
 from coord.control.errors import FAILED, NO_QUORUM, OK, TIMEOUT, USAGE, CommandError
-from coord.jobs import rules as job_rules
-from coord.jobs.records import DONE, GIVEN_UP, LOCK, RESTING, RETRY_SECONDS, check_key, timestamp
-from coord.jobs.rules import Check, Period, RunStart, Update
-from coord.transports.address import Address
+from coord.errors import Conflict
+from coord.jobs import rules
+from coord.jobs.recorder import RunRecorder
+from coord.jobs.records import DONE, GIVEN_UP, LOCK, PAUSED, RAN, RESTING, RETRY_SECONDS, check_key, timestamp
+from coord.jobs.rules import Period
 
-#: In seconds: the timeout of one request, how long to retry recording a run's result, and the retry delay.
-_ANSWER_SECONDS, _RECORD_SECONDS, _PAUSE_SECONDS = 10.0, 60.0, 0.5
-#: The start of a run conflicts only with calls that restore a finished record, which is rare.
-_CONFLICTS_MAX = 10
-#: The record fields that identify a run. The other fields change when the run's period is superseded.
-_RUN_FIELDS = ("state", "tries", "by", "began")
-_CONFLICT = "another writer is modifying or owns the job's keys under coord/once"
+#: In seconds: how long to retry recording a run's result, and the retry delay.
+_RECORD_SECONDS, _PAUSE_SECONDS = 60.0, 0.5
 
-_WHY_NOT = {DONE: "already done", RESTING: "waiting for the retry delay", GIVEN_UP: "no attempts are left"}
+_WHY_NOT = {
+    DONE: "already done",
+    PAUSED: "it is paused",
+    RESTING: "waiting for the retry delay",
+    GIVEN_UP: "no attempts are left",
+}
 
 _DESCRIPTION = """\
 Run the command unless job NAME has already completed for KEY, which identifies the current period. Call this on every
@@ -96,129 +96,38 @@ class _NothingToDo(CommandError):
     """The job does not need to run now, for example because another run has completed it."""
 
 
-def _read(client: ControlClient, path: str, linearizable: bool) -> tuple[Any, int]:
-    entry = client.call("get", _ANSWER_SECONDS, key=path, linearizable=linearizable)
-    return (None, 0) if entry is None else (entry["value"], entry["revision"])
-
-
 def _is_settled(period: Period, client: ControlClient) -> bool:
     """Return whether the job has completed for this period and its record does not need to be updated."""
-    check = job_rules.check(period, partial(_read, client), timestamp())
+    check = rules.check(period, ControlStore.on(client).read, timestamp())
     if check.done and check.key_reused:
-        complain(job_rules.key_reused_warning(period))
+        complain(rules.key_reused_warning(period))
     return check.done and check.renewal is None
 
 
-class _JobRecordStore:
-    """Reads and writes job records through a node.
-
-    Each request has its own connection, because the node closes idle connections while the job runs.
-    """
-
-    def __init__(self, address: Address, *, is_local: bool) -> None:
-        """Connect through `address`. `is_local` means that the node serves a data directory on this machine."""
-        self._address, self._is_local = address, is_local
-
-    @cached_property
-    def status(self) -> dict[str, Any]:
-        status: dict[str, Any] = self._call("status")
-        return status
-
-    @property
-    def host(self) -> str | None:
-        """The name of the local member, or None if the node was selected by address."""
-        return self.status["name"] if self._is_local else None
-
-    @property
-    def has_transactions(self) -> bool:
-        return "commit" in self.status.get("operations", ())
-
-    def read(self, path: str, linearizable: bool) -> tuple[Any, int]:
-        with ControlClient(self._address) as client:
-            return _read(client, path, linearizable)
-
-    def commit(self, update: Update, sequencer: str | None) -> bool:
-        """Commit `update` if the lock is still held. `sequencer` identifies the lock. Returns False on a conflict.
-
-        With a member of an older release, each key is written separately, and the lock is not checked.
-        """
-        if self.has_transactions:
-            return bool(self._call("commit", revisions=update.revisions, puts=update.puts, sequencer=sequencer))
-        for key, value, ttl in update.puts:
-            self._call("put", key=key, value=value, revision=update.revisions.get(key), ttl=ttl)
-        return True
-
-    def commit_start(self, period: Period, update: Update, sequencer: str) -> bool:
-        """Commit the start of a run, and also delete the job's old records if the node's release supports that."""
-        if "job_start" not in self.status.get("operations", ()):
-            return self.commit(update, sequencer)
-        job = {"name": period.name, "key": period.key, "explicit": period.explicit, "attempts": period.attempts}
-        return bool(self._call("job_start", **job, revisions=update.revisions, puts=update.puts, sequencer=sequencer))
-
-    def count_run(self, name: str, seconds: float, *, failed: bool) -> None:
-        """Record a run in the member's metrics, unless the member has stopped or its release does not support this."""
-        if "job_ran" in self.status.get("operations", ()):
-            with suppress(CommandError), ControlClient(self._address) as client:
-                client.call("job_ran", 0.0, name=name, seconds=seconds, failed=failed)
-
-    def _call(self, operation: str, **arguments: Any) -> Any:
-        with ControlClient(self._address) as client:
-            return client.call(operation, _ANSWER_SECONDS, **arguments)
-
-
 class _CommandRun:
-    """Records one run of a job."""
+    """Starts the command of one run, and turns the errors of its recorder into exit codes."""
 
-    def __init__(self, period: Period, command: list[str], records: _JobRecordStore, signals: Signals) -> None:
-        self._period = period
-        self._command = command
-        self._records = records
-        self._signals = signals
-        self._record: dict[str, Any] = {}
-        self._sequencer = ""
+    def __init__(self, period: Period, command: list[str], store: ControlStore, signals: Signals) -> None:
+        self.recorder = RunRecorder(store, period)
+        self._period, self._command, self._store, self._signals = period, command, store, signals
         self._started_at = 0.0
-
-    def is_done(self) -> bool:
-        check = job_rules.check(self._period, self._records.read, timestamp())
-        if check.done:
-            self._renew(check)
-        return check.done
-
-    def _renew(self, check: Check) -> None:
-        if check.key_reused:
-            complain(job_rules.key_reused_warning(self._period))
-        if check.renewal is not None:
-            with suppress(CommandError):  # the outcome stays the same, and the next call repeats the renewal
-                self._records.commit(check.renewal, None)
 
     def start(self, token: int, sequencer: str) -> Child:
         """Record the start of the run, and start the command. The job's lock must be held.
 
         Raises _NothingToDo if the run should be skipped.
         """
-        period = self._period
-        self._sequencer = sequencer
+        period, self._store.sequencer = self._period, sequencer
         try:
-            start = self._begin()
-        except CommandError as error:
-            code = NO_QUORUM if error.code == TIMEOUT else error.code
+            outcome = self.recorder.begin()
+        except (CommandError, Conflict) as error:
+            code = FAILED if isinstance(error, Conflict) else NO_QUORUM if error.code == TIMEOUT else error.code
             raise CommandError(f"job {period.name!r} was not started: {error}", code) from error
-        if isinstance(start, str):
-            raise _NothingToDo(_WHY_NOT[start])
-        self._record, self._started_at = start.record, time.monotonic()
+        if outcome != RAN:
+            raise _NothingToDo(_WHY_NOT[outcome])
+        self._started_at = time.monotonic()
         names = {"COORD_JOB_NAME": period.name, "COORD_JOB_KEY": period.key, "COORD_LOCK_TOKEN": str(token)}
         return Child(self._command, names)
-
-    def _begin(self) -> RunStart | str:
-        period, records = self._period, self._records
-        for _ in range(_CONFLICTS_MAX):
-            start = job_rules.begin(period, records.read, records.status["name"], timestamp(), records.host)
-            if isinstance(start, str):
-                self._renew(job_rules.check(period, records.read, timestamp()))
-                return start
-            if records.commit_start(period, start.update, self._sequencer):
-                return start
-        raise CommandError(_CONFLICT)
 
     def end(self, code: int) -> None:
         """Record the command's exit code. If the group is unavailable, retry until a timeout or a termination signal.
@@ -226,10 +135,10 @@ class _CommandRun:
         Raises CommandError if the result cannot be recorded, for example because the lock was lost.
         """
         now, give_up_at = timestamp(), time.monotonic() + _RECORD_SECONDS
-        self._records.count_run(self._period.name, time.monotonic() - self._started_at, failed=code != 0)
+        self._store.count_run(self._period.name, time.monotonic() - self._started_at, failed=code != 0)
         while True:
             try:
-                self._end(f"exit code {code}" if code else None, now)
+                self._end(rules.Failure(f"exit code {code}") if code else None, now)
                 return
             except CommandError as error:
                 may_pass = isinstance(error, Unreachable) or error.code in (NO_QUORUM, TIMEOUT)
@@ -240,19 +149,21 @@ class _CommandRun:
                         FAILED,
                     ) from error
 
-    def _end(self, error: str | None, now: float) -> None:
-        period, records = self._period, self._records
-        stored, revision = records.read(period.path, True)
-        update = job_rules.end(period, records.read, self._record, error, now)
-        if any((put.key, put.value) == (period.path, stored) for put in update.puts):
-            return  # an earlier attempt succeeded, but its answer was lost
-        if not records.has_transactions:
-            # The write cannot be conditional on the hold, so require that the record still belongs to this run.
-            if not isinstance(stored, dict) or any(stored.get(field) != self._record[field] for field in _RUN_FIELDS):
-                raise CommandError("another run of the job has started in the meantime")
-            update.revisions[period.path] = revision
-        if not records.commit(update, self._sequencer):
-            raise CommandError(_CONFLICT)
+    def _end(self, failure: rules.Failure | None, now: float) -> None:
+        stored, revision = self._store.read(self._period.path, True)
+        is_own = isinstance(stored, dict) and all(
+            stored.get(key) == self.recorder.record[key] for key in ("tries", "began")
+        )
+        if is_own and stored.get("ended") is not None:
+            return  # the run was cancelled, or only the answer to an earlier attempt was lost
+        # Without transactions, the write cannot require the hold. The record must then still belong to this run.
+        is_fenced = self._store.supports("commit")
+        if not is_fenced and not is_own:
+            raise CommandError("another run of the job has started in the meantime")
+        try:
+            self.recorder.end(failure, now, None if is_fenced else revision)
+        except Conflict as conflict:
+            raise CommandError(str(conflict)) from conflict
 
 
 def run(args: argparse.Namespace) -> int:
@@ -269,17 +180,17 @@ def run(args: argparse.Namespace) -> int:
             if client is None:
                 return _report_skipped(args, "already done")
             stack.enter_context(client)
-            records = _JobRecordStore(client.address, is_local=data_dir_of(args) is not None)
-            job = _CommandRun(period, args.command, records, signals)
-            if job.is_done():
+            store = ControlStore(partial(ControlClient, client.address), is_local=data_dir_of(args) is not None)
+            job = _CommandRun(period, args.command, store, signals)
+            if job.recorder.is_done():
                 return _report_skipped(args, "already done")
         return _run_job(args, job, client, signals)
 
 
 def _run_job(args: argparse.Namespace, job: _CommandRun, client: ControlClient, signals: Signals) -> int:
-    request_hold(client, "lock", LOCK + args.name, wait=False, timeout=_ANSWER_SECONDS)
+    request_hold(client, "lock", LOCK + args.name, wait=False, timeout=ANSWER_SECONDS)
     supervisor = Supervisor(
-        client, signals, job.start, grace=args.term_grace, reply_timeout=2 * _ANSWER_SECONDS, ended=job.end
+        client, signals, job.start, grace=args.term_grace, reply_timeout=2 * ANSWER_SECONDS, ended=job.end
     )
     try:
         outcome = supervisor.run()

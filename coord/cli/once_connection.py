@@ -14,7 +14,7 @@ from functools import partial
 
 from coord.calls.caller import caller_of
 from coord.cli.control import client_of, data_dir_of
-from coord.cli.remote import start_within_limit
+from coord.cli.remote import InProcessConnection, start_within_limit
 from coord.cli.standby import is_standby, require_single, standby_worker
 from coord.cli.stopped import StoredClient, read_directory
 from coord.client import Client
@@ -108,10 +108,11 @@ def _require_shared_socket(path: str) -> None:
 
 
 def _start_worker(path: str, name: str, group: str, period: Period, ttl_max: int = 0) -> ControlClient:
-    connection = start_within_limit(partial(standby_worker, path, name, group), _START_SECONDS, ttl_max)
+    worker = start_within_limit(partial(standby_worker, path, name, group), _START_SECONDS, ttl_max)
+    connection = InProcessConnection(worker)
     try:
         if is_standby(path):
-            _await_dead_holder(connection.client, path, LOCK + period.name)
+            _await_dead_holder(worker, path, LOCK + period.name)
     except BaseException:
         connection.close()
         raise

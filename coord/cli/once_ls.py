@@ -7,20 +7,20 @@ from __future__ import annotations
 
 import argparse
 import time
-from collections.abc import Iterator
-from operator import attrgetter
 from typing import Any
 
+from coord.cli.job_store import ControlStore
 from coord.cli.output import complain, print_json, table
 from coord.cli.reading import reader_of
-from coord.control.client import ControlClient, Unreachable
+from coord.control.client import Unreachable
 from coord.control.errors import FAILED, OK, CommandError
+from coord.jobs.listing import LATE_SECONDS, items_of, schedules_of
 from coord.wire.job_summary import RECORDS, JobSummary, summarize
-from coord.wire.schedule_summary import ScheduleSummary, StoredSchedule, read_schedule, summarize_schedules
+from coord.wire.schedule_summary import ScheduleSummary
 from coord.wire.timetable import SCHEDULES, period_key
 
-#: A schedule is shown as overdue only after this many seconds, because every run starts slightly after its due time.
-_LATE = 5
+#: Record fields that only `coord job` reports.
+_OMITTED = "crashes", "delay", "earlier", "traceback", "triggered_by"
 #: The record fields to show for a schedule that has no record. This state is never stored.
 _NO_RECORD = {
     "state": "scheduled",
@@ -36,12 +36,11 @@ _NO_RECORD = {
 
 def ls(args: argparse.Namespace) -> int:
     with reader_of(args) as client:
-        records = _items(client, RECORDS, args.name)
-        runs = [(run, record) for path, record in records if (run := summarize(path, record))]
-        stored = _read_schedules(client, args.name)
-    # Sort by start time, because the summary uses each job's last run in the list.
-    jobs = sorted((run for run, _ in runs), key=attrgetter("began"))
-    schedules = {one.name: one for one in summarize_schedules(stored, jobs, time.time())}
+        store = ControlStore.on(client)
+        runs = [
+            (run, record) for path, record in items_of(store, RECORDS, args.name) if (run := summarize(path, record))
+        ]
+        schedules = {one.name: one for one in _read_schedules(store, args.name, [run for run, _ in runs])}
     if args.output == "json":
         print_json(_entries(runs, schedules))
         return OK
@@ -55,18 +54,9 @@ def ls(args: argparse.Namespace) -> int:
     return OK
 
 
-def _items(client: ControlClient, prefix: str, name: str | None) -> Iterator[tuple[str, Any]]:
-    """Yield the keys and values under `prefix` that belong to job `name`, or to all jobs if `name` is None."""
-    for path, value in client.stream(
-        "items", reply_timeout=60.0, prefix=prefix if name is None else f"{prefix}{name}/"
-    ):
-        if name is None or path.rpartition("/")[0] == prefix + name:
-            yield path, value
-
-
-def _read_schedules(client: ControlClient, name: str | None) -> list[StoredSchedule | None]:
+def _read_schedules(store: ControlStore, name: str | None, runs: list[JobSummary]) -> list[ScheduleSummary]:
     try:
-        return [read_schedule(path, value) for path, value in _items(client, SCHEDULES, name)]
+        return schedules_of(store, name, runs)
     except CommandError as error:
         if error.code != FAILED or isinstance(error, Unreachable):
             raise
@@ -80,6 +70,8 @@ def _entries(runs: list[tuple[JobSummary, Any]], schedules: dict[str, ScheduleSu
     for name in sorted(schedules.keys() - {run.name for run, _ in runs}):
         entries.append({"name": name, "key": period_key(schedules[name].next), **_NO_RECORD})
     for entry in entries:
+        for field in _OMITTED:
+            entry.pop(field, None)
         if schedule := schedules.get(str(entry["name"])):
             entry["schedule"] = {
                 "when": schedule.when,
@@ -96,7 +88,7 @@ def _run_row(run: JobSummary) -> list[str]:
 
 
 def _schedule_row(schedule: ScheduleSummary) -> list[str]:
-    overdue = f"{schedule.overdue:.0f}s" if schedule.overdue > _LATE else "-"
+    overdue = f"{schedule.overdue:.0f}s" if schedule.overdue > LATE_SECONDS else "-"
     return [schedule.name, str(schedule.when), schedule.tz, _local(schedule.next), overdue]
 
 

@@ -27,6 +27,7 @@ from coord.system.strings import split_list
 _START_SECONDS, _END_SECONDS = 10.0, 1.0
 #: Connecting gets this many seconds even if `--timeout` is shorter, so that `--timeout 0` can try once.
 _START_SECONDS_MIN = 2.0
+_ETCD = "etcd://", "etcds://"
 
 
 class _UnwatchedBackend(ClientBackend):
@@ -43,9 +44,16 @@ class _UnwatchedBackend(ClientBackend):
         return remote
 
 
-def attach(
+def attach(endpoints: str, timeout: float | None, **settings: str | None) -> InProcessConnection:
+    """Like `start_client`, but return a control connection to the client."""
+    if endpoints.startswith(_ETCD):
+        raise ConfigurationError("This command needs a coord group. Only `coord job` accepts an etcd address.")
+    return InProcessConnection(start_client(endpoints, timeout, **settings))
+
+
+def start_client(
     endpoints: str, timeout: float | None, *, group: str | None, key: str | None, allowed: str | None
-) -> InProcessConnection:
+) -> Client:
     """Connect to the members at `endpoints`, which are separated by commas. Raises the errors of `Client.start`.
 
     `timeout` is the command's `--timeout`, or None if it has none.
@@ -53,6 +61,9 @@ def attach(
     if allowed and key is None:
         raise ConfigurationError("--key is missing. A client with a list of allowed keys needs its own key.")
     keys = None if key is None else Keys.load(key, allowed)
+    seconds = _START_SECONDS if timeout is None else max(timeout, _START_SECONDS_MIN)
+    if endpoints.startswith(_ETCD):
+        return Client(endpoints, group=group or "coord", keys=keys).start(seconds)
     addresses = split_list(endpoints)
 
     def make(options: Options) -> Client:
@@ -60,23 +71,23 @@ def attach(
         set_backend(client, _UnwatchedBackend(client, addresses, name=None, keys=keys))
         return client
 
-    return start_within_limit(make, _START_SECONDS if timeout is None else max(timeout, _START_SECONDS_MIN))
+    return start_within_limit(make, seconds)
 
 
-def start_within_limit(make: Callable[[Options], Client], timeout: float, ttl_max: int = 0) -> InProcessConnection:
+def start_within_limit(make: Callable[[Options], Client], timeout: float, ttl_max: int = 0) -> Client:
     """Start the client that `make` returns. If the group requires a shorter `session_ttl`, retry with a new client.
 
     `timeout` is in seconds, for each start. `ttl_max` is the group's limit in nanoseconds, if it is already known.
     """
     options = _options_within(ttl_max)
-    attached = InProcessConnection(make(options), timeout)
-    remote = caller_of(attached.client).running_loop().engine
+    client = make(options).start(timeout)
+    remote = caller_of(client).running_loop().engine
     assert isinstance(remote, Remote)
     allowed = _options_within(remote.connection.settings.get("ttl_max", 0))
     if options.session_ttl <= allowed.session_ttl:
-        return attached
-    attached.close()
-    return InProcessConnection(make(allowed), timeout)
+        return client
+    client.stop()
+    return make(allowed).start(timeout)
 
 
 def _options_within(ttl_max: int) -> Options:
@@ -88,14 +99,13 @@ def _options_within(ttl_max: int) -> Options:
 class InProcessConnection(ControlClient):
     """A control connection to an in-process client of the group. Closing the connection stops the client."""
 
-    def __init__(self, client: Client, timeout: float) -> None:
-        """Start `client` within `timeout` seconds. Raises the errors of `Client.start`."""
+    def __init__(self, client: Client) -> None:
+        """Take ownership of `client`, which must be running."""
         self.client = client
         with ExitStack() as stack:
+            stack.callback(client.stop)
             directory = tempfile.mkdtemp(prefix="coord-")
             stack.callback(shutil.rmtree, directory, ignore_errors=True)
-            client.start(timeout)
-            stack.callback(client.stop)
             server = ControlServer(client, Listener(address_in(directory)))
             stack.callback(server.close, _END_SECONDS)
             super().__init__(server.address)

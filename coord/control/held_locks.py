@@ -11,14 +11,15 @@ from __future__ import annotations
 import contextlib
 import socket
 import threading
-from functools import partial
+from collections.abc import Callable
 from typing import Any
 
 from coord.api.checks import check_name
 from coord.api.hold import Hold, end_of, give_up, reason_of, request_of
 from coord.api.leadership import encode
-from coord.api.lock import ELECTION, Lock, check_delay, gate_notice, lock_delay
+from coord.api.lock import ELECTION, Acquisition, Lock, gate_notice
 from coord.calls.caller import Caller
+from coord.calls.steps import WaitStep
 from coord.control.errors import FAILED, NO_QUORUM, TIMEOUT, CommandError
 from coord.control.lock_listing import describe, has_quorum
 from coord.control.protocol import (
@@ -33,9 +34,9 @@ from coord.control.protocol import (
     receive_frame,
     send_frame,
 )
-from coord.engine.lock_request import GRANTED, REFUSED
+from coord.engine.lock_request import LockRequest
 from coord.engine.loop import Loop
-from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown
+from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown, Unavailable
 from coord.machine import commands
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.member.lease_file import LeaseFile
@@ -71,15 +72,15 @@ class CommandHolds:
         self._all: set[_CommandHold] = set()
         self._promises = LeaseFile(directory) if directory is not None else None
 
-    def serve(self, connection: socket.socket, timeout: float | None, **arguments: Any) -> None:
+    def serve(self, connection: socket.socket, timeout: float | None, wait: bool, **arguments: Any) -> None:
         """Serve a command's lock request, from acquisition to release.
 
         Raises ConnectionClosed, BadControlFrame or OSError if the connection fails. The hold ends in any case.
         """
         if timeout == 0:
             # As `Lock.acquire`: try once, without waiting in the queue.
-            timeout, arguments["wait"] = _TRY_SECONDS, False
-        held = _CommandHold(self, self._caller, connection, **arguments)
+            timeout, wait = _TRY_SECONDS, False
+        held = _CommandHold(self, self._caller, connection, _CommandLock(self._caller, **arguments))
         try:
             with self._changed:
                 if self._ending:
@@ -89,7 +90,7 @@ class CommandHolds:
                         f"{HOLDS_MAX} commands are already holding or waiting for locks on this node; try again later"
                     )
                 self._all.add(held)
-            held.serve(timeout)
+            held.serve(wait, timeout)
         finally:
             with self._changed:
                 self._all.discard(held)
@@ -142,25 +143,37 @@ class CommandHolds:
                 )
 
 
+class _CommandLock(Lock):
+    """A lock whose holds another process uses. It may also be the lock of an election."""
+
+    def __init__(self, caller: Caller, kind: str, name: str, value: Any, **options: Any) -> None:
+        if kind not in ("lock", "election"):
+            raise ConfigurationError(f"kind must be 'lock' or 'election', got {kind!r}")
+        if kind == "lock" and value is not None:
+            raise ConfigurationError("value can be set only for an election")
+        super().__init__(caller, name if kind == "lock" else kind, **options)
+        self.label, self._published = f"{kind} {name!r}", b""
+        if kind == "election":
+            self.name = ELECTION + check_name(name, kind, commands.LOCK_NAME_BYTES_MAX - len(ELECTION))
+            self._published = encode(value)
+
+    def _new_hold(self, loop: Loop, notify: Callable[[Any], None], wait: bool) -> Hold:
+        request = request_of(hold := super()._new_hold(loop, notify, wait))
+        request.value, request.is_delegated = self._published, True
+        return hold
+
+
+class _Withdrawn(Exception):
+    """The command has cancelled its request."""
+
+
 class _CommandHold:
     """A lock or leadership held for one command. Only `wake` may be called from outside the connection's thread."""
 
-    def __init__(
-        self,
-        holds: CommandHolds,
-        caller: Caller,
-        connection: socket.socket,
-        *,
-        kind: str,
-        name: str,
-        shared: bool,
-        permits: int,
-        priority: int,
-        lock_delay: float | None,
-        value: Any,
-        wait: bool,
-    ) -> None:
-        """Prepare the lock request. Raises ConfigurationError, ValueError or TypeError for an invalid argument."""
+    #: Set once the lock is granted.
+    hold: Hold
+
+    def __init__(self, holds: CommandHolds, caller: Caller, connection: socket.socket, lock: _CommandLock) -> None:
         #: Expiry of the lease promised to the command, on `clock`; 0 if there is no lease.
         self.promised = 0.0
         #: The sequencer that was sent to the command; None until the lock is granted.
@@ -170,16 +183,18 @@ class _CommandHold:
         self._loop: Loop = caller.running_loop()
         self._loop.check()
         self._connection = connection
-        self._name = name
-        self._election = kind == "election"
-        arguments = _checked(caller, self._loop, kind, name, shared, permits, priority, lock_delay, value)
+        self._lock = lock
         #: Whether the lock-delay is too short to cover the rest of the lease if the lock is lost.
-        self.undelayed = arguments["delay"] < self._loop.engine.options.session_ttl * NANOSECONDS
+        self.undelayed = False
+        #: With `done`, this makes the object a waiter for `Acquisition`.
+        self.answer: Any = None
         self._wake_read, self._wake_write = owned_socket_pair()
         self._wake_read.setblocking(False)
         self._wake_write.setblocking(False)
-        self.hold = Hold(caller, self._loop, self._notify, wait=wait, **arguments)
-        self.hold.on_lost(self._notify)
+
+    def done(self, answer: Any) -> None:
+        self.answer = answer
+        self.wake()
 
     def wake(self) -> None:
         """Wake the connection's thread. Safe to call from any thread."""
@@ -191,13 +206,14 @@ class _CommandHold:
         self._wake_read.close()
         self._wake_write.close()
 
-    def serve(self, timeout: float | None) -> None:
-        deadline = clock() + timeout if timeout is not None else float("inf")
-        self._caller.await_session(min(deadline, clock() + _TRY_SECONDS))
-        self._loop.post(partial(self._loop.engine.requests.acquire, request_of(self.hold)))
+    def serve(self, wait: bool, timeout: float | None) -> None:
         try:
-            if not self._acquire(deadline):
-                return
+            self.hold = self._acquire(wait, timeout)
+        except _Withdrawn:
+            return
+        try:
+            self.undelayed = request_of(self.hold).delay < self._caller.options.session_ttl * NANOSECONDS
+            self.hold.on_lost(self.done)
             self._maintain()
         finally:
             if not end_of(self.hold):
@@ -207,42 +223,51 @@ class _CommandHold:
 
     # -- before it is granted
 
-    def _acquire(self, deadline: float) -> bool:
-        """Block until the lock is granted. Returns False if the command cancels its request."""
-        request, reported = request_of(self.hold), ""
-        while not request.outcome:
-            now = clock()
+    def _acquire(self, wait: bool, timeout: float | None) -> Hold:
+        """Run the library's steps for acquiring a lock, while also listening to the command."""
+        acquisition = Acquisition(self._lock, wait, -1, None)
+        acquisition.seconds = float("inf") if timeout is None else timeout
+        steps, result = acquisition.steps(lambda loop: self), None
+        try:
+            with contextlib.suppress(StopIteration):
+                while True:
+                    step = steps.send(result)
+                    result = self._wait_for_outcome(acquisition, step.seconds) if isinstance(step, WaitStep) else step()
+        except BaseException as error:
+            acquisition.give_up()
+            if type(error) is not Unavailable:
+                raise
+        if acquisition.hold is None:
+            raise self._not_granted()
+        return acquisition.hold
+
+    def _wait_for_outcome(self, acquisition: Acquisition, seconds: float) -> bool:
+        """Report each new holder to the command until the request has an outcome. Return False on timeout."""
+        assert acquisition.hold is not None
+        request, deadline, reported = request_of(acquisition.hold), clock() + seconds, ""
+        while not request.notified and clock() < deadline:
             if self._holds.ending:
                 raise CommandError(_STOPPING)
-            if now >= deadline and request.give_up():
-                raise self._not_granted()
-            holder = self._holder()
-            if holder and holder != reported:
-                reported = holder
-                self._send(WAITING, holder)
-            if self._wait_for_release_request(min(_POLL_SECONDS, max(0.0, deadline - now))):
-                return False
-        if request.outcome == REFUSED:
-            assert request.error is not None
-            raise request.error
-        if request.outcome != GRANTED:
-            raise self._not_granted()
-        return True
+            if (holder := self._holder(request)) and holder != reported:
+                self._send(WAITING, reported := holder)
+            if self._wait_for_release_request(min(_POLL_SECONDS, max(0.0, deadline - clock()))):
+                raise _Withdrawn
+        return request.notified
 
-    def _holder(self) -> str:
+    def _holder(self, request: LockRequest) -> str:
         """Return the current holder, or "" if the lock is free or held by this request.
 
         This request can appear as the holder before it is notified, because grants are delivered at the end of a loop
         iteration.
         """
-        request, holders = request_of(self.hold), self._caller.view.lock(self.hold.name).holders
+        holders = self._caller.view.lock(request.name).holders
         own = any((holder.session, holder.request) == (request.session, request.id) for holder in holders)
         return repr(shown(holders[0].owner)) if holders and not own else ""
 
     def _not_granted(self) -> CommandError:
         """Return an error that explains why the lock was not granted in time."""
-        what = f"election {self._name!r}" if self._election else f"lock {self._name!r}"
-        info = describe(self.hold.name, self._caller.view.lock(self.hold.name))
+        what, name = self._lock.label, self._lock.name
+        info = describe(name, self._caller.view.lock(name))
         if not has_quorum(self._caller):
             return CommandError(f"{what} was not granted in time: the group has no quorum", NO_QUORUM)
         if notice := gate_notice(self._caller):
@@ -255,7 +280,7 @@ class _CommandHold:
         waiting = f", with {info['waiting']} waiting" if info["waiting"] else ""
         if holders:
             return CommandError(f"{what} was not granted in time: held by {holders}{waiting}", TIMEOUT)
-        if pins := self._caller.view.pins(self.hold.name):
+        if pins := self._caller.view.pins(name):
             why = f"blocked until transaction {pins[0][0]} is finished"
         elif info["delayed_s"]:
             why = f"its holder was lost, and the lock-delay ends in {info['delayed_s']:.1f} s"
@@ -320,9 +345,6 @@ class _CommandHold:
 
     # -- helpers
 
-    def _notify(self, event: object) -> None:
-        self.wake()
-
     def _send(self, *item: object) -> None:
         send_frame(self._connection, [ITEM, list(item)])
 
@@ -344,39 +366,3 @@ class _CommandHold:
         with contextlib.suppress(BlockingIOError):
             while self._wake_read.recv(64):
                 pass
-
-
-def _checked(
-    caller: Caller,
-    loop: Loop,
-    kind: str,
-    name: str,
-    shared: bool,
-    permits: int,
-    priority: int,
-    delay: float | None,
-    value: Any,
-) -> dict[str, Any]:
-    """Validate the arguments, and return the keyword arguments for a `Hold`."""
-    if kind == "election":
-        check_name(name, "election", commands.LOCK_NAME_BYTES_MAX - len(ELECTION))
-        data = encode(value)
-        # This checks the other arguments, with a name that is valid.
-        Lock(caller, "x", shared=shared, permits=permits, priority=priority, lock_delay=delay)
-        name = ELECTION + name
-    elif kind == "lock":
-        if value is not None:
-            raise ConfigurationError("value can be set only for an election")
-        Lock(caller, name, shared=shared, permits=permits, priority=priority, lock_delay=delay)
-        data = b""
-    else:
-        raise ConfigurationError(f"kind must be 'lock' or 'election', got {kind!r}")
-    check_delay(delay)
-    return {
-        "name": name,
-        "shared": shared,
-        "permits": permits,
-        "priority": priority,
-        "delay": lock_delay(delay, False, loop),
-        "value": data,
-    }

@@ -16,6 +16,7 @@ from typing import Any, TypeVar, cast
 from coord._version import __version__
 from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.calls.config_writes import outcome
+from coord.calls.revocation import revoke
 from coord.control.errors import FAILED, NO_QUORUM, NOT_LEADER, USAGE, CommandError
 from coord.control.lock_listing import list_locks, list_sessions
 from coord.control.protocol import ConnectionClosed
@@ -25,7 +26,8 @@ from coord.errors import Conflict, Unavailable
 from coord.jobs import records as job_records
 from coord.jobs.cleanup import commit_start
 from coord.jobs.invocation import count
-from coord.jobs.rules import Period
+from coord.jobs.rules import Period, Put, Update
+from coord.jobs.store import CoordinatorStore
 from coord.machine import commands
 from coord.machine.sessions import ENDING
 from coord.member.replica import Replica, member_of
@@ -165,15 +167,11 @@ def _commit(
     Each key in `revisions` must be at the given revision. If `sequencer` is set, it must identify a lock that this
     server granted and that is still held.
     """
-    transaction = request.node.config.transaction(timeout=timeout)
+    store = CoordinatorStore(request.caller, timeout=timeout)
     if sequencer is not None:
-        transaction.require(request.holds.find(sequencer))
-    for key, revision in revisions.items():
-        transaction.require_revision(key, revision)
-    for key, value, ttl in puts:
-        transaction.put(key, value, ttl=ttl)
+        store.hold = request.holds.find(sequencer)
     try:
-        transaction.commit()
+        store.commit(Update(revisions, [Put(*put) for put in puts]), fenced=sequencer is not None)
     except Conflict:
         return False
     return True
@@ -263,6 +261,11 @@ def _hold(
 def _locks(request: ControlRequest, prefix: str) -> None:
     for locks in list_locks(request.caller, prefix, _LOCKS_PER_ITEM):
         request.send(locks)
+
+
+@_operation("revoke")
+def _revoke(request: ControlRequest, name: str, session: str, token: int, timeout: float) -> bool:
+    return revoke(request.caller, name, int(session, 16), token, timeout)
 
 
 @_operation("sessions", needs_member=True)

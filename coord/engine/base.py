@@ -55,9 +55,9 @@ class EngineBase(ABC):
         return self.own.is_open
 
     @property
-    def can_cache_locks(self) -> bool:
-        """Whether the group can recall a cached lock. Any thread may read this."""
-        return False
+    def protocol_version(self) -> int:
+        """The cluster protocol version, or 0 on etcd. Any thread may read this."""
+        return 0
 
     @property
     def unanswered(self) -> int:

@@ -24,11 +24,11 @@ LONG_BOUNDS = tuple(0.001 * 4**k for k in range(11))
 
 
 TRANSACTION_OUTCOMES = ("committed", "aborted", "in_doubt", "mixed", "recovered")
-JOB_OUTCOMES = ("ran", "done", "busy", "resting", "given_up", "not_now", "failed")
+JOB_OUTCOMES = ("ran", "done", "busy", "resting", "given_up", "not_now", "paused", "failed")
 #: Why a lock was lost: see `coord.Hold.on_lost`.
-LOSSES = ("expired", "superseded", "lapsed", "closed", "stopped", "gone", "ttl")
-#: The reasons that the application causes itself.
-_DELIBERATE_LOSSES = ("closed", "stopped")
+LOSSES = ("expired", "superseded", "lapsed", "closed", "stopped", "gone", "ttl", "revoked")
+#: The reasons that the application or its operator causes deliberately.
+_DELIBERATE_LOSSES = ("closed", "stopped", "revoked")
 
 #: Lock event kinds: granted after a wait, hold ended, lock lost, and job run succeeded or failed.
 GRANTED, ENDED, LOST, SUCCEEDED, FAILED = "granted", "ended", "lost", "succeeded", "failed"
@@ -193,11 +193,11 @@ class Counters:
             self.events.append((LOST, name, 0.0))
         self.changed()
 
-    def job_ran(self, lock: str, seconds: float, *, failed: bool) -> None:
+    def job_ran(self, lock: str, seconds: float, *, failed: bool, urgent: bool = True) -> None:
         """Count a job run. `lock` is the name of the job's lock. Any thread may call this method."""
         self.events.append((FAILED if failed else SUCCEEDED, lock, seconds))
         # A pool may end its process right after the task, without stopping the coordinator.
-        self.changed(urgent=True)
+        self.changed(urgent=urgent)
 
     # The next three run on the caller's thread, because the process may exit before the loop runs again. CPython does
     # not switch threads within these increments.

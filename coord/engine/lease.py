@@ -24,6 +24,8 @@ VALID, JEOPARDY, SUSPENDED, EXPIRED = "VALID", "JEOPARDY", "SUSPENDED", "EXPIRED
 LAPSED = "lapsed"
 #: Loss reason: the hold's own TTL expired, although its session is still valid.
 TTL = "ttl"
+#: Loss reason: an operator or the time limit of a job ended the hold, although its session is still valid.
+REVOKED = "revoked"
 
 #: The minimum fraction of its TTL that a hold must have left when the caller receives it, unless it was just renewed.
 _FRESH = 0.75

@@ -41,6 +41,7 @@ class LockRequest:
         "error",
         "granted_at",
         "id",
+        "is_delegated",
         "lease",
         "lost",
         "name",
@@ -92,6 +93,8 @@ class LockRequest:
         self.value = value
         #: Whether the hold may come from the cache, and may go there at its release.
         self.cached = cached
+        #: Another process uses the hold, and may rely on its lease even after this process has seen a revocation.
+        self.is_delegated = False
         self.notify = notify
         self.lost = lost
         self.claim = [True]

@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord.engine.gate_notice import GateNotice
-from coord.engine.lease import LAPSED, TTL, VALID, HoldLease, Lease, Renewal
+from coord.engine.lease import LAPSED, REVOKED, TTL, VALID, HoldLease, Lease, Renewal
 from coord.engine.lock_cache import LockCache
 from coord.engine.lock_request import (
     BORROWED,
@@ -38,6 +38,7 @@ from coord.errors import CoordError, OutcomeUnknown
 from coord.machine import commands, replies
 from coord.machine.cluster_clock import NANOSECONDS
 from coord.machine.lock_table import LockEvent
+from coord.wire.version import active
 
 if TYPE_CHECKING:
     from coord.engine.context import Context
@@ -114,7 +115,7 @@ class LockRequests:
             self.record_hold_end(request, now)
             request.state = OVER
             return True
-        request.cached = self._context.can_cache_locks and self.cache.admits(request.name)
+        request.cached = active("cached locks", self._context.protocol_version) and self.cache.admits(request.name)
         return False
 
     def begin(self, request: LockRequest, now: float) -> None:
@@ -416,7 +417,9 @@ class LockRequests:
         """Update a WAITING or HELD request from the lock table."""
         locks = self._context.machine.locks
         hold = locks.hold(request.session, request.id)
-        if hold is not None:
+        if hold is not None and locks.is_revoked(request.session, request.id):
+            self._on_revoked(request)
+        elif hold is not None:
             # A downgrade gives the hold another token.
             request.token, request.slot, request.shared = hold.token, hold.slot, hold.shared
             if request.state == WAITING:
@@ -428,6 +431,15 @@ class LockRequests:
         elif request.state == HELD or locks.waiting(request.session, request.id) is None:
             self._forget(request)
             self._context.defer(self._resubmit, request)
+
+    def _on_revoked(self, request: LockRequest) -> None:
+        if request.notified:
+            self._lose(request, REVOKED)
+            return
+        # The caller has not seen this grant, so it keeps waiting with a new request.
+        self._drop(request.detach_grant())
+        self._forget(request)
+        self._context.defer(self._resubmit, request)
 
     def _notify_granted_later(self, request: LockRequest) -> None:
         """Defer the grant notification until the end of this loop iteration. By then, the lease's state is up to
@@ -491,6 +503,11 @@ class LockRequests:
         self._leave(request)
         self._submit(request, commands.cancel, (request.name, request.id), partial(self._cancelled, request))
 
+    def _drop(self, grant: LockRequest) -> None:
+        """Release a hold that belongs to no caller."""
+        self._live[grant] = None
+        self._cancel(grant)
+
     def _cancelled(self, request: LockRequest, reply: Any) -> None:
         if request.state == OVER:
             return
@@ -520,7 +537,11 @@ class LockRequests:
     def _lose(self, request: LockRequest, reason: str) -> None:
         self.record_hold_end(request, self._context.now)
         self._context.counters.lock_lost(request.name, reason)
-        if reason == LAPSED:
+        if reason == REVOKED and request.is_delegated:
+            self._leave(request)
+            arguments = request.name, request.session, request.token, True
+            self._submit(request, commands.revoke, arguments, lambda reply: ignore(self._finish(request)))
+        elif reason in (LAPSED, REVOKED):
             # This process no longer holds the lock, but the group may think so, since the session may still be open.
             self._cancel(request)
         elif reason == TTL and request.own_lease is not None and request.own_lease.unanswered:
@@ -590,8 +611,7 @@ class LockRequests:
             if borrower.is_in_use:
                 self._submit(borrower, commands.uncache, (grant.name, grant.id), ignore)
         elif grant.lease.ended in ("", LAPSED):
-            self._live[grant] = None
-            self._cancel(grant)
+            self._drop(grant)
 
     # ----------------------------------------------------------------------------------------------------------------
     # Commands.

@@ -47,14 +47,14 @@ class _JobEntries(NamedTuple):
     delays: dict[str, Entry]
 
 
-def commit_start(caller: Caller, period: Period, commit: Callable[[], T]) -> T:
+def commit_start(caller: Caller, period: Period, commit: Callable[[], T], *, in_batch: bool = False) -> T:
     """Call `commit` to record the start of `period`. If a cleanup is due, first delete the job's old records.
 
     If the commit exceeds a quota, more records are deleted and the commit is retried. The caller must hold the job's
-    lock.
+    lock. A run in a batch skips the cleanup of a process's first run, whose reads would delay the other runs.
     """
     try:
-        _clean_up(caller, period, full=False)
+        _clean_up(caller, period, full=False, by_clock=not in_batch)
     except CoordError as error:
         _log.warning("Could not delete the old records of job %r: %s", period.name, error)
     while True:
@@ -69,7 +69,7 @@ def commit_start(caller: Caller, period: Period, commit: Callable[[], T]) -> T:
                 ) from None
 
 
-def _clean_up(caller: Caller, period: Period, *, full: bool) -> int:
+def _clean_up(caller: Caller, period: Period, *, full: bool, by_clock: bool = True) -> int:
     """Delete expired records and excess periods, and return how many were deleted.
 
     With `full`, half of the superseded periods count as excess. `period`, the current period, and explicit keys within
@@ -77,7 +77,7 @@ def _clean_up(caller: Caller, period: Period, *, full: bool) -> int:
     """
     if period.explicit and period.attempts == 1 and not full:
         return 0  # The clock may have jumped, and a key whose record is deleted could run again.
-    host = _only_host(caller) if _is_first_run(caller, period.name) else None
+    host = _only_host(caller) if by_clock and _is_first_run(caller, period.name) else None
     is_capped = not period.explicit and period.attempts != 1
     is_due = is_capped and zlib.crc32(period.key.encode()) % _PERIODS_PER_CLEANUP == 0
     if not (full or is_due or host):

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from coord.api.callables import Decorated
 from coord.api.checks import NAME_BYTES_MAX, check_name
 from coord.api.config_map import ConfigMap
-from coord.errors import ConfigurationError, Conflict, CoordError
+from coord.errors import Conflict, CoordError
 from coord.jobs import plan as rules
-from coord.jobs.once import JobRun, JobSettings
-from coord.jobs.records import DONE, RAN, record_path
+from coord.jobs.once import JobSettings
+from coord.jobs.records import DONE, NEWEST, RAN, JobRun, check_due, check_duration, record_path
+from coord.jobs.rules import Put, Trigger, Update
+from coord.jobs.store import CoordinatorStore
 from coord.system.logs import Log
+from coord.wire.job_summary import summarize
 from coord.wire.timetable import Timetable, period_key
 
 if TYPE_CHECKING:
@@ -43,31 +46,30 @@ class Schedule:
         *,
         tz: str,
         grace: float | None,
-        attempts: int | None,
-        retry: float,
+        retry: float | None,
+        **options: Any,
     ) -> None:
+        """Validate the arguments. See `JobSettings` for the `options`."""
         self.name = check_name(name, "job", NAME_BYTES_MAX)
         self.timetable = Timetable(when, tz)
-        if grace is not None and (not isinstance(grace, int | float) or isinstance(grace, bool) or not 0 < grace < 1e9):
-            raise ConfigurationError(
-                f"grace={grace!r} is invalid. Pass None, or a positive number of seconds that is less than a billion."
-            )
+        check_duration("grace", grace)
         self.caller, self.grace, self.path = caller, grace, self.timetable.path(self.name)
-        keep = rules.keep_seconds(self.timetable)
-        self.job = JobSettings(caller, self.name, key="unused", attempts=attempts, retry=retry, keep=keep)
+        options |= {"backoff": True} if retry is None else {"retry": retry}
+        self.job = JobSettings(caller, self.name, key="unused", keep=rules.keep_seconds(self.timetable), **options)
+        if problem := self.timetable.oversized_step():
+            _log.warning("Schedule %r may run more often than intended. %s", self.name, problem)
 
     def can_run(self) -> bool:
         """Return whether this process is able to call the function now."""
         return True
 
-    def call(self, due: float, hold: Hold) -> object:
+    def call(self, due: float, hold: Hold, run: JobInvocation) -> object:
         """Call the scheduled function on behalf of the timer, and block until it has finished."""
         return self.function.call((), {}, due=self.timetable.moment(due), hold=hold)
 
-    def new_run(self, due: float, *, explicit: bool = False) -> JobInvocation:
-        """Return the `JobInvocation` for `due`. `explicit` marks a backfill, which does not become the job's current
-        period."""
-        return self.job.new_run(self.name, period_key(due), explicit)
+    def new_run(self, due: float, store: CoordinatorStore) -> JobInvocation:
+        """Return the `JobInvocation` for the timer's run at `due`."""
+        return self.job.new_run(self.name, period_key(due), False, store)
 
     def check_call(self, arguments: Sequence[object], keywords: Mapping[str, object], due: object) -> None:
         """Raise TypeError if the arguments of a call do not fit the function."""
@@ -84,11 +86,19 @@ class Schedule:
 
         `moment` is the requested due time, which is validated here. None selects the most recent due time.
         """
-        if moment is not None and not isinstance(moment, datetime):
-            raise TypeError(f"due={moment!r:.100} is not a datetime. Pass a time when {self.name!r} is due.")
-        if moment is not None and moment.utcoffset() is None:
-            raise ValueError(f"due={moment} has no time zone. Pass an aware datetime.")
-        now = self.caller.running_loop().wall_clock()
+        return self._prepare(check_due(self.name, moment), CoordinatorStore(self.caller), None)
+
+    def prepare_triggered_run(self, store: CoordinatorStore, trigger: Trigger) -> tuple[float, JobInvocation]:
+        """Like `prepare_manual_run`, but a time without a zone is in the schedule's time zone."""
+        moment = datetime.fromisoformat(trigger.due) if trigger.due else None
+        if moment is not None and moment.tzinfo is None:
+            moment = moment.replace(tzinfo=self.timetable.zone)
+        return self._prepare(moment, store, trigger)
+
+    def _prepare(
+        self, moment: datetime | None, store: CoordinatorStore, trigger: Trigger | None
+    ) -> tuple[float, JobInvocation]:
+        now = store.now()
         requested = now if moment is None else moment.timestamp()
         if requested > now:
             raise ValueError(f"due={moment} is in the future, and the timer would skip it. Pass a past due time.")
@@ -96,7 +106,8 @@ class Schedule:
         if due is None or (moment is not None and due != requested):
             advice = "Pass a later time." if due is None else f"The previous due time is {self.timetable.moment(due)}."
             raise ValueError(f"{moment or 'Now'} is not a due time of schedule {self.name!r}. {advice}")
-        return due, self.new_run(due, explicit=due != self.timetable.latest(now))
+        # A backfill does not become the job's current period.
+        return due, self.job.new_run(self.name, period_key(due), due != self.timetable.latest(now), store, trigger)
 
     def report_manual_run(self, due: float, report: JobRun) -> JobRun:
         """Clear the overdue alert after a manual call has completed a run, and return `report`.
@@ -105,44 +116,50 @@ class Schedule:
         """
         if report.outcome in (RAN, DONE):
             try:
-                self.complete(due, ran=False)
+                self.complete(CoordinatorStore(self.caller), due, ran=False)
             except CoordError as error:
                 _log.warning("Schedule %r may be reported as overdue although it has run: %s", self.name, error)
         return report
 
-    def complete(self, due: float, *, ran: bool) -> None:
+    def complete(self, store: CoordinatorStore, due: float, *, ran: bool) -> None:
         """Record in the timetable's config key that the run at `due` has completed.
 
         `ran` is true if this process's timer performed the run.
         """
-        clock = self.caller.running_loop().wall_clock
-        self.update_key(lambda stored: rules.completed(self.timetable, stored, due, clock(), ran=ran))
+        self.update_key(store, lambda stored: rules.completed(self.timetable, stored, due, store.now(), ran=ran))
 
     def was_replaced(self, stored: rules.StoredTimetable, due: float, now: float) -> bool:
-        """Return whether the run at `due` was skipped because a different timetable was in effect."""
+        """Return whether the run at `due` must be skipped, because another timetable has run in its place."""
         config, prefix = ConfigMap(self.caller), self.path.rpartition("/")[0] + "/"
         keys = config.items(prefix, linearizable=True)
         # The prefix also matches the keys of a job such as NAME/part.
         others = (rules.parse(value) for path, value in keys if "/" not in path.removeprefix(prefix))
-        return rules.is_replaced(stored, others, due, now) and record_path(self.name, period_key(due)) not in config
+        if not rules.is_replaced(stored, others, due, now) or record_path(self.name, period_key(due)) in config:
+            return False
+        # A timetable that has not completed a run in this period, such as a withdrawn canary's, has replaced nothing.
+        newest, previous = str(config.get(NEWEST + self.name, "")), self.timetable.latest(due - 0.001) or 0.0
+        path = record_path(self.name, newest)
+        if (last := summarize(path, config.get(path))) is None or last.state != DONE or newest <= period_key(previous):
+            return False
+        _log.warning(
+            "Schedule %r skips its missed run for %s, because the job ran for %s under another schedule. To run it "
+            "anyway, use `coord job run`.",
+            *(self.name, period_key(due), newest),
+        )
+        return True
 
-    def update_key(self, change: Callable[[rules.StoredTimetable | None], T]) -> T:
+    def update_key(self, store: CoordinatorStore, change: Callable[[rules.StoredTimetable | None], T]) -> T:
         """Apply `change` to the stored timetable, and return the result. The key is written only if its value
         changes."""
-        config, loop = ConfigMap(self.caller), self.caller.running_loop()
-        entry = config.entry(self.path)
+        found, revision = store.read(self.path, False)
         while True:
-            stored, revision = (None, 0) if entry is None else (rules.parse(entry.value), entry.revision)
-            value = change(stored)
+            value = change(stored := rules.parse(found))
             try:
                 if value is not None and value != stored:
-                    ttl = rules.key_ttl(value, loop.wall_clock())
-                    config.compare_and_set(self.path, value, revision=revision, ttl=ttl)
-            except Conflict as conflict:
-                entry = conflict.entry
-                if revision == (0 if entry is None else entry.revision):
-                    raise  # No other write came first, so a retry cannot help.
-            else:
-                if value is not None and (listener := loop.engine.counters.record_listener) is not None:
-                    listener(self.path, value)
+                    ttl = rules.key_ttl(value, store.now())
+                    store.commit(Update({self.path: revision}, [Put(self.path, value, ttl)]))
                 return value
+            except Conflict:
+                conflicted, (found, revision) = revision, store.read(self.path, True)
+                if revision == conflicted:
+                    raise  # No other write came first, so a retry cannot help.

@@ -11,15 +11,14 @@ import os
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from coord.api.config_map import ConfigMap
-from coord.api.hold import Hold, end_of, give_up
+from coord.api.hold import Hold, end_of, give_up, lapse, reason_of
 from coord.api.lock import Lock, gate_notice
+from coord.engine.lease import REVOKED
 from coord.errors import (
     AlreadyHeld,
     ClosedError,
-    Conflict,
     CoordError,
     LockLost,
     OutcomeUnknown,
@@ -28,11 +27,13 @@ from coord.errors import (
     Unavailable,
 )
 from coord.jobs import rules
-from coord.jobs.cleanup import commit_start
-from coord.jobs.key_history import KeyHistory, KeyUse
+from coord.jobs.key_history import KeyHistory
+from coord.jobs.recorder import RunRecorder, record_cancellation
 from coord.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, LOCK, RAN, RUNNING
-from coord.system.clock import clock
+from coord.jobs.stacks import stack_of, traceback_of
+from coord.jobs.store import CoordinatorStore
 from coord.system.logs import Log
+from coord.system.threads import BRIEF_WAIT_SECONDS
 
 if TYPE_CHECKING:
     from coord.calls.caller import Caller, Jobs
@@ -45,6 +46,10 @@ _READY_SECONDS = 1.0
 _PAUSE_SECONDS = 1.0
 #: Higher than the limit on per-job metrics, because patterns may group several jobs.
 _DECLARED_MAX = 1000
+#: The longest timer for a time limit. Timers cannot be cancelled, and keep a finished run in memory.
+_TIMER_SECONDS = 5.0
+#: A placeholder thread id for `JobInvocation.move_to`. It lets `stop` wait for the run on any thread.
+NO_THREAD = 0
 _TRANSIENT = (Unavailable, OutcomeUnknown, QueueFull, QuotaExceeded)
 
 
@@ -62,48 +67,62 @@ class JobInvocation:
     _hold: Hold
     _jobs: Jobs
 
-    def __init__(self, caller: Caller, period: rules.Period, history: KeyHistory | None = None) -> None:
+    def __init__(
+        self,
+        caller: Caller,
+        store: CoordinatorStore,
+        period: rules.Period,
+        history: KeyHistory | None,
+        time_limit: float | None,
+    ) -> None:
         """Create a run. `history` holds the period keys that the job's key function returned earlier."""
         self.key = period.key
         self.lock_name = LOCK + period.name
         #: The value for `JobRun.outcome`, given the steps so far.
         self.outcome = BUSY
+        #: Returns the coroutine of an async run, whose stack a time limit records.
+        self.coroutine: Callable[[], object] = lambda: None
         self._caller, self._pid = caller, os.getpid()
-        self._period, self._history = period, history
-        self._key_use = KeyUse.NEW if history is None else history.observe(period.name, period.key)
-        self._config = ConfigMap(caller)
-        #: The record that `begin` has committed.
-        self._record: dict[str, Any] | None = None
+        self._store, self._period, self._time_limit = store, period, time_limit
+        self._recorder = RunRecorder(store, period, history)
         #: A cancelled task calls `finish` while `begin` may be in flight on another thread.
         self._begin_lock = threading.Lock()
+        #: Acquired permanently by the first of `finish`, `abandon` and a cancellation, which then ends the run.
+        self._end_lock = threading.Lock()
+        #: Set once a cancellation has been recorded.
+        self._cancellation: threading.Event | None = None
         #: The thread under which `stop` sees this run, from `enter` until `finish`.
         self._thread: int | None = None
         self._started_at = 0.0
-        self._wall_clock: Callable[[], float] | None = None
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether an operator or the time limit has ended the run. Valid after `enter`."""
+        return reason_of(self._hold) == REVOKED
 
     def is_done(self) -> bool:
         """Return whether the period is known to be done, without taking the lock. May renew its record."""
-        check = rules.check(self._period, self._read, self._now(), self._key_use)
-        if self._history is not None and not check.key_reused:
-            self._history.accept(self._period.name, self.key)
-        if check.done:
-            self._renew(check)
+        if done := self._recorder.is_done():
             self.outcome = DONE
-        return check.done
+        return done
+
+    def is_locked(self) -> bool:
+        """Return whether the job's lock has a holder or a lock-delay."""
+        facts = self._caller.view.lock(self.lock_name)
+        return bool(facts.holders or facts.delays_left(shared=False))
 
     def obstacle(self) -> str | None:
-        """Return the reason why `begin` would not start the run (DONE, RESTING or GIVEN_UP), or None.
+        """Return the reason why `begin` would not start the run, or None.
 
         This method takes no lock and writes nothing, so many workers can poll it.
         """
-        stored = self._read(self._period.path, False)
-        if not isinstance(record := stored[0], dict):
-            return None
-        reason = rules.obstacle(self._period, self._read, record, self._caller.view.local_member(), self._now())
+        store, period = self._store, self._period
+        stored = store.read(period.path, False)
+        record = stored[0] if isinstance(stored[0], dict) else {}
+        reason = rules.obstacle(period, store.read, record, store.host, store.now())
         if reason == GIVEN_UP and record.get("state") == RUNNING:
             # The last attempt may be in progress. A run records its end before it releases the lock.
-            is_running = Lock(self._caller, self.lock_name).describe().holders
-            return None if is_running or self._read(self._period.path, True) != stored else GIVEN_UP
+            return None if store.holder(period.name) or store.read(period.path, True) != stored else GIVEN_UP
         return reason
 
     def grace(self) -> float:
@@ -141,6 +160,7 @@ class JobInvocation:
         runs the function.
         """
         self._hold, self._owner, self._jobs = hold, owner, self._caller.jobs
+        self._store.hold = hold
         with self._jobs.condition:
             if self._jobs.stopping:
                 raise ClosedError(f"Job {self._period.name!r} was not started, because the coordinator is stopping.")
@@ -167,24 +187,18 @@ class JobInvocation:
     def begin(self) -> bool:
         """Record the start of the run. Return False if the function must not be called."""
         with self._begin_lock:
-            conflicted = None
-            while True:
-                self._hold.check()
-                host = self._caller.view.local_member()
-                start = rules.begin(self._period, self._read, self._caller.name, self._now(), host)
-                if isinstance(start, str):
-                    self._renew(rules.check(self._period, self._read, self._now(), self._key_use))
-                    self.outcome = start
-                    return False
-                try:
-                    commit_start(self._caller, self._period, partial(self._commit, start.update, self._hold))
-                except Conflict:
-                    if start.update.revisions == conflicted:
-                        raise  # No other write came first, so a retry cannot help.
-                    conflicted = start.update.revisions
-                else:
-                    self._record, self.outcome, self._started_at = start.record, RAN, clock()
-                    return True
+            self._hold.check()
+            self.outcome = self._recorder.begin()
+            if self.outcome == RAN:
+                self._started_at = self._store.clock()
+                self.on_cancel(self._on_revoked)
+                if self._time_limit is not None:
+                    self._enforce(self._started_at + self._time_limit)
+            return self.outcome == RAN
+
+    def on_cancel(self, function: Callable[[], None]) -> None:
+        """Call `function` on the callback thread if an operator or the time limit ends the run."""
+        self._hold.on_lost(lambda reason: function() if reason == REVOKED else None)
 
     def finish(self, error: BaseException | None) -> None:
         """Record the end of the run if it has started, and release the lock. `error` is the run's exception, if any.
@@ -198,52 +212,81 @@ class JobInvocation:
                 self._hold.check()
             return
         with self._begin_lock:
+            if not self._end_lock.acquire(blocking=False):
+                if self._cancellation is not None:
+                    self._cancellation.wait(self._caller.default_timeout)
+                if error is None:
+                    self._hold.check()
+                return
             try:
-                if self._record is not None:
-                    self._count_run(failed=error is not None)
-                if self._record is not None and error is None:
-                    self._record_success(self._record)
-                elif self._record is not None:
-                    self._record_failure(self._record, error)
+                if self.outcome == RAN:
+                    self._count_run(failed=error is not None or self.is_cancelled)
+                    if error is None:
+                        self._record_success()
+                    elif not self.is_cancelled:
+                        self._record_failure(error)
             finally:
                 self.move_to(None)
                 self._release()
 
     def abandon(self) -> None:
         """Release the lock in the background, and leave the record in the "running" state, as after a crash."""
-        self.move_to(None)
-        give_up(self._hold)
+        if self._end_lock.acquire(blocking=False):
+            self.move_to(None)
+            give_up(self._hold)
 
-    def _now(self) -> float:
-        # After a stop the coordinator has no running loop, but the end of a run must still fail with LockLost.
-        self._wall_clock = self._wall_clock or self._caller.running_loop().wall_clock
-        return self._wall_clock()
+    def _on_revoked(self) -> None:
+        """End the run although its function may continue. The operator's command has recorded the failure."""
+        if self._end_lock.acquire(blocking=False):
+            _log.warning("Job %r was cancelled in period %r.", self._period.name, self.key)
+            self._count_run(failed=True)
+            self.move_to(None)
 
-    def _renew(self, check: rules.Check) -> None:
-        if check.key_reused and (self._history is None or self._history.reject(self._period.name, self.key)):
-            _log.warning(rules.key_reused_warning(self._period))
-        if check.renewal is not None:
-            try:
-                self._commit(check.renewal, None)
-            except CoordError as error:
-                _log.info(
-                    "Could not renew the record of job %r for period %r, so it is still set to expire: %s",
-                    self._period.name,
-                    self.key,
-                    error,
-                )
+    def _enforce(self, deadline: float) -> None:
+        """Cancel the run if it has not ended by `deadline`. Never blocks."""
+        if self._end_lock.locked():
+            return
+        loop = self._store.loop
+        if (left := deadline - loop.clock()) > BRIEF_WAIT_SECONDS:
+            loop.later(min(left, _TIMER_SECONDS), partial(self._enforce, deadline))
+        else:
+            thread = loop.executor("time-limit")
+            thread.run(self._exceed_limit)
+            thread.run(thread.close)
+
+    def _exceed_limit(self) -> None:
+        self._cancellation = recorded = self._store.loop.event()
+        stack, name = stack_of(self._thread or NO_THREAD, self.coroutine()), self._period.name
+        if not self._end_lock.acquire(blocking=False):
+            recorded.set()
+            return
+        failure = rules.Failure(f"exceeded its time_limit of {self._time_limit:g} s", stack)
+        try:
+            self.move_to(NO_THREAD)
+            self._count_run(failed=True)
+            _log.error("Job %r %s in period %r, and was cancelled.", name, failure.error, self.key, stack=stack)
+            lapse(self._hold, REVOKED)
+            record_cancellation(self._store, self._period.path, self._recorder.record["began"], failure)
+        except CoordError as problem:
+            _log.warning("Job %r was cancelled, but that could not be recorded: %s", name, problem)
+        finally:
+            give_up(self._hold)
+            self.move_to(None)
+            recorded.set()
 
     def _count_run(self, *, failed: bool) -> None:
         if failed:
             count(self._caller, FAILED)
         if (loop := self._caller.loop) is not None:
-            loop.engine.counters.job_ran(self.lock_name, clock() - self._started_at, failed=failed)
+            # Publishing the metrics after each of many simultaneous runs would take a quarter of their CPU time.
+            seconds, urgent = loop.clock() - self._started_at, not self._store.is_batched
+            loop.engine.counters.job_ran(self.lock_name, seconds, failed=failed, urgent=urgent)
 
-    def _record_success(self, record: dict[str, Any]) -> None:
-        now = self._now()
+    def _record_success(self) -> None:
+        now = self._store.now()
         while True:
             try:
-                self._record_end(record, None, now)
+                self._record_end(None, now)
                 return
             except _TRANSIENT as problem:
                 _log.warning(
@@ -258,7 +301,7 @@ class JobInvocation:
                     raise
             self._hold.lost.wait(_PAUSE_SECONDS)
 
-    def _record_failure(self, record: dict[str, Any], error: BaseException | None) -> None:
+    def _record_failure(self, error: BaseException) -> None:
         if isinstance(error, SystemExit) and error.code in (0, None):
             _log.warning(
                 "Job %r called sys.exit(0) in period %r. The run counts as failed, because SIGTERM handlers exit in "
@@ -267,7 +310,7 @@ class JobInvocation:
                 self.key,
             )
         try:
-            self._record_end(record, repr(error), self._now())
+            self._record_end(rules.Failure(repr(error), traceback_of(error)), self._store.now())
         except CoordError as problem:
             _log.warning(
                 "Job %r failed for period %r, and the failure could not be recorded: %s",
@@ -276,9 +319,9 @@ class JobInvocation:
                 problem,
             )
 
-    def _record_end(self, record: dict[str, Any], error: str | None, now: float) -> None:
+    def _record_end(self, failure: rules.Failure | None, now: float) -> None:
         self._hold.check()
-        self._commit(rules.end(self._period, self._read, record, error, now), self._hold)
+        self._recorder.end(failure, now)
 
     def _release(self) -> None:
         try:
@@ -286,29 +329,6 @@ class JobInvocation:
         except CoordError as error:
             _log.info("Could not confirm that the lock of job %r was released: %s", self._period.name, error)
             give_up(self._hold)
-
-    def _read(self, path: str, linearizable: bool) -> tuple[Any, int]:
-        entry = self._config.entry(path, linearizable=linearizable)
-        if entry is None:
-            return None, 0
-        self._report_record(path, entry.value)
-        return entry.value, entry.revision
-
-    def _commit(self, update: rules.Update, hold: Hold | None) -> None:
-        with self._config.transaction() as transaction:
-            if hold is not None:
-                transaction.require(hold)
-            for path, revision in update.revisions.items():
-                transaction.require_revision(path, revision)
-            for put in update.puts:
-                transaction.put(put.key, put.value, ttl=put.ttl)
-        for put in update.puts:
-            self._report_record(put.key, put.value)
-
-    def _report_record(self, path: str, value: object) -> None:
-        loop = self._caller.loop
-        if loop is not None and (listener := loop.engine.counters.record_listener) is not None:
-            listener(path, value)
 
 
 def declare(caller: Caller, name: str) -> None:

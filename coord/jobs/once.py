@@ -10,16 +10,19 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, fields
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from coord.api.callables import Decorated, Name
 from coord.api.checks import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
-from coord.api.lock import Lock
+from coord.api.lock import Lock, check_delay
 from coord.errors import ConfigurationError
+from coord.jobs.controls import JobControls
 from coord.jobs.invocation import JobInvocation, count, declare
 from coord.jobs.key_history import KeyHistory
-from coord.jobs.records import KEEP_SECONDS, NOT_NOW, RECORDS, RETRY_SECONDS, check_key, job_of
-from coord.jobs.rules import Period
+from coord.jobs.records import KEEP_SECONDS, NOT_NOW, RECORDS, RETRY_SECONDS, JobRun, check_duration, check_key, job_of
+from coord.jobs.rules import Period, Trigger
+from coord.jobs.store import CoordinatorStore
 from coord.system.callbacks import check_result, check_sync
 
 if TYPE_CHECKING:
@@ -33,22 +36,8 @@ T_co = TypeVar("T_co", covariant=True)
 _ATTEMPTS_MAX = 1_000_000
 
 
-@dataclass(slots=True, frozen=True)
-class JobRun:
-    """The result of calling a job."""
-
-    #: "ran" if this call ran the function. Otherwise, the reason why it did not. "done": the job has already completed
-    #: for this period key. "busy": another worker is running the job or holds its lock. "resting": the job failed less
-    #: than `retry` seconds ago. "given_up": the job was started `attempts` times without success. "not_now": the key
-    #: function returned None.
-    outcome: str
-    key: str | None
-    #: The function's return value; None if it was not called.
-    result: Any = None
-
-
 class Job(Protocol[T_co]):
-    """A function decorated with `Coordinator.once`."""
+    """A function decorated with `Coordinator.once` or `Coordinator.schedule`."""
 
     def __call__(self, *arguments: Any, **keywords: Any) -> T_co | None:
         """Run the job unless it has already completed for the current period.
@@ -60,6 +49,32 @@ class Job(Protocol[T_co]):
 
     #: Like a call, but returns a `JobRun`.
     run: Callable[..., JobRun]
+
+    def pause(self, duration: float | None = None, *, reason: str = "", name: str | None = None) -> None:
+        """Prevent new runs in all workers, for `duration` seconds or until `resume`. A run in progress continues.
+
+        The pause survives restarts. If the job's name is a function, pass the `name` to pause. Waits for the group, and
+        raises the errors of `ConfigMap.put`.
+        """
+        ...
+
+    def resume(self, *, name: str | None = None) -> bool:
+        """End a pause, and return whether the job was paused. Waits and raises like `pause`."""
+        ...
+
+    def trigger(self, *, due: datetime | None = None, again: bool = False, timeout: float | None = -1) -> JobRun:
+        """Have a serving worker run this schedule now, and wait for the run. The result has no return value.
+
+        The run starts even if the job is paused, is in its retry delay or has no attempts left.
+
+        due: a past due time. None means the latest due time.
+        again: repeat a completed run, instead of returning the outcome "done".
+        timeout: seconds to wait for the run. -1 waits forever, and None uses `default_timeout`.
+
+        Raises CoordError if the run fails or no worker starts it within 15 s, and OutcomeUnknown if it is still running
+        at the timeout. Raises ConfigurationError if `due` is not a past due time, and TypeError for a `once` job.
+        """
+        ...
 
 
 class JobSettings:
@@ -80,6 +95,10 @@ class JobSettings:
         attempts: int | None = None,
         retry: float = RETRY_SECONDS,
         keep: float = KEEP_SECONDS,
+        backoff: bool = False,
+        time_limit: float | None = None,
+        lock_delay: float | None = None,
+        fenced: bool = False,
     ) -> None:
         self.name = name if callable(name) else check_name(name, "job", NAME_BYTES_MAX)
         if on_busy not in ("skip", "wait"):
@@ -92,23 +111,37 @@ class JobSettings:
                 raise ConfigurationError(
                     f"{what}={seconds!r} is invalid. Pass a non-negative number of seconds that is less than a billion."
                 )
-        self.caller = caller
+        check_duration("time_limit", time_limit)
+        check_delay(lock_delay)
+        self.caller, self.controls = caller, JobControls(caller, self.name)
+        self._time_limit, self._lock_delay, self._fenced = time_limit, lock_delay, fenced
         self.key = key if callable(key) else check_key(key)
         self.waits = on_busy == "wait"
         #: The timeout for acquiring the job's lock.
         self.timeout = timeout if self.waits else 0
-        self._attempts, self._retry, self._keep = attempts, retry, keep
+        self._attempts, self._retry, self._keep, self._backoff = attempts, retry, keep, backoff
         self._history = KeyHistory()
         if isinstance(self.name, str):
             declare(caller, self.name)
 
-    def new_run(self, name: str, key: object, explicit: bool) -> JobInvocation:
+    def new_run(
+        self,
+        name: str,
+        key: object,
+        explicit: bool,
+        store: CoordinatorStore | None = None,
+        trigger: Trigger | None = None,
+    ) -> JobInvocation:
         """Validate a call's name and period key, and return its `JobInvocation`. `explicit` is true if the caller
         passed the key."""
         name = check_name(name, "job", NAME_BYTES_MAX)
-        period = Period(name, check_key(key), explicit, self._attempts, self._retry, self._keep)
+        period = Period(name, check_key(key), explicit, self._attempts, self._retry, self._keep, self._backoff, trigger)
         is_own_key = not explicit and (callable(self.key) or key == self.key)
-        return JobInvocation(self.caller, period, self._history if is_own_key else None)
+        history = self._history if is_own_key else None
+        return JobInvocation(self.caller, store or CoordinatorStore(self.caller), period, history, self._time_limit)
+
+    def lock(self, run: JobInvocation) -> Lock:
+        return Lock(self.caller, run.lock_name, lock_delay=self._lock_delay, fenced=self._fenced)
 
     def report(self, run: JobInvocation | None, result: Any = None) -> JobRun:
         """Count the call in the metrics, and return its `JobRun`. `run` is None if there was no period key."""
@@ -132,7 +165,7 @@ def once(caller: Caller, name: Name, **options: Any) -> Callable[[Callable[..., 
         def call(*arguments: Any, **keywords: Any) -> Any:
             return run(*arguments, **keywords).result
 
-        decorated: Job[T] = function.wrap(call, run)
+        decorated: Job[T] = function.wrap(call, run, **job.controls.methods())
         return decorated
 
     return decorate
@@ -158,7 +191,7 @@ def execute(
     The run is skipped if `allowed()` returns False once the lock is held.
     """
     run.check_not_inside(threading.get_ident(), job.timeout)
-    lock = Lock(job.caller, run.lock_name)
+    lock = job.lock(run)
     hold = lock.acquire(timeout=job.timeout)
     if hold is None and not job.waits and (grace := run.grace()):
         hold = lock.acquire(timeout=grace)

@@ -7,8 +7,10 @@ its own and reads no clock.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from coord.jobs.attempts import DETAILS, TRACEBACK_LENGTH_MAX, history_after
 from coord.jobs.key_history import KeyUse
 from coord.jobs.records import (
     DONE,
@@ -16,12 +18,14 @@ from coord.jobs.records import (
     GIVEN_UP,
     KEEP_SECONDS,
     NEWEST,
+    PAUSED,
     RESTING,
     RETRY_SECONDS,
     RUNNING,
     record_path,
     retry_path,
 )
+from coord.wire.job_pause import pause_path, read_pause
 from coord.wire.job_summary import number_in, summarize
 
 if TYPE_CHECKING:
@@ -35,28 +39,11 @@ _ERROR_LENGTH_MAX = 200
 _TTL_MIN = 0.001
 #: A key counts as still in use if it is called again within this fraction of `keep` after it was superseded.
 _ABSENCE = 0.25
-
-
-class Period(NamedTuple):
-    """One period of a job, with the job's settings."""
-
-    name: str
-    key: str
-    #: The caller chose the key, as in a backfill, so it does not become the job's current period.
-    explicit: bool = False
-    attempts: int | None = None
-    retry: float = RETRY_SECONDS
-    keep: float = KEEP_SECONDS
-
-    @property
-    def path(self) -> str:
-        """The config key of the period's record."""
-        return record_path(self.name, self.key)
-
-    @property
-    def ttl(self) -> float:
-        """The TTL of a past period's record. It is at least the retry delay, so that the attempt count is not lost."""
-        return max(self.keep, self.retry, _TTL_MIN)
+#: A growing retry delay stops at this many seconds.
+_BACKOFF_SECONDS_MAX = 3600.0
+#: The TTL of the answer to a trigger, in case its requester has died.
+_ANSWER_SECONDS = 120.0
+_CRASHED = "interrupted: the worker died or lost the job's lock"
 
 
 class Put(NamedTuple):
@@ -72,9 +59,73 @@ class Update(NamedTuple):
     revisions: dict[str, int]
     puts: list[Put]
 
+    def without_details(self) -> Update:
+        """Return the update without tracebacks and earlier attempts."""
+        puts = [
+            put._replace(value={field: put.value[field] for field in put.value if field not in DETAILS})
+            if isinstance(put.value, dict)
+            else put
+            for put in self.puts
+        ]
+        return self._replace(puts=puts)
+
+
+class Trigger(NamedTuple):
+    """A request to run a schedule now. See `coord.jobs.triggers`."""
+
+    path: str
+    revision: int
+    by: str
+    #: In ISO 8601, or "" for the latest due time.
+    due: str
+    #: Whether a completed run is repeated.
+    again: bool
+
+    def answer(self, **fields: object) -> Update:
+        """Return the update that replaces the request with its answer."""
+        return Update({self.path: self.revision}, [Put(self.path, fields, _ANSWER_SECONDS)])
+
+
+class Failure(NamedTuple):
+    error: str
+    traceback: str = ""
+
+
+class Period(NamedTuple):
+    """One period of a job, with the job's settings."""
+
+    name: str
+    key: str
+    #: The caller chose the key, as in a backfill, so it does not become the job's current period.
+    explicit: bool = False
+    attempts: int | None = None
+    retry: float = RETRY_SECONDS
+    keep: float = KEEP_SECONDS
+    #: Whether the retry delay doubles with each attempt.
+    backoff: bool = False
+    #: A triggered run starts despite a pause, a retry delay and `attempts`.
+    trigger: Trigger | None = None
+
+    def delay(self, tries: int) -> float:
+        """Return the retry delay in seconds if attempt number `tries` fails."""
+        return _backoff(self.retry, tries) if self.backoff else self.retry
+
+    @property
+    def path(self) -> str:
+        """The config key of the period's record."""
+        return record_path(self.name, self.key)
+
+    @property
+    def ttl(self) -> float:
+        """The TTL of a past period's record. It is at least the retry delay, so that the attempt count is not lost."""
+        return max(self.keep, self.retry, _TTL_MIN)
+
 
 class RunStart(NamedTuple):
-    """The decision to start a run. The job may run once `update` is committed. Pass `record` to `end` afterwards."""
+    """The decision to start a run. The job may run once `update` is committed. Pass `record` to `end` afterwards.
+
+    If the record's state is FAILED, the update records a repeated crash instead, and the job must not run.
+    """
 
     record: dict[str, Any]
     update: Update
@@ -137,12 +188,16 @@ def key_reused_warning(period: Period) -> str:
 
 
 def obstacle(period: Period, read: Read, record: dict[str, Any], host: str | None, now: float) -> str | None:
-    """Return the reason why the period must not run (DONE, RESTING or GIVEN_UP), or None if it may run.
+    """Return the reason why the period must not run (DONE, PAUSED, RESTING or GIVEN_UP), or None if it may run.
 
     `host` is the name of the member on the caller's machine, if any. `now` is a Unix timestamp.
     """
-    if record.get("state") == DONE:
+    if record.get("state") == DONE and not (period.trigger and period.trigger.again):
         return DONE
+    if period.trigger is not None:
+        return None
+    if (pause := read_pause(path := pause_path(period.name), read(path, False)[0])) and pause.is_active(now):
+        return PAUSED
     if record.get("state") == FAILED and _is_in_retry_delay(period, read, record, host, now):
         return RESTING
     return GIVEN_UP if period.attempts is not None and _tries(record) >= period.attempts else None
@@ -156,6 +211,7 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
     The caller holds the job's lock, and the transaction must require that hold. After a conflict, call this again:
     renewals change records without the lock.
     """
+    read = cache(read)  # the transaction must require the revisions that the decision was based on
     # After this read, plain reads also include everything that earlier holders of the lock wrote.
     previous, revision = _read_record(period, read, linearizable=True)
     own = _StoredRecord(period.path, previous, revision)
@@ -164,13 +220,27 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
         previous = {}
     if reason := obstacle(period, read, previous, host, now):
         return reason
+    crashes = int(number_in(previous.get("crashes")) or 0) + (previous.get("state") == RUNNING)
+    if previous.get("state") == RUNNING and crashes > 1 and period.retry and period.trigger is None:
+        # One crash may have any cause. After more, the job itself may be killing each worker that takes it over.
+        delayed = period._replace(retry=_backoff(period.retry, crashes - 1), backoff=False)
+        update = end(delayed, read, previous | {"crashes": crashes, "host": host}, Failure(_CRASHED), now)
+        return RunStart(update.puts[-1].value, update)
     newest, _ = read(NEWEST + period.name, False)
     current = _read_newest(period, read, newest)
     record = {"state": RUNNING, "tries": _tries(previous) + 1, "by": by, "began": now, "ended": None, "error": ""}
     record |= _history(current if current is not None and current.revision > revision else own)
-    record |= {"explicit": period.explicit, "keep": period.ttl, "host": host}
+    record |= {"explicit": period.explicit, "keep": period.ttl, "host": host, "delay": period.delay(_tries(record))}
+    if previous:
+        record |= {"crashes": crashes, "earlier": history_after(previous)}
     ttl = period.ttl if period.explicit and newest != period.key else None
-    update = Update({period.path: revision}, [Put(period.path, record, ttl)])
+    if period.trigger is None:
+        update = Update({pause_path(period.name): read(pause_path(period.name), False)[1]}, [])
+    else:
+        record["triggered_by"] = period.trigger.by
+        update = period.trigger.answer(key=period.key, tries=record["tries"])
+    update.revisions[period.path] = revision
+    update.puts.append(Put(period.path, record, ttl))
     if not period.explicit and newest != period.key:
         if current is not None and isinstance(current.value, dict) and current.value.get("was_absent"):
             # Keys that recur supersede each other by renewals. A new run, such as a backfill, is not a sign of that.
@@ -179,20 +249,22 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
     return RunStart(record, update)
 
 
-def end(period: Period, read: Read, record: dict[str, Any], error: str | None, now: float) -> Update:
-    """Return the update that records the end of a run. `record` comes from `begin`, and `error` is None on success.
+def end(period: Period, read: Read, record: dict[str, Any], failure: Failure | None, now: float) -> Update:
+    """Return the update that records the end of a run. `record` comes from `begin`, and `failure` is None on success.
 
     The transaction must require the hold of the job's lock. It is idempotent.
     """
-    state = DONE if error is None else FAILED
-    ended = {**record, "state": state, "error": (error or "")[:_ERROR_LENGTH_MAX], "ended": now}
     puts = []
-    if state == DONE:
-        ended |= {"last_success": now, "failures": 0}
+    if failure is None:
+        ended = record | {"state": DONE, "error": "", "ended": now, "last_success": now, "failures": 0}
     else:
-        ended |= {"failures": record["failures"] + 1, "retry": period.retry}
-        if period.retry:
-            puts.append(Put(retry_path(period.name, period.key), record["tries"], period.retry))
+        # An exception's text may contain lone surrogates, as file names do.
+        error, traceback = (text.encode(errors="backslashreplace").decode() for text in failure)
+        delay, failures = period.delay(_tries(record)), int(number_in(record.get("failures")) or 0) + 1
+        ended = record | {"state": FAILED, "error": error[:_ERROR_LENGTH_MAX], "ended": now, "failures": failures}
+        ended |= {"retry": delay, "traceback": traceback[-TRACEBACK_LENGTH_MAX:]}
+        if delay:
+            puts.append(Put(retry_path(period.name, period.key), _tries(record), delay))
     newest, _ = read(NEWEST + period.name, False)
     puts.append(Put(period.path, ended, None if newest == period.key else period.ttl))
     return Update({}, puts)
@@ -247,6 +319,11 @@ def _is_written_on(host: str | None, record: dict[str, Any]) -> bool:
     Older releases do not store the host, so their records match any host.
     """
     return host is not None and record.get("host", host) == host
+
+
+def _backoff(first: float, count: int) -> float:
+    """Return delay number `count` of a series that starts with `first` and doubles."""
+    return max(first, min(first * 2.0 ** min(count - 1, 32), _BACKOFF_SECONDS_MAX))
 
 
 def _tries(record: dict[str, Any]) -> int:

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from coord.api.callables import Decorated
 from coord.errors import ConfigurationError
 from coord.jobs.definition import Schedule
-from coord.jobs.once import Job, JobRun, execute
+from coord.jobs.once import Job, execute
+from coord.jobs.records import JobRun
 from coord.jobs.timer import start
 from coord.system.logs import Log
 
@@ -47,7 +48,7 @@ def schedule(caller: Caller, name: str, when: str | float, **options: Any) -> Ca
         def call(*arguments: Any, **keywords: Any) -> Any:
             return run(*arguments, **keywords).result
 
-        decorated: Job[T] = function.wrap(call, run)
+        decorated: Job[T] = function.wrap(call, run, **declared.job.controls.methods())
         declare(declared, function, decorated)
         return decorated
 

@@ -9,43 +9,29 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any
 
-from coord.api.config_map import ConfigMap
-from coord.api.lock import Lock
-from coord.calls.config_writes import outcome
-from coord.calls.serving import recycling_postponed
-from coord.errors import CoordError, OutcomeUnknown, QueueFull, Unavailable
-from coord.jobs.once import execute
+from coord.calls.caller import Caller
+from coord.engine.loop import Loop
+from coord.jobs.batching import Batcher
+from coord.jobs.check import ScheduleCheck
+from coord.jobs.definition import Schedule
+from coord.jobs.listing import serving_workers
 from coord.jobs.plan import SchedulePlan
-from coord.jobs.records import DONE, GIVEN_UP, RAN
-from coord.machine import commands
-from coord.machine.values import encode_value
+from coord.jobs.presence import Presence
+from coord.jobs.store import CoordinatorStore
 from coord.system.logs import Log
-from coord.wire.timetable import SERVING, period_key
-
-if TYPE_CHECKING:
-    from coord.api.hold import Hold
-    from coord.calls.caller import Caller
-    from coord.engine.loop import Loop
-    from coord.engine.proposals import Maker
-    from coord.jobs.definition import Schedule
-    from coord.jobs.invocation import JobInvocation
-    from coord.system.threads import Dispatcher
+from coord.system.threads import Dispatcher, Task
+from coord.wire.timetable import period_key
 
 _log = Log("coord.jobs")
 
 #: The shortest and the longest pause between two readings of the wall clock, in seconds.
 _TICK_SECONDS_MIN, _TICK_SECONDS_MAX = 0.002, 1.0
-#: Seconds between the checks of a due time that is not done; and after a refusal, which may have cost a log entry.
-_POLL_SECONDS, _REFUSED_SECONDS = 1.0, 10.0
 #: Seconds before a lasting problem is logged again.
 _REPORT_SECONDS = 600.0
 #: Checks that may wait for the group at the same time. A check no longer counts once its function has been called.
-_CHECKS_MAX = 16
-_TRANSIENT = Unavailable, OutcomeUnknown, QueueFull
+_CHECKS_MAX = 48
 
 
 def start(schedule: Schedule, loop: Loop) -> None:
@@ -79,9 +65,12 @@ class Timer:
         #: When the next tick is due, and when each problem was last logged, by the loop's clock.
         self._tick_at = math.inf
         self._reported: dict[object, float] = {}
-        #: The session and the number of schedules in this process's `SERVING` key, and when it may next be written.
-        self._announced: tuple[int, int] | None = None
-        self._announce_at = -math.inf
+        #: By name, the checks whose run was cancelled but has not returned.
+        self._stuck: dict[str, set[object]] = {}
+        #: The config keys of the schedules.
+        self._paths: set[str] = set()
+        self._presence = Presence(caller, loop, partial(self._tick_in, 0.0))
+        self._batcher = Batcher(caller, loop)
         self._serving = caller.serving
         self._serving.add(self, loop)
 
@@ -90,8 +79,7 @@ class Timer:
         return self._jobs.stopping or not self._loop.running
 
     def unserved(self) -> list[str]:
-        lists = (names for key, names in ConfigMap(self._caller).items(SERVING) if key != SERVING + self._caller.owner)
-        served = {str(name) for names in lists if isinstance(names, list) for name in names}
+        served = serving_workers(CoordinatorStore(self._caller), without=self._caller.owner)
         return [f"schedule {name!r}" for name in self._plans.copy() if name not in served]
 
     # -- on the loop's thread
@@ -99,38 +87,11 @@ class Timer:
     def serving_changed(self) -> None:
         self._tick_in(0.0)
 
-    def _announce(self) -> None:
-        """Keep this process's `SERVING` key up to date. Elections and shards are visible without one."""
-        loop, key = self._loop, SERVING + self._caller.owner
-        wanted = (loop.engine.numbering.session, len(self._plans)) if self._serving.active else None
-        if wanted == self._announced or loop.clock() < self._announce_at or self._stopping:
-            return
-
-        def done(reply: Any) -> None:
-            try:
-                if isinstance(reply, CoordError):
-                    raise reply
-                outcome(reply, self._caller.view.config)
-                self._announced, self._announce_at = wanted, -math.inf
-            except CoordError as error:
-                is_transient = isinstance(error, _TRANSIENT)
-                self._announce_at = loop.clock() + (_POLL_SECONDS if is_transient else _REPORT_SECONDS)
-                if not is_transient and not self._stopping:
-                    _log.warning("Other processes cannot see that %s runs schedules: %s", loop.name, error)
-
-        self._announce_at = math.inf
-        maker: Maker = commands.put if wanted else commands.delete
-        arguments = (key, encode_value(sorted(self._plans)), True) if wanted else (key,)
-        try:
-            if not loop.engine.submit(maker, arguments, done):
-                self._announce_at = -math.inf
-        except CoordError as error:
-            done(error)
-
     def add(self, schedule: Schedule) -> None:
         name = schedule.name
         is_idle = name in self._waiting or name not in self._plans
         self._plans[name] = schedule, SchedulePlan(schedule.timetable, schedule.grace, f"{self._caller.owner} {name}")
+        self._paths.add(schedule.path)
         if is_idle:
             self._wait(name)
 
@@ -159,7 +120,11 @@ class Timer:
             self._idle_from = now
             self._idle_until = min((plan.wake_at for plan in self._waiting.values()), default=math.inf)
         self._tick_in(self._idle_until - now)
-        self._announce()
+        if not self._stopping:
+            self._presence.update(self._paths if self._serving.active else ())
+        for name in self._presence.triggers:
+            if self._waiting.pop(name, None) is not None:
+                self._queued.append(name)
         self._start_checks()
         self._report_long_runs(now)
 
@@ -169,20 +134,26 @@ class Timer:
         The overdue alert alone does not tell the operator which process to restart.
         """
         for name, following in self._running.items():
-            if now > following + _REPORT_SECONDS and self._is_unreported((name, "long run")):
+            if now > following + _REPORT_SECONDS and self.is_unreported((name, "long run")):
                 _log.warning(
                     "Schedule %r cannot start its run for %s, because an earlier run is still running in this process. "
-                    "If that run hangs, restart the process.",
+                    "If that run hangs, use `coord job cancel`, and set a time_limit.",
                     name,
                     period_key(following),
                 )
 
     def _start_checks(self) -> None:
-        while self._queued and len(self._checking) < _CHECKS_MAX and self._serving.active and not self._stopping:
+        while self._queued and len(self._checking) < _CHECKS_MAX and self.may_run:
             name = self._queued.popleft()
             self._checking.add(name)
-            thread = self._loop.executor(f"schedule {name}")
-            self._starter.run(partial(thread.run, partial(self._work, *self._plans[name], thread)))
+            is_alone = len(self._checking) == 1 and not self._queued
+            store = CoordinatorStore(self._caller, None if is_alone else self._batcher.commit, loop=self._loop)
+            check = ScheduleCheck(self, *self._plans[name], store, self._stuck.setdefault(name, set()))
+            thread, work = (
+                self._loop.executor(f"schedule {name}"),
+                partial(check.work, self._presence.triggers.get(name)),
+            )
+            self._starter.run(partial(thread.run, partial(_run_and_close, work, thread)))
 
     def _on_call(self, name: str, following: float) -> None:
         self._checking.discard(name)
@@ -197,79 +168,18 @@ class Timer:
 
     # -- on the thread of a check
 
-    def _work(self, schedule: Schedule, plan: SchedulePlan, thread: Dispatcher) -> None:
-        seconds: float | None = _POLL_SECONDS
-        try:
-            if not self._stopping:
-                self._check(schedule, plan)
-                seconds = None if plan.pending() is None else _POLL_SECONDS
-        except _TRANSIENT as error:
-            if self._is_unreported(type(error)):
-                _log.warning("Schedules cannot run now, and will be retried every second: %s", error)
-        except Exception as error:
-            seconds = _REFUSED_SECONDS
-            if self._is_unreported((schedule.name, type(error))):
-                report = _log.error if isinstance(error, CoordError) else _log.exception
-                report("Schedule %r cannot run, and will be retried every %g s: %s", schedule.name, seconds, error)
-        finally:
-            plan.wait(self._loop.wall_clock(), seconds)
-            self._loop.post(partial(self._on_end, schedule.name))
-            thread.close()
+    @property
+    def may_run(self) -> bool:
+        return self._serving.active and not self._stopping
 
-    def _check(self, schedule: Schedule, plan: SchedulePlan) -> None:
-        """Refresh the stored timetable, and start the pending run if possible.
+    def on_call(self, name: str, following: float) -> None:
+        """Record that a schedule's function is being called. `following` is its next due time."""
+        self._loop.post(partial(self._on_call, name, following))
 
-        While waiting for another worker or for a retry delay, a check performs only reads.
-        """
-        plan.start(self._loop.wall_clock())
-        plan.accept(schedule.update_key(lambda stored: plan.refreshed(stored, schedule.was_replaced)))
-        if (due := plan.pending()) is None:
-            return
-        run = schedule.new_run(due)
-        # The lock first: a run records its end before it releases the lock.
-        lock, obstacle = Lock(self._caller, run.lock_name).describe(), run.obstacle()
-        if obstacle == DONE:
-            schedule.complete(due, ran=False)
-            plan.finish()
-        elif lock.holders or lock.delay:
-            return
-        elif obstacle == GIVEN_UP or plan.is_missed():
-            reason = "it has no attempts left" if obstacle == GIVEN_UP else "its grace period has passed"
-            _log.warning("Schedule %r: the run for %s was abandoned, because %s.", schedule.name, run.key, reason)
-            plan.finish()
-        elif obstacle is None and schedule.can_run():
-            self._run(schedule, plan, due, run)
-        elif obstacle is None and self._is_unreported("event loop"):
-            _log.warning("Async schedules cannot run in this process. Use the coordinator on a running event loop.")
+    def on_end(self, name: str) -> None:
+        self._loop.post(partial(self._on_end, name))
 
-    def _run(self, schedule: Schedule, plan: SchedulePlan, due: float, run: JobInvocation) -> None:
-        ending = "failed"
-
-        def call(hold: Hold) -> None:
-            nonlocal ending
-            self._loop.post(partial(self._on_call, schedule.name, schedule.timetable.after(due) or math.inf))
-            # Without this, the last worker could stop before it has updated the timetable's key.
-            stack.enter_context(self._jobs.awaited())
-            schedule.call(due, hold)
-            ending = "finished, but could not be recorded, and may be repeated"
-
-        def allowed() -> bool:
-            stays = stack.enter_context(recycling_postponed())
-            return stays and self._serving.active and not self._stopping and plan.may_start(self._loop.wall_clock())
-
-        with ExitStack() as stack:
-            try:
-                execute(schedule.job, run, call, allowed)
-            except BaseException:
-                if run.outcome != RAN:
-                    raise
-                _log.exception("Schedule %r: the run for %s %s.", schedule.name, run.key, ending)
-                return
-            if run.outcome in (RAN, DONE):
-                schedule.complete(due, ran=run.outcome == RAN)
-                plan.finish()
-
-    def _is_unreported(self, problem: object) -> bool:
+    def is_unreported(self, problem: object) -> bool:
         """Return whether to log the problem now. Repeats are rate-limited.
 
         Nothing is logged while the coordinator is stopping, because errors are expected then.
@@ -279,3 +189,10 @@ class Timer:
             return False
         self._reported[problem] = now
         return True
+
+
+def _run_and_close(work: Task, thread: Dispatcher) -> None:
+    try:
+        work()
+    finally:
+        thread.close()

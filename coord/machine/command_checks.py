@@ -58,6 +58,7 @@ from coord.machine.commands import (
     REPORT_BRANCH,
     REPORT_HASH,
     RESOLVE,
+    REVOKE,
     SET_EPOCH,
     SET_ID_PREFIX,
     SET_LIMITS,
@@ -393,6 +394,13 @@ def _check_recall(command: Command) -> None:
     _need(is_text(command[4], LOCK_NAME_BYTES_MAX), "lock name")
 
 
+def _check_revoke(command: Command) -> None:
+    _check_sender(command, 8)
+    name, holder, token, delivered = command[4:]
+    _need(is_text(name, LOCK_NAME_BYTES_MAX) and type(delivered) is bool, "lock name or flag")
+    _need(_is_number(holder, 1, UNSIGNED_MAX) and _is_number(token, 1), "holder or token")
+
+
 def _check_acquire_for(command: Command) -> None:
     _check_acquire(command[:-1])
     _need(_is_number(command[-1], 1), "ttl")
@@ -444,4 +452,5 @@ _CHECKS: dict[int, Callable[[Command], None]] = {
     CACHE: _check_cancel,
     UNCACHE: _check_cancel,
     RECALL: _check_recall,
+    REVOKE: _check_revoke,
 }

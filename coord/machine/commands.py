@@ -25,7 +25,7 @@ RENEW_KEY, DELETE_PREFIX, MOVE = 38, 39, 40
 REPORT_BRANCH = 41
 ACQUIRE, RELEASE, CANCEL, SET_VALUE, DOWNGRADE = 48, 49, 50, 51, 52
 ACQUIRE_FOR, RENEW_HOLD = 53, 54
-CACHE, UNCACHE, RECALL = 55, 56, 57
+CACHE, UNCACHE, RECALL, REVOKE = 55, 56, 57, 58
 
 FIRST_VERSION = 1
 #: The `version` that makes `decode` accept every command that this release supports.
@@ -34,7 +34,7 @@ ANY_VERSION = 255
 SINCE: dict[int, int] = dict.fromkeys(
     (COMMIT, RESOLVE, ACKNOWLEDGE, SET_ROSTER, RENEW_KEY, DELETE_PREFIX, ACQUIRE_FOR, RENEW_HOLD, MOVE), 2
 ) | dict.fromkeys((REPORT_BRANCH, SET_ID_PREFIX, CLOSE_GATE, LIMIT_TTL), 3)
-SINCE |= dict.fromkeys((CACHE, UNCACHE, RECALL), 4)
+SINCE |= dict.fromkeys((CACHE, UNCACHE, RECALL, REVOKE), 4)
 
 #: Kinds of compare in a transaction. The last three were added in version 2.
 COMPARE_REVISION, COMPARE_HOLD, COMPARE_EXISTS, COMPARE_EMPTY, COMPARE_VALUE = 1, 2, 3, 4, 5
@@ -407,6 +407,16 @@ def uncache(session: int, sequence: int, low_water: int, name: str, request: int
 def recall(session: int, sequence: int, low_water: int, name: str) -> bytes:
     """Recall the cached holds of the lock `name` without requesting the lock. Requires protocol version 4."""
     return pack((RECALL, session, sequence, low_water, name))
+
+
+def revoke(
+    session: int, sequence: int, low_water: int, name: str, holder: int, token: int, delivered: bool = False
+) -> bytes:
+    """Revoke the holds of the session `holder` that have `token`. Requires protocol version 4.
+
+    delivered: the holder knows of an earlier revocation, but will not release the lock. See `coord.machine.hold_ttls`.
+    """
+    return pack((REVOKE, session, sequence, low_water, name, holder, token, delivered))
 
 
 def set_value(session: int, sequence: int, low_water: int, name: str, request: int, token: int, value: bytes) -> bytes:

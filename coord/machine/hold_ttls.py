@@ -1,6 +1,11 @@
-"""The TTLs of lock requests.
+"""The TTLs and revocations of lock requests.
 
 They are stored separately from the holds, because members and clients of earlier releases rely on a hold's fields.
+
+A *revoked* hold still excludes other requests, because its holder may not know yet. The holder acknowledges by
+releasing the hold. Until then the leader does not renew its session, so its lease ends first in any case. If the holder
+knows but will not release, the revocation is marked as *delivered*. The renewals then resume, and the hold expires
+after one session TTL. A revocation is stored as a TTL that no renewal can replace.
 """
 
 from __future__ import annotations
@@ -8,11 +13,14 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from coord.machine.cluster_clock import TIME_MAX
+from coord.machine.commands import SIGNED_MAX
 from coord.machine.digests import MASK, lock_digest
 from coord.machine.expiry import Expiry
 
 #: (session, request), where `request` is the sequence number of the acquire command.
 RequestId = tuple[int, int]
+#: The `Ttl.sequence` of a revocation.
+_REVOKED = SIGNED_MAX
 
 
 class Ttl(NamedTuple):
@@ -31,17 +39,35 @@ class HoldTtls:
         self.records: dict[RequestId, Ttl] = {}
         self.expiry: Expiry[RequestId] = Expiry()
         self.digest = 0
+        self.undelivered: set[RequestId] = set()
 
     def put(self, id: RequestId, ttl: Ttl) -> None:
         self.remove(id)
         self.records[id] = ttl
-        self.expiry.set(id, ttl.ends_at)
+        if (ttl.sequence, ttl.ends_at) == (_REVOKED, TIME_MAX):
+            self.undelivered.add(id)
+        else:
+            self.expiry.set(id, ttl.ends_at)
         self.digest = (self.digest + lock_digest((*id, *ttl))) & MASK
 
     def remove(self, id: RequestId) -> None:
         if (ttl := self.records.pop(id, None)) is not None:
+            self.undelivered.discard(id)
             self.expiry.set(id, 0)
             self.digest = (self.digest - lock_digest((*id, *ttl))) & MASK
+
+    def revoke(self, id: RequestId, session_ttl: int) -> None:
+        """Mark a hold as revoked. Idempotent."""
+        if not self.is_revoked(id):
+            self.put(id, Ttl(session_ttl, _REVOKED, TIME_MAX))
+
+    def deliver(self, id: RequestId, now: int) -> None:
+        """Mark the revocation of a hold as delivered, if it has one. Idempotent."""
+        if id in self.undelivered:
+            self.granted(id, now)
+
+    def is_revoked(self, id: RequestId) -> bool:
+        return (ttl := self.records.get(id)) is not None and ttl.sequence == _REVOKED
 
     def granted(self, id: RequestId, now: int) -> None:
         """Start the request's TTL, if it has one."""

@@ -25,6 +25,22 @@ def apply(table: LockTable, session: SessionRecord, limits: Limits, index: int, 
     return _REQUEST_HANDLERS[command[0]](table, session, index, now, command)
 
 
+def revoke(table: LockTable, sessions: Mapping[int, SessionRecord], index: int, now: int, command: Command) -> Reply:
+    """Apply a revoke command. The reply has the number of matching holds."""
+    _, _, _, _, name, holder, token, delivered = command
+    if (lock := table.record(name)) is None:
+        return replies.OK, index, 0
+    holds = {id: hold for id, hold in lock.holders.items() if (hold.session, hold.token) == (holder, token)}
+    for id, hold in holds.items():
+        if delivered:
+            table.ttls.deliver(id, now)
+        else:
+            table.ttls.revoke(id, sessions[holder].ttl)
+            table.recall(lock, now)
+            table.replace_hold(lock, hold)  # notifies the holder
+    return replies.OK, index, len(holds)
+
+
 def empty_queues(table: LockTable, sessions: Mapping[int, SessionRecord], index: int, now: int) -> None:
     """Remove every waiting request, and recall the cached holds.
 
@@ -101,7 +117,7 @@ def _cache(table: LockTable, session: SessionRecord, index: int, now: int, comma
         return replies.NOT_HELD_REPLY
     cache = lock.cache or CacheState(())
     # A pin or a second permit would come between two uses of the hold.
-    if lock.queue or cache.recall_ends or lock.pins or lock.permits != 1:
+    if lock.queue or cache.recall_ends or lock.pins or lock.permits != 1 or table.is_revoked(id, request):
         _remove(table, session, index, now, name, request, "")
         return replies.OK, index, 1
     table.set_cache(lock, CacheState(tuple(sorted({*cache.holds, (id, request)}))), [(id, request)])
@@ -176,7 +192,7 @@ def _set_value(table: LockTable, session: SessionRecord, index: int, now: int, c
 def _renew(table: LockTable, session: SessionRecord, index: int, now: int, command: Command) -> Reply:
     _, id, sequence, _, name, request, ttl = command
     hold = table.hold(id, request)
-    if hold is None or hold.name != name:
+    if hold is None or hold.name != name or table.is_revoked(id, request):
         return replies.NOT_HELD_REPLY
     table.ttls.renew((id, request), ttl, sequence, now)
     return replies.OK, index, 1

@@ -22,8 +22,8 @@ from coord.machine.recalls import RECALL_NANOSECONDS, CacheState
 #: A fencing token is the epoch followed by this many bits for the log index of the grant. It is always below 2**63.
 EPOCH_SHIFT = 39
 
-#: Events for a request. GONE: it no longer holds or waits. CHANGED: its hold has a new value or mode, or was cached or
-#: recalled.
+#: Events for a request. GONE: it no longer holds or waits. CHANGED: its hold has a new value or mode, or was cached,
+#: recalled or revoked.
 GRANTED, GONE, CHANGED = "granted", "gone", "changed"
 
 #: A lock-delay: (end for exclusive requests, end for shared requests, the lost owner or "" if there were several).
@@ -240,9 +240,12 @@ class LockTable:
         return self._waits.get((session, request))
 
     def is_held(self, name: str, session: int, request: int, token: int) -> bool:
-        """Return whether this request holds the lock `name` with exactly this token."""
+        """Return whether this request holds the lock `name` with exactly this token, and has not been revoked."""
         hold = self._holds.get((session, request))
-        return hold is not None and hold.token == token and hold.name == name
+        return hold is not None and hold.token == token and hold.name == name and not self.is_revoked(session, request)
+
+    def is_revoked(self, session: int, request: int) -> bool:
+        return bool(self.ttls.records) and self.ttls.is_revoked((session, request))
 
     # -- the apply thread: queries
 

@@ -22,7 +22,7 @@ from coord.machine.transaction_table import UNDECIDED
 _WINDING_UP = frozenset(
     (
         *(commands.RELEASE, commands.CANCEL, commands.SET_VALUE, commands.DOWNGRADE, commands.RENEW_HOLD),
-        *(commands.CLOSE_SESSION, commands.RESOLVE, commands.ACKNOWLEDGE, commands.REPORT_BRANCH),
+        *(commands.CLOSE_SESSION, commands.RESOLVE, commands.ACKNOWLEDGE, commands.REPORT_BRANCH, commands.REVOKE),
     )
 )
 

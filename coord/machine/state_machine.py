@@ -284,6 +284,8 @@ class Machine:
             reply = self._delete(index, session, command)
         elif operation == commands.TRANSACTION:
             reply = self._transaction(index, session, command)
+        elif operation == commands.REVOKE:
+            reply = lock_commands.revoke(self.locks, self.sessions, index, self._clock.now, command)
         elif operation >= commands.ACQUIRE:
             refusal = quotas.lock_refusal(self, session, command)
             reply = refusal or lock_commands.apply(self.locks, session, self.limits, index, self._clock.now, command)

@@ -110,7 +110,8 @@ class MachineState:
     @property
     def format(self) -> int:
         """The oldest format that can represent this state."""
-        if any(lock.cache for lock in self.locks.records()):
+        ttls = self.locks.ttls
+        if any(lock.cache for lock in self.locks.records()) or any(map(ttls.is_revoked, ttls.records)):
             return FORMAT_VERSION
         if self.transactions.needs_version_3 or self.locks.gate != NO_GATE:
             return PROTOCOL_3_FORMAT

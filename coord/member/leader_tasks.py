@@ -9,8 +9,8 @@ memory, and acknowledges a renewal only if all of the following are true:
 - the leader has not itself proposed to end the session.
 
 If any of these conditions were dropped, two clients could hold the same lock. The leader also ignores renewals of a
-session that has been marked for termination. Its lease then expires, as if its owner were partitioned, before its locks
-are granted to another client.
+session that has been marked for termination, or that has not acknowledged the revocation of a hold. Its lease then
+expires, as if its owner were partitioned, before its locks are granted to another client.
 """
 
 from __future__ import annotations
@@ -204,6 +204,8 @@ class LeaderTasks:
         if error is not None or not self._is_still_leader() or session in self._expiring:
             return
         if self._machine.store.row(ending_key(session)) is not None:
+            return
+        if any(holder == session for holder, _ in self._machine.locks.ttls.undelivered):
             return
         found = self._machine.sessions.get(session)
         if found is not None:

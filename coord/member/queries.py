@@ -162,7 +162,8 @@ def is_held(replica: MemberContext, name: object, session: int, request: int, to
 
     The grant must also match `token` and `shared`. Any thread may call this.
     """
-    hold = replica.machine.locks.hold(session, request)
+    locks = replica.machine.locks
+    hold = None if locks.is_revoked(session, request) else locks.hold(session, request)
     return hold is not None and (hold.name, hold.token, hold.shared) == (name, token, shared)
 
 

@@ -280,8 +280,8 @@ class Replica(EngineBase):
         return self.core.leader is not None
 
     @property
-    def can_cache_locks(self) -> bool:
-        return protocol.active("cached locks", self.machine.protocol)
+    def protocol_version(self) -> int:
+        return self.machine.protocol
 
     @property
     def is_sole_voter(self) -> bool:

@@ -25,6 +25,7 @@ from coord.paxos.operations import DECISION
 from coord.raft.quorum import majority
 from coord.raft.roles import LEADER
 from coord.security.permissions import ELECTION
+from coord.wire.job_pause import active_pauses
 from coord.wire.owner_names import shown
 from coord.wire.shard_summary import ShardSummary, is_shard_lock
 
@@ -37,6 +38,7 @@ _LISTS = (
     "history",
     "jobs",
     "schedules",
+    "pauses",
     "shards",
     "elections",
     "locks",
@@ -82,6 +84,7 @@ def report_of(replica: ReportContext) -> dict[str, Any]:
     # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
     jobs = sorted(job_summaries(replica), key=lambda job: not job.failures)
     schedules = sorted(replica.schedule_index.summaries(jobs, time.time()), key=lambda schedule: -schedule.overdue)
+    pauses = list(active_pauses(replica.schedule_index.pauses(), time.time()).values())
     shards = sorted(replica.shard_index.summaries(), key=lambda one: (not one.unowned, one.name))
     report = {
         "node": core.name,
@@ -104,6 +107,8 @@ def report_of(replica: ReportContext) -> dict[str, Any]:
         "job_count": len(jobs),
         "schedules": [schedule._asdict() for schedule in schedules[:_ROWS_MAX]],
         "schedule_count": len(schedules),
+        "pauses": [pause._asdict() for pause in pauses[:_ROWS_MAX]],
+        "pause_count": len(pauses),
         "shards": [_shard_set(one) for one in shards[:_ROWS_MAX]],
         "shard_count": len(shards),
         "elections": [_lock(lock, now) for lock in elections[:_ROWS_MAX]],

@@ -56,7 +56,6 @@ from coord.wire.client_messages import (
     WatchUpdate,
 )
 from coord.wire.frame import Identity
-from coord.wire.version import active
 
 #: A client returns to its preferred member only if that member lags by at most this many entries.
 _BEHIND_MAX = 1000
@@ -252,8 +251,8 @@ class Remote(EngineBase):
         return self.connection.address is not None
 
     @property
-    def can_cache_locks(self) -> bool:
-        return active("cached locks", self.connection.protocol)
+    def protocol_version(self) -> int:
+        return self.connection.protocol
 
     def may_decide(self) -> bool:
         """Return whether the group can be expected to answer a request soon."""
@@ -494,8 +493,8 @@ class Remote(EngineBase):
             locks.released(proposal.arguments[1])
         elif proposal.kind == commands.DOWNGRADE and reply[0] == replies.GRANTED:
             # The caller must see the new mode and token even if their update was lost.
-            if locks.hold(known.session, request := proposal.arguments[1]) is not None:
-                self._events += locks.change([(request, HELD, reply[1], reply[2], True)])
+            if (hold := locks.hold(known.session, request := proposal.arguments[1])) is not None:
+                self._events += locks.change([(request, hold.state, reply[1], reply[2], True)])
         elif proposal.kind == commands.CLOSE_SESSION:
             known.ended()
         if replies.lacks_value(reply):

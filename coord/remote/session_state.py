@@ -14,7 +14,9 @@ from coord.machine import sessions
 from coord.machine.lock_table import CHANGED, LockEvent
 from coord.machine.lock_table import GONE as LOCK_GONE
 from coord.machine.replies import Reply
-from coord.wire.client_messages import CACHED, GONE, HELD, LockRow
+from coord.wire.client_messages import CACHED, GONE, HELD, REVOKED, LockRow
+
+_GRANTED = HELD, CACHED, REVOKED
 
 
 class Holding(NamedTuple):
@@ -23,7 +25,7 @@ class Holding(NamedTuple):
     token: int
     slot: int
     shared: bool
-    reusable: bool = False
+    state: str = HELD
 
 
 class ClientLocks:
@@ -51,7 +53,11 @@ class ClientLocks:
 
     def is_reusable(self, session: int, request: int) -> bool:
         hold = self.hold(session, request)
-        return hold is not None and hold.reusable
+        return hold is not None and hold.state == CACHED
+
+    def is_revoked(self, session: int, request: int) -> bool:
+        hold = self.hold(session, request)
+        return hold is not None and hold.state == REVOKED
 
     def is_known(self, request: int) -> bool:
         return request in self._held or request in self._waiting or request in self._gone
@@ -66,7 +72,7 @@ class ClientLocks:
 
         `open_sequences` contains the sequence numbers of the commands that have no reply yet.
         """
-        self._held = {row[0]: Holding(*row[2:], row[1] == CACHED) for row in rows if row[1] in (HELD, CACHED)}
+        self._held = {row[0]: Holding(*row[2:], row[1]) for row in rows if row[1] in _GRANTED}
         self._waiting = {row[0] for row in rows if row[0] not in self._held}
         self._gone.intersection_update(open_sequences)
 
@@ -74,8 +80,8 @@ class ClientLocks:
         events = []
         for request, state, token, slot, shared in rows:
             self._waiting.discard(request)
-            if state in (HELD, CACHED):
-                self._held[request] = Holding(token, slot, shared, state == CACHED)
+            if state in _GRANTED:
+                self._held[request] = Holding(token, slot, shared, state)
             else:
                 self._held.pop(request, None)
                 if state == GONE:

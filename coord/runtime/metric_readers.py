@@ -25,6 +25,7 @@ from coord.metrics.families import Sample, activity_sample, client_sample, membe
 from coord.security.permissions import ELECTION
 from coord.system.logs import Log
 from coord.system.threads import Dispatcher
+from coord.wire.job_pause import Pause, active_pauses, pause_path, read_pause
 from coord.wire.job_summary import LOCK, JobSummary, record_path, summarize
 from coord.wire.schedule_summary import StoredSchedule, read_schedule, summarize_schedules
 
@@ -32,8 +33,14 @@ _log = Log("coord.metrics")
 
 #: A client remembers the records of this many jobs.
 _JOBS_MAX = 1000
+#: Seconds between a client's checks that a job is still paused.
+_RELOAD_SECONDS = 60.0
 #: With more sessions than this, a member does not list them.
 _SESSIONS_MAX = 5000
+
+
+def _paused(pauses: list[Pause], now: float) -> list[tuple[str, float]]:
+    return [(name, max(0.0, now - pause.since)) for name, pause in active_pauses(pauses, now).items()]
 
 
 class WorkerReader:
@@ -97,7 +104,9 @@ class ClientReader(WorkerReader):
         self._jobs: dict[str, JobSummary] = {}
         #: By config key. The process declares each of them, so they need no limit.
         self._schedules: dict[str, StoredSchedule] = {}
+        self._pauses: dict[str, Pause] = {}
         self._loaded: set[str] = set()
+        self._reload_at = 0.0
         self._executor: Dispatcher | None = None
 
     def load_job_records(self) -> None:
@@ -106,6 +115,10 @@ class ClientReader(WorkerReader):
         The metrics cannot wait for the job's next run, which may be hours away.
         """
         caller = self._caller()
+        if self._loop.clock() >= self._reload_at:
+            # Another process may have resumed a job.
+            self._reload_at = self._loop.clock() + _RELOAD_SECONDS
+            self._loaded -= active_pauses(list(self._pauses.values()), self._loop.wall_clock()).keys()
         if caller is None or len(self._loaded) == len(caller.job_names):
             return
         self._executor = self._executor or self._loop.executor("metrics")
@@ -115,11 +128,13 @@ class ClientReader(WorkerReader):
 
     def read(self) -> MetricsReading:
         jobs = list(self._jobs.values())[::-1]
-        schedules = summarize_schedules(list(self._schedules.values()), jobs, self._loop.wall_clock())
-        return super().read()._replace(jobs=jobs, schedules=schedules)
+        now, pauses = self._loop.wall_clock(), list(self._pauses.values())
+        schedules = summarize_schedules(list(self._schedules.values()), jobs, now, pauses)
+        return super().read()._replace(jobs=jobs, schedules=schedules, paused=_paused(pauses, now))
 
     def _load(self, config: ConfigMap, name: str) -> None:
         try:
+            self._on_record(pause_path(name), config.get(pause_path(name)))
             if isinstance(key := config.get(NEWEST + name), str):
                 self._on_record(record_path(name, key), config.get(record_path(name, key)))
         except (Unavailable, QueueFull):
@@ -132,6 +147,10 @@ class ClientReader(WorkerReader):
             self._loop.post(partial(self._remember, summary))
         elif (schedule := read_schedule(path, value)) is not None:
             self._schedules[path] = schedule
+        elif (pause := read_pause(path, value)) is None:
+            self._pauses.pop(path, None)
+        elif path in self._pauses or len(self._pauses) < _JOBS_MAX:
+            self._pauses[path] = pause
 
     def _remember(self, summary: JobSummary) -> None:
         known = self._jobs.get(summary.name, summary)
@@ -165,6 +184,7 @@ class MemberReader(WorkerReader):
             ._replace(
                 jobs=jobs,
                 schedules=replica.schedule_index.summaries(jobs, self._loop.wall_clock()),
+                paused=_paused(replica.schedule_index.pauses(), self._loop.wall_clock()),
                 led=[lock.name for lock in locks if lock.holders and lock.name.startswith(ELECTION)],
                 sessions=tuple(sessions) if is_current else None,
             )

@@ -33,7 +33,7 @@ class Permissions(NamedTuple):
     write: tuple[str, ...]
     #: Prefixes of the locks and elections that the client may use. Election names are matched without "election:".
     lock: tuple[str, ...]
-    #: Whether the client may change the membership, transfer leadership, end sessions, and move the group.
+    #: Whether the client may change the membership, transfer leadership, end sessions, revoke locks and move the group.
     admin: bool
 
     def denies(self, payload: bytes) -> str:
@@ -51,6 +51,9 @@ class Permissions(NamedTuple):
         if kind == commands.MOVE:
             # A client that cannot read all keys could not copy them, so it must not close the group.
             return self._read("") if self.admin else f"move the group (requires {ADMIN})"
+        if kind == commands.REVOKE:
+            _, session, _, _, name, holder, _, _ = command
+            return self._lock(name) if self.admin or holder == session else f"revoke a lock (requires {ADMIN})"
         if kind == commands.DELETE_PREFIX and ENDING.startswith(command[4]):
             return self._write(command[4]) or self._write(ENDING)
         if kind in (commands.PUT, commands.DELETE, commands.RENEW_KEY, commands.DELETE_PREFIX):
@@ -108,10 +111,10 @@ class Permissions(NamedTuple):
 
 
 def _may_need_admin(payload: bytes) -> bool:
-    """Check cheaply whether a command might move the group or end a session. False means that it certainly does not."""
+    """Check cheaply whether a command might need the admin permission. False means that it certainly does not."""
     # The operation is the second byte only if both the array and the operation use msgpack's one-byte encoding.
     is_short = len(payload) > 1 and payload[0] < 0xA0 and payload[1] < 0x80
-    return not is_short or payload[1] in (commands.DELETE_PREFIX, commands.MOVE) or _ENDING in payload
+    return not is_short or payload[1] in (commands.DELETE_PREFIX, commands.MOVE, commands.REVOKE) or _ENDING in payload
 
 
 def not_allowed(what: str) -> AuthenticationError:

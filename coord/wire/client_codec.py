@@ -42,6 +42,7 @@ from coord.wire.client_messages import (
     REASON_BYTES_MAX,
     REASONS,
     REFERRALS_MAX,
+    REVOKED,
     ROWS_MAX,
     STATUSES,
     SUBMIT,
@@ -252,7 +253,7 @@ _query_fields = _count, _text(QUERY_NAME_BYTES_MAX), _arguments, _flag, _count, 
 _position = _row(_count, _key_or_none, _flag)
 _members = _list(_row(_name, _text(ADDRESS_BYTES_MAX, 0), _flag))
 _replies = _list(_row(_count, _reply))
-_locks = _list(_row(_id, _one_of(HELD, CACHED, WAITING, GONE), _count, _count, _flag))
+_locks = _list(_row(_id, _one_of(HELD, CACHED, REVOKED, WAITING, GONE), _count, _count, _flag))
 _keys = _list(_row(_text(KEY_BYTES_MAX), _optional(_bytes()), _count, _count, _count, _unsigned, _count))
 _holder = _optional(_row(_text(OWNER_BYTES_MAX), _count, _bytes(LOCK_VALUE_BYTES_MAX), _count))
 

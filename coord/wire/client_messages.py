@@ -65,6 +65,8 @@ OPEN, OVER = "open", "over"
 #: State of a request in a lock row. CACHED: held, and reusable until a recall makes it HELD again. Only a client that
 #: has cached the hold, which requires protocol version 4, receives that state.
 HELD, CACHED, WAITING, GONE = "held", "cached", "waiting", "gone"
+#: Held, but the client must release it. A client that does not support revocation gets GONE instead.
+REVOKED = "revoked"
 
 #: `QueryResponse.status`. LATE: the query timed out. COMPACTED: the state at that revision is no longer available, so
 #: start again without a revision. NOT_LEADER: only the leader can do that; `value` is its name, or "" if unknown.

@@ -22,7 +22,7 @@ _QUOTED_LENGTH_MAX, _BASE64 = 200, "="
 
 # Any writer can put values under RECORDS, so numbers and strings are bounded.
 _NUMBER_MAX = 10**12
-_TEXT_LENGTH_MAX = 256
+TEXT_LENGTH_MAX = 256
 
 
 class JobSummary(NamedTuple):
@@ -84,7 +84,7 @@ def summarize(path: str, record: object) -> JobSummary | None:
         carried = number_in(record.get("failures"))
         last_success = number_in(record.get("last_success")) or 0.0
         failures = tries - (state == RUNNING) if carried is None else int(carried)
-    by, error = _text(record.get("by")), _text(record.get("error"))
+    by, error = text_in(record.get("by")), text_in(record.get("error"))
     return JobSummary(name, last_success, failures, key, state, tries, by, began, ended, error)
 
 
@@ -93,5 +93,6 @@ def number_in(value: object) -> float | None:
     return float(value) if isinstance(value, int | float) and 0 <= value < _NUMBER_MAX else None
 
 
-def _text(value: object) -> str:
-    return value[:_TEXT_LENGTH_MAX] if isinstance(value, str) else ""
+def text_in(value: object) -> str:
+    """Return a string field of a record, truncated, or "" if the value is not a string."""
+    return value[:TEXT_LENGTH_MAX] if isinstance(value, str) else ""

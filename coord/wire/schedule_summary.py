@@ -6,10 +6,11 @@ Workers store the due times, so a reader needs no time zone database.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from typing import NamedTuple
 
+from coord.wire.job_pause import Pause
 from coord.wire.job_summary import RUNNING, JobSummary
 from coord.wire.timetable import SCHEDULES, period_key
 
@@ -30,6 +31,8 @@ class StoredSchedule(NamedTuple):
     renewed: float
     #: The due time after `next`; infinity if the key has none.
     following: float
+    #: The config key, without the prefix SCHEDULES.
+    definition: str = ""
 
 
 class ScheduleSummary(NamedTuple):
@@ -53,26 +56,47 @@ def read_schedule(path: str, value: object) -> StoredSchedule | None:
     when, tz, due, renewed = (value.get(field, "") for field in ("when", "tz", "next", "renewed"))
     following = value["following"] if _is_number(value.get("following")) else math.inf
     if name and (_is_text(when) or _is_number(when)) and _is_text(tz) and _is_number(due) and _is_number(renewed):
-        return StoredSchedule(name, when, tz, due, renewed, following)
+        return StoredSchedule(name, when, tz, due, renewed, following, path.removeprefix(SCHEDULES))
     return None
 
 
-def current_schedules(stored: Iterable[StoredSchedule | None]) -> dict[str, StoredSchedule]:
-    """Return the most recently renewed schedule of each job. A replaced schedule remains stored until its key
-    expires."""
-    return {schedule.name: schedule for schedule in sorted(filter(None, stored), key=attrgetter("renewed"))}
+def declared_in(serving: object) -> list[str]:
+    """Return the definitions that the value of a SERVING key lists."""
+    return [one for one in serving if isinstance(one, str)] if isinstance(serving, list) else []
+
+
+def current_schedules(
+    stored: Iterable[StoredSchedule | None], serving: Iterable[object] = ()
+) -> dict[str, StoredSchedule]:
+    """Return each job's most recently renewed schedule, preferring those that a live worker declares.
+
+    A replaced schedule remains stored until its key expires. `serving` yields the values of the SERVING keys, and is
+    read only if a job has several schedules.
+    """
+    schedules = sorted(filter(None, stored), key=attrgetter("renewed"))
+    current = {schedule.name: schedule for schedule in schedules}
+    if len(current) < len(schedules):
+        live = {definition for value in serving for definition in declared_in(value)}
+        current |= {schedule.name: schedule for schedule in schedules if schedule.definition in live}
+    return current
 
 
 def summarize_schedules(
-    stored: Iterable[StoredSchedule | None], jobs: Iterable[JobSummary], now: float
+    stored: Iterable[StoredSchedule | None],
+    jobs: Iterable[JobSummary],
+    now: float,
+    pauses: Sequence[Pause] = (),
+    serving: Iterable[object] = (),
 ) -> list[ScheduleSummary]:
-    """Return a summary of each job that has a schedule, ordered by name."""
+    """Return a summary of each job that has a schedule, ordered by name. See `current_schedules` for `serving`."""
     by_name, summaries = {job.name: job for job in jobs}, []
-    for name, (_, when, tz, due, _, following) in sorted(current_schedules(stored).items()):
+    # A job is overdue only from the end of its pause.
+    resumed_at = {pause.name: math.inf if pause.is_active(now) else pause.until or 0.0 for pause in pauses}
+    for name, (_, when, tz, due, _, following, _) in sorted(current_schedules(stored, serving).items()):
         job = by_name.get(name)
         # A first attempt gets one period. After that it blocks a later due time, and may be hanging.
         deadline = max(due, job.began) + following - due if job and _is_first_attempt(job, due) else due
-        overdue = max(0.0, now - deadline)
+        overdue = max(0.0, now - max(deadline, resumed_at.get(name, 0.0)))
         summaries.append(ScheduleSummary(name, when, tz, due, overdue, job.last_success if job else 0.0))
     return summaries
 

@@ -19,7 +19,8 @@ from coord.system.strings import plain
 
 #: The prefix of the config keys that describe schedules. The job's name, a slash and a hash of the timetable follow.
 SCHEDULES = "coord/schedule/"
-#: Each process that runs schedules lists their names in an ephemeral key: this prefix, and its session's owner.
+#: Each process that runs schedules has an ephemeral key: this prefix, and its session's owner. The value lists the
+#: keys of its schedules, without the prefix SCHEDULES.
 SERVING = "coord/serving/"
 
 _YEAR = 366 * 86_400
@@ -39,6 +40,8 @@ _ALIASES = {
     "@midnight": "0 0 * * *",
     "@hourly": "0 * * * *",
 }
+#: The fields of a cron expression, each with its number of values.
+_FIELDS = {"minute": 60, "hour": 24, "day of the month": 31, "month": 12, "weekday": 7}
 #: Excludes paths, and files in the database that differ between hosts, such as `localtime`.
 _ZONE_NAME = re.compile(r"[A-Z][\w+-]{0,31}(/[\w+-]{1,32}){0,2}", re.ASCII)
 
@@ -54,7 +57,7 @@ class Timetable:
         #: Both are plain values, and equal for spellings that differ only in white space or in the type of number.
         self.when = _check_expression(when) if isinstance(when, str) else _check_interval(when)
         self.tz = plain(tz)
-        self._zone = _load_zone(self.tz)
+        self.zone = _load_zone(self.tz)
         if self.after(_RECENT) is None:
             raise ConfigurationError(
                 f"when={self.when!r} is never due in the time zone {self.tz}. Check the day, month and weekday fields."
@@ -85,7 +88,7 @@ class Timetable:
 
     def moment(self, due: float) -> datetime:
         """Return `due` as an aware datetime in the timetable's zone."""
-        return datetime.fromtimestamp(due, self._zone)
+        return datetime.fromtimestamp(due, self.zone)
 
     def period(self, t: float) -> float:
         """Return the number of seconds between the next two due times after `t`, or infinity if fewer than two
@@ -93,6 +96,16 @@ class Timetable:
         first = self.after(t)
         second = None if first is None else self.after(first)
         return math.inf if first is None or second is None else round(second - first, 3)
+
+    def oversized_step(self) -> str:
+        """Describe a cron step that exceeds its field, as in `0 */48 * * *`. Return "" if none does."""
+        for text, (field, size) in zip(str(self.when).split(), _FIELDS.items(), strict=False):
+            if any(int(step) > size for step in re.findall(r"/(\d+)", text)):
+                return (
+                    f"The step in {text!r} exceeds the {size} values of the {field} field, so it matches only the "
+                    "first value. For a longer period, pass an interval in seconds."
+                )
+        return ""
 
     def path(self, name: str) -> str:
         """Return the config key that stores this schedule for the job `name`."""

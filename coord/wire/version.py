@@ -32,6 +32,8 @@ features: dict[str, int] = {
     "follower commit": 3,
     "elastic groups": 3,
     "cached locks": 4,
+    "revocation": 4,
+    "paused jobs": 4,
 }
 
 

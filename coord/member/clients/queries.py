@@ -13,6 +13,7 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Protocol
 
+from coord.engine.proposals import Maker
 from coord.engine.reads import Read, Reads
 from coord.errors import CoordError
 from coord.machine import commands
@@ -104,6 +105,8 @@ class ServiceContext(ReportContext, Protocol):
     def peers(self) -> dict[str, str]:
         """Return the names and addresses of the other members."""
         ...
+
+    def submit(self, maker: Maker, arguments: tuple[Any, ...], done: Callable[[Any], None]) -> bool: ...
 
     def transfer(self, to: str | None) -> str: ...
 

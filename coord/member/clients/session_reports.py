@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from coord.machine import replies
-from coord.machine.lock_table import LockEvent
+from coord.engine.lock_request import ignore
+from coord.machine import commands, replies
+from coord.machine.lock_table import HoldRecord, LockEvent
 from coord.member.clients.connections import AttachedClient
 from coord.member.clients.context import ClientService
 from coord.member.clients.queries import ServiceContext
@@ -15,6 +16,7 @@ from coord.wire.client_messages import (
     HELD,
     OPEN,
     OVER,
+    REVOKED,
     ROWS_MAX,
     WAITING,
     Attach,
@@ -73,7 +75,7 @@ class SessionReports:
             elif client.attach is None:
                 # Report the end of the session instead, or the client would not know why it has lost its locks.
                 client.attach = Attach(event.session, 0)
-        return {client: self._lock_rows(client.session, sorted(requests)) for client, requests in changed.items()}
+        return {client: self._lock_rows(client, sorted(requests)) for client, requests in changed.items()}
 
     def report(self, client: AttachedClient, rows: list[LockRow]) -> None:
         """Send the lock updates in `rows`, followed by `client.outcomes`. Use a single frame if the client supports
@@ -122,7 +124,7 @@ class SessionReports:
             self._service.send(client, AttachResponse(client.session, machine.applied_index, OVER, [], []))
             return
         known = [(number, session.replies[number]) for number in message.unanswered if number in session.replies]
-        locks = self._lock_rows(client.session, sorted(session.requests))
+        locks = [row for row in self._lock_rows(client, sorted(session.requests)) if row[1] != GONE]
         pages: list[tuple[list[tuple[int, replies.Reply]], list[LockRow]]]
         pages = [(page, []) for page in pages_of(known)] or [([], [])]
         for start in range(0, len(locks), ROWS_MAX):
@@ -137,15 +139,25 @@ class SessionReports:
                 client, AttachResponse(client.session, machine.applied_index, OPEN, page, rows, part, more)
             )
 
-    def _lock_rows(self, session: int, requests: list[int]) -> list[LockRow]:
-        locks = self._replica.machine.locks
+    def _lock_rows(self, client: AttachedClient, requests: list[int]) -> list[LockRow]:
+        locks, session = self._replica.machine.locks, client.session
         rows: list[LockRow] = []
         for request in requests:
             if (hold := locks.hold(session, request)) is not None:
                 state = CACHED if locks.is_reusable(session, request) else HELD
+                if locks.is_revoked(session, request):
+                    state = self._revoked_state(client, hold)
                 rows.append((request, state, hold.token, hold.slot, hold.shared))
             elif (waiting := locks.waiting(session, request)) is not None:
                 rows.append((request, WAITING, 0, 0, waiting.shared))
             else:
                 rows.append((request, GONE, 0, 0, False))
         return rows
+
+    def _revoked_state(self, client: AttachedClient, hold: HoldRecord) -> str:
+        """Return the state to report for a revoked hold."""
+        if active("revocation", client.version):
+            return REVOKED
+        # An older client stops using the lock but does not release it, which would cost it its session.
+        self._replica.submit(commands.revoke, (hold.name, hold.session, hold.token, True), ignore)
+        return GONE

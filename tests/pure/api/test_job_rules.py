@@ -40,7 +40,7 @@ class Store:
         if isinstance(start, str):
             return start
         self.commit(start.update)
-        self.commit(job_rules.end(period, self.read, start.record, error, 2.0))
+        self.commit(job_rules.end(period, self.read, start.record, error and job_rules.Failure(error), 2.0))
         return "ran"
 
 

@@ -211,6 +211,11 @@ COMMANDS_OF[4] = [
     ("acquire, denied", *_attempt(5)),
     ("cache again", make.cache(*own(ONE, 6), "l", 1), (55, ONE, 6, 0, "l", 1)),
     ("acquire, recalling", *_attempt(7)),
+    (
+        "revoke",
+        make.revoke(*own(ONE, 8), "l", ONE, (EPOCH << 39) + 3),
+        (58, ONE, 8, 0, "l", ONE, (EPOCH << 39) + 3, False),
+    ),
 ]
 
 

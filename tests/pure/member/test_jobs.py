@@ -52,7 +52,7 @@ class Member:
     def run(self, key, error=None, **options):
         period, record = self.begin(key, **options)
         self.now += 1
-        self.commit(job_rules.end(period, self.read, record, error, self.now))
+        self.commit(job_rules.end(period, self.read, record, error and job_rules.Failure(error), self.now))
         self.held.clear()
         return self.now
 

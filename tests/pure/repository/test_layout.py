@@ -124,7 +124,6 @@ WALL_CLOCK_USERS = {
     "coord/member/epoch.py": "the epoch of a new group",
     "coord/member/metric_values.py": "when things happened, as Prometheus wants to know it",
     "coord/member/report.py": "how long a schedule is overdue, shown to people",
-    "coord/cli/once_ls.py": "the same",
     "metrics/multiprocess.py": "which process wrote last, as prometheus_client compares it",
     "coord/jobs/records.py": "when a job began and ended, shown to people",
     "coord/api/cluster.py": "when somebody began to lead, shown to people",

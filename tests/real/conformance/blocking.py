@@ -226,12 +226,15 @@ class BlockingMap(Blocking):
 
 
 def _blocking_function(decorated, loop: EventLoop):
-    """Return the blocking form of a decorated coroutine function, and of its `run` if it is a job."""
+    """Return the blocking form of a decorated coroutine function, and of its methods if it is a job."""
 
     @functools.wraps(decorated)
     def call(*arguments, **keywords):
         return loop.call(lambda: decorated(*arguments, **keywords))
 
-    if hasattr(decorated, "run"):
-        call.run = lambda *arguments, **keywords: loop.call(lambda: decorated.run(*arguments, **keywords))
+    def call_method(name, /, *arguments, **keywords):
+        return loop.call(lambda: getattr(decorated, name)(*arguments, **keywords))
+
+    for name in ("run", "pause", "resume", "trigger") if hasattr(decorated, "run") else ():
+        setattr(call, name, functools.partial(call_method, name))
     return call

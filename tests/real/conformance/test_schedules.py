@@ -66,3 +66,29 @@ def test_invalid_arguments(here, name):
     for option, value in {"when": "61 * * * *", "tz": "Mars/Olympus", "grace": -1, "attempts": 0, "retry": -1}.items():
         with pytest.raises(coord.ConfigurationError, match=f"{option}="):
             here.schedule(name, **{"when": "@daily", option: value})
+
+
+def test_pause_resume_and_trigger(here, other, fork, name):
+    runs = []
+    job = here.schedule(name, LONG_PERIOD)(lambda: runs.append(None))
+    fork(in_parent=here.stop)
+    job.pause(reason="outage")
+    assert other.once(name, key="k", on_busy="wait")(lambda: None).run().outcome == "paused"
+    assert [job.trigger().outcome, job.trigger().outcome, len(runs)] == ["ran", "done", 1]
+    assert [job.resume(), job.resume()] == [True, False]
+    here.stop()
+
+
+def test_one_name_of_a_job_can_be_paused(here, name):
+    job = here.once(lambda tenant: f"{name}/{tenant}", key="k")(lambda tenant: None)
+    for method in (job.pause, job.trigger):
+        with pytest.raises(TypeError):
+            method()
+    job.pause(name=f"{name}/a")
+    assert [job.run(tenant).outcome for tenant in "ab"] == ["paused", "ran"]
+
+
+def test_a_time_limit_frees_the_lock(here, other, name):
+    with pytest.raises(coord.LockLost):
+        here.once(name, key="k", time_limit=0.1)(lambda hold: hold.lost.wait(MAX_WAIT))()
+    assert other.once(name, key="k", on_busy="wait")(lambda: None).run().outcome == "resting"

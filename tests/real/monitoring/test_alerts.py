@@ -67,6 +67,7 @@ def without(prefix, node=""):
 CASES = {
     "CoordJobsFail": job(steady(2), steady(100)),
     "CoordScheduleOverdue": schedule(rising(60)),
+    "CoordJobPaused": {of("coord_job_paused_seconds", "b", name="report"): steady(90_000)},
     "CoordElectionNoLeader": election(steady(0)),
     "CoordShardsUnowned": all_of("coord_shards_unowned", steady(4)),
     "CoordLockHeldTooLong": lock(rising(60), usual=1),

@@ -275,13 +275,6 @@ def test_a_downgrade_does_not_depend_on_its_lock_update(locker, monkeypatch):
     assert hold.token > before
 
 
-def test_the_first_lock_update_of_a_session_is_not_taken_for_a_gap(locker):
-    locker.lock("l").acquire().downgrade()
-    known = engine(locker).machine
-    until(lambda: known.updates_index > known.opened_at, "the update")
-    assert known.complete < known.updates_index, "the client requested its whole state again"
-
-
 def test_a_stop_reports_the_loss_of_an_inline_grant(locker):
     hold = locker.lock("l").acquire()
     locker.stop()

@@ -68,6 +68,7 @@ True
 """,
     "members": "hello\nhello learner\n[('c', False)]\n['a']\n",
     "monitoring": "",
+    "operating-jobs": "paused\nran\n",
     "options": "",
     "registers": "worker-1\nworker-1\n1 10\n0 True\n",
     "schedules": "",

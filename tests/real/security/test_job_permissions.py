@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
+import pytest
+
+import coord
+from coord.calls.caller import caller_of
 from coord.jobs import cleanup as job_cleanup
+from coord.jobs import operations
 from coord.jobs.once import records
+from coord.jobs.store import CoordinatorStore
+from coord.wire.version import NEWEST
 from security.test_permissions import restricted_client  # noqa: F401
+from support.waiting import MAX_WAIT, until
 
 
 def test_a_restricted_client_deletes_its_oldest_periods(restricted_client, monkeypatch):  # noqa: F811
@@ -15,3 +23,26 @@ def test_a_restricted_client_deletes_its_oldest_periods(restricted_client, monke
     for key in "12345":
         assert client.once("report", key=key, on_busy="wait")(lambda: True)()
     assert [record.key for record in records(client.config, "report")] == [*"345"]
+
+
+def test_operations_obey_permissions(restricted_client):  # noqa: F811
+    worker, reader = restricted_client("jobs"), restricted_client("viewer", "read=")
+    admin = restricted_client("oncall", "admin")
+    until(lambda: all(caller_of(client).loop.engine.protocol_version == NEWEST for client in (worker, admin)))
+
+    @worker.once("report", key="k", on_busy="wait")
+    def job(hold):
+        with pytest.raises(coord.AuthenticationError, match="requires admin"):
+            cancel(restricted_client("neighbour"))
+        assert records(worker.config)[0].state == "running"
+        cancel(admin)
+        assert hold.lost.wait(MAX_WAIT)
+
+    def cancel(client):
+        client.config.get("any", linearizable=True)
+        operations.cancel(CoordinatorStore(caller_of(client)), "report", client.name)
+
+    with pytest.raises(coord.AuthenticationError):
+        reader.once("report", key="k")(lambda: None).pause()
+    with pytest.raises(coord.LockLost):
+        job()

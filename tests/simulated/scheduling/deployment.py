@@ -97,9 +97,12 @@ class Deployment:
 
     def overdue(self):
         """Return the seconds by which the Raft leader reports the only schedule as overdue."""
+        return self.summary().overdue
+
+    def summary(self):
         replica = self.group._replica(self.group.leader().name)
         (summary,) = replica.schedule_index.summaries(job_summaries(replica), self.now)
-        return summary.overdue
+        return summary
 
     # -- time
 

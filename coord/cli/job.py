@@ -1,0 +1,171 @@
+"""`coord job`: lists, pauses, resumes, runs, cancels and removes jobs. `coord.jobs` implements the operations."""
+
+from __future__ import annotations
+
+import argparse
+import getpass
+import math
+import os
+import re
+import socket
+from collections.abc import Callable
+from datetime import datetime
+from functools import partial
+
+from coord.api.checks import NAME_BYTES_MAX, check_name
+from coord.cli import job_output
+from coord.cli.control import add_node_arguments, seconds
+from coord.cli.job_store import job_store_of
+from coord.cli.output import print_json
+from coord.control.errors import FAILED, OK
+from coord.jobs import operations
+from coord.jobs.listing import find_job, list_jobs
+from coord.jobs.records import DONE, PAUSED, RAN, RUNNING
+from coord.jobs.store import JobStore
+from coord.jobs.triggers import trigger
+from coord.system.strings import printable
+
+_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+_PART = r"(\d+(?:\.\d+)?)([smhd])"
+
+_Action = Callable[[JobStore, argparse.Namespace], int]
+
+
+def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    group = subparsers.add_parser("job", help="list, pause, resume, run, cancel or remove jobs")
+    commands = group.add_subparsers(title="commands", metavar="COMMAND", required=True)
+
+    def add(name: str, action: _Action, summary: str, details: str = "") -> argparse.ArgumentParser:
+        parser = commands.add_parser(name, help=summary, description=f"{summary[0].upper()}{summary[1:]}. {details}")
+        if action is not _ls:
+            parser.add_argument("name", metavar="NAME")
+        add_node_arguments(parser)
+        parser.set_defaults(func=partial(_perform, action))
+        return parser
+
+    add("ls", _ls, "list each job's state, last result and next due time")
+    add("show", _show, "show a job's workers and recent attempts, with their tracebacks")
+    parser = add("pause", _pause, "prevent new runs", "A run in progress continues. The pause survives deployments.")
+    parser.add_argument(
+        "--for", dest="duration", type=duration, metavar="DURATION", help="such as 90s, 1h30m or 2d; default: no end"
+    )
+    parser.add_argument("--reason", default="", metavar="TEXT", help="shown by coord job show and the status page")
+    add(
+        "resume",
+        _resume,
+        "end a pause",
+        "A schedule then runs for its latest missed due time, unless grace has passed.",
+    )
+    parser = add(
+        "run", _run, "have a live worker run a schedule now", "Waits for the result, and works even on a paused job."
+    )
+    parser.add_argument(
+        "--due",
+        type=time,
+        metavar="TIME",
+        help="a past due time, such as '2026-12-20 02:00' in the schedule's time zone; default: the latest",
+    )
+    parser.add_argument("--again", action="store_true", help="repeat a completed run")
+    parser.add_argument(
+        "--timeout", type=seconds, default=math.inf, metavar="SECONDS", help="how long to wait; default: forever"
+    )
+    add(
+        "cancel",
+        _cancel,
+        "end the run in progress",
+        "The run counts as failed, and is retried unless the job is paused.",
+    )
+    add("remove", _remove, "delete the schedule, records and pause of a job that is no longer in the code")
+
+
+def duration(text: str) -> float:
+    """Parse seconds, or a duration with units. argparse shows this function's name in its error."""
+    if not re.fullmatch(f"({_PART})+", text):
+        return seconds(text)
+    return sum(float(number) * _UNITS[unit] for number, unit in re.findall(_PART, text))
+
+
+def time(text: str) -> datetime:
+    """Parse a time in ISO 8601. argparse shows this function's name in its error."""
+    return datetime.fromisoformat(re.sub("Z$", "+00:00", text))  # Python 3.10 does not accept "Z"
+
+
+def _perform(action: _Action, args: argparse.Namespace) -> int:
+    if "name" in args:
+        check_name(args.name, "job", NAME_BYTES_MAX)
+    with job_store_of(args, read_only=action in (_ls, _show)) as store:
+        return action(store, args)
+
+
+def _report(args: argparse.Namespace, result: object, *lines: str) -> int:
+    if args.output == "json":
+        print_json(result)
+    else:
+        print("\n".join(map(printable, lines)))
+    return OK
+
+
+def _operator() -> str:
+    try:
+        user = os.environ.get("SUDO_USER") or getpass.getuser()
+    except (KeyError, OSError):  # a container's user often has no name
+        user = str(os.getuid())
+    return f"{user}@{socket.gethostname()}"
+
+
+def _ls(store: JobStore, args: argparse.Namespace) -> int:
+    jobs = list_jobs(store)
+    if args.output == "json":
+        print_json([job_output.as_json(name, job, 1) for name, job in jobs.items()])
+    else:
+        print("\n".join(job_output.job_table(jobs)))
+    return OK
+
+
+def _show(store: JobStore, args: argparse.Namespace) -> int:
+    job = find_job(store, args.name)
+    return _report(args, job_output.as_json(args.name, job), *job_output.job_lines(args.name, job))
+
+
+def _pause(store: JobStore, args: argparse.Namespace) -> int:
+    attempts = find_job(store, args.name).attempts
+    pause = operations.pause(store, args.name, _operator(), args.duration, args.reason)
+    lines = [f"{args.name} is paused until {job_output.pause_end(pause)}."]
+    if attempts and attempts[0].state == RUNNING:
+        lines.append(f"Its run in {attempts[0].worker} continues. `coord job cancel` ends it.")
+    return _report(args, pause._asdict(), *lines)
+
+
+def _resume(store: JobStore, args: argparse.Namespace) -> int:
+    if not (resumed := operations.resume(store, args.name, _operator())):
+        find_job(store, args.name)
+    text = f"{args.name} was resumed." if resumed else f"{args.name} was not paused."
+    return _report(args, {"name": args.name, "resumed": resumed}, text)
+
+
+def _run(store: JobStore, args: argparse.Namespace) -> int:
+    if find_job(store, args.name).state == PAUSED:
+        store.warn(f"Job {args.name!r} stays paused after this run.")
+    key, attempt = trigger(store, args.name, _operator(), args.due, args.again, args.timeout)
+    result = {"name": args.name, "key": key, "outcome": DONE, "attempt": None}
+    if attempt is None:
+        return _report(args, result, f"{args.name} has already completed for {key}. Pass --again to repeat the run.")
+    result |= {"outcome": RAN if attempt.state == DONE else attempt.state, "attempt": attempt._asdict()}
+    _report(args, result, *job_output.attempt_lines(attempt))
+    return OK if attempt.state == DONE else FAILED
+
+
+def _cancel(store: JobStore, args: argparse.Namespace) -> int:
+    attempt = operations.cancel(store, args.name, _operator())
+    return _report(
+        args,
+        {"name": args.name, "key": attempt.key, "worker": attempt.worker},
+        f"The run of {args.name} for {attempt.key} in {attempt.worker} was cancelled.",
+        "It counts as failed, and may be retried unless the job is paused.",
+        "A regular function is not interrupted, but it has lost the job's lock.",
+    )
+
+
+def _remove(store: JobStore, args: argparse.Namespace) -> int:
+    operations.remove(store, args.name)
+    return _report(args, {"name": args.name}, f"{args.name} was removed.")

@@ -1,0 +1,80 @@
+"""Formats jobs and their attempts for `coord job`. Times are shown in this machine's time zone."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from coord.cli.output import RED, YELLOW, table
+from coord.jobs.attempts import Attempt
+from coord.jobs.listing import JobStatus
+from coord.jobs.records import DONE, PAUSED, RUNNING, timestamp
+from coord.wire.job_pause import Pause
+
+#: `coord job show` prints this many of the latest attempts, and this many of the latest unsuccessful ones.
+_ATTEMPTS_SHOWN = 5
+_COLOURS = {PAUSED: YELLOW, "failing": RED, "overdue": RED}
+
+
+def as_json(name: str, job: JobStatus, attempts_max: int | None = None) -> dict[str, Any]:
+    return {
+        "name": name,
+        "state": job.state,
+        "schedule": job.schedule and job.schedule._asdict(),
+        "pause": job.pause and job.pause._asdict(),
+        "workers": job.workers,
+        "attempts": [attempt._asdict() for attempt in job.attempts[:attempts_max]],
+    }
+
+
+def job_table(jobs: dict[str, JobStatus]) -> list[str]:
+    rows = []
+    for name, job in jobs.items():
+        last = next(([_result(one), _local(one.began), _took(one)] for one in job.attempts), ["-"] * 3)
+        schedule = ["-", "-"] if job.schedule is None else [_local(job.schedule.next), str(len(job.workers))]
+        rows.append([name, job.state, *last, *schedule])
+    header = "NAME", "STATE", "RESULT", "STARTED", "TOOK", "NEXT", "WORKERS"
+    return table(header, rows, frozenset(("TOOK", "WORKERS")), lambda row: _COLOURS.get(row[1], ""))
+
+
+def job_lines(name: str, job: JobStatus) -> Iterator[str]:
+    yield f"job:       {name}"
+    yield f"state:     {job.state}"
+    if (pause := job.pause) is not None:
+        yield f"paused:    by {pause.by}, from {_local(pause.since)} until {pause_end(pause)}"
+        yield from [f"reason:    {pause.reason}"] if pause.reason else []
+        yield from [f"resumed:   by {pause.resumed_by}"] if pause.resumed_by else []
+    if (schedule := job.schedule) is not None:
+        when = f"{schedule.when} ({schedule.tz})" if isinstance(schedule.when, str) else f"every {schedule.when} s"
+        yield f"schedule:  {when}"
+        yield f"next:      {_local(schedule.next)}"
+        yield f"workers:   {', '.join(job.workers) or 'none'}"
+    failed = [attempt for attempt in job.attempts if attempt.state not in (DONE, RUNNING)]
+    for attempt in dict.fromkeys(job.attempts[:_ATTEMPTS_SHOWN] + failed[:_ATTEMPTS_SHOWN]):
+        yield ""
+        yield from attempt_lines(attempt)
+
+
+def attempt_lines(attempt: Attempt) -> Iterator[str]:
+    yield f"{attempt.key}, attempt {attempt.number}: {_result(attempt)}" + (attempt.error and f": {attempt.error}")
+    asked = attempt.triggered_by and f", triggered by {attempt.triggered_by}"
+    yield f"  worker {attempt.worker}, started {_local(attempt.began)}, duration {_took(attempt)}{asked}"
+    yield from (f"  {line}" for line in attempt.traceback.splitlines())
+
+
+def pause_end(pause: Pause) -> str:
+    return "it is resumed" if pause.until is None else _local(pause.until)
+
+
+def _result(attempt: Attempt) -> str:
+    return "succeeded" if attempt.state == DONE else attempt.state
+
+
+def _took(attempt: Attempt) -> str:
+    ended = timestamp() if attempt.state == RUNNING else attempt.ended
+    return "-" if ended is None else f"{max(0.0, ended - attempt.began):.1f}s"
+
+
+def _local(seconds: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(seconds))

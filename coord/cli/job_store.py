@@ -1,0 +1,153 @@
+"""Gives commands a `JobStore`: an ordinary client for `--endpoints`, and otherwise the member's control socket."""
+
+from __future__ import annotations
+
+import argparse
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from functools import cached_property, partial
+from typing import Any
+
+from coord.calls.caller import caller_of
+from coord.calls.revocation import CANNOT_REVOKE
+from coord.cli.control import client_of, endpoints_of, remote_settings
+from coord.cli.output import complain
+from coord.cli.reading import reader_of
+from coord.cli.remote import start_client
+from coord.control.client import ControlClient
+from coord.control.errors import CommandError
+from coord.errors import Conflict, CoordError
+from coord.jobs.records import LOCK, timestamp
+from coord.jobs.rules import Period, Update
+from coord.jobs.store import CoordinatorStore, JobHolder, JobStore
+from coord.system.clock import clock
+
+#: The timeout of one request, and of a listing.
+ANSWER_SECONDS, _LIST_SECONDS = 10.0, 60.0
+_CONFLICT = "another writer is modifying or owns the job's keys under coord/once"
+
+
+@contextmanager
+def job_store_of(args: argparse.Namespace, *, read_only: bool = False) -> Iterator[JobStore]:
+    """Connect to the selected group. A read-only store also works while the member is stopped."""
+    if endpoints := endpoints_of(args):
+        client = start_client(endpoints, None, **remote_settings(args))
+        try:
+            yield _ClientStore(caller_of(client))
+        finally:
+            client.stop()
+    elif read_only:
+        with reader_of(args) as reader:
+            yield ControlStore.on(reader)
+    else:
+        yield ControlStore(partial(client_of, args))
+
+
+class _ClientStore(CoordinatorStore):
+    def warn(self, text: str) -> None:
+        complain(text)
+
+
+class ControlStore:
+    """A `JobStore` that uses the control socket of a member of any release."""
+
+    errors: tuple[type[Exception], ...] = CommandError, CoordError
+    #: Identifies the hold that fenced commits require.
+    sequencer = ""
+
+    def __init__(self, connect: Callable[[], AbstractContextManager[ControlClient]], *, is_local: bool = False) -> None:
+        """Create a store. `is_local` means that the node serves a data directory on this machine.
+
+        Each request calls `connect`, because the node closes idle connections and may move to another process.
+        """
+        self._connect, self._is_local = connect, is_local
+
+    @classmethod
+    def on(cls, client: ControlClient) -> ControlStore:
+        """Return a store that uses an open connection."""
+        return cls(lambda: nullcontext(client))
+
+    @cached_property
+    def _status(self) -> Any:
+        return self._call("status")
+
+    def supports(self, operation: str) -> bool:
+        return operation in self._status.get("operations", ())
+
+    @property
+    def name(self) -> str:
+        return str(self._status["name"])
+
+    @property
+    def host(self) -> str | None:
+        return self.name if self._is_local else None
+
+    @property
+    def protocol_version(self) -> int:
+        return int(self._call("settings")["protocol"])
+
+    def now(self) -> float:
+        return timestamp()
+
+    def clock(self) -> float:
+        return clock()
+
+    def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)
+
+    def warn(self, text: str) -> None:
+        complain(text)
+
+    def read(self, path: str, linearizable: bool) -> tuple[Any, int]:
+        entry = self._call("get", key=path, linearizable=linearizable)
+        return (None, 0) if entry is None else (entry["value"], entry["revision"])
+
+    def items(self, prefix: str) -> Iterable[tuple[str, Any]]:
+        return self._list("items", prefix)
+
+    def delete(self, path: str, revision: int | None = None) -> None:
+        self._call("delete", key=path, revision=revision)
+
+    def commit(self, update: Update, *, fenced: bool = False) -> None:
+        if self.supports("commit"):
+            self._commit("commit", update, sequencer=self.sequencer if fenced else None)
+            return
+        # A member of 0.1.0 writes each key separately, and does not check the lock.
+        for key, value, ttl in update.puts:
+            self._call("put", key=key, value=value, revision=update.revisions.get(key), ttl=ttl)
+
+    def commit_start(self, period: Period, update: Update) -> None:
+        if self.supports("job_start"):
+            job = {"name": period.name, "key": period.key, "explicit": period.explicit, "attempts": period.attempts}
+            self._commit("job_start", update, sequencer=self.sequencer, **job)
+        else:
+            self.commit(update, fenced=True)
+
+    def holder(self, name: str) -> JobHolder | None:
+        locks = (lock for page in self._list("locks", LOCK + name) for lock in page if lock["name"] == LOCK + name)
+        holds = (hold for lock in locks for hold in lock["holders"])
+        return next((JobHolder(hold["owner"], int(hold["session"], 16), hold["token"]) for hold in holds), None)
+
+    def revoke(self, name: str, session: int, token: int) -> bool:
+        if not self.supports("revoke"):
+            raise CommandError(CANNOT_REVOKE)
+        return bool(self._call("revoke", name=LOCK + name, session=f"{session:x}", token=token))
+
+    def count_run(self, name: str, seconds: float, *, failed: bool) -> None:
+        """Record a run in the member's metrics, unless the member has stopped or its release does not support this."""
+        if self.supports("job_ran"):
+            with suppress(CommandError), self._connect() as client:
+                client.call("job_ran", 0.0, name=name, seconds=seconds, failed=failed)
+
+    def _commit(self, operation: str, update: Update, **arguments: Any) -> None:
+        if not self._call(operation, revisions=update.revisions, puts=update.puts, **arguments):
+            raise Conflict(_CONFLICT)
+
+    def _call(self, operation: str, **arguments: Any) -> Any:
+        with self._connect() as client:
+            return client.call(operation, ANSWER_SECONDS, **arguments)
+
+    def _list(self, operation: str, prefix: str) -> list[Any]:
+        with self._connect() as client:
+            return list(client.stream(operation, reply_timeout=_LIST_SECONDS, prefix=prefix))

@@ -205,7 +205,7 @@ _ACTIVITY_COUNTERS: _Counted = {
     "coord_jobs": (_counter("Job calls on this node, by outcome.", "result"), lambda c: c.jobs),
     "coord_txn": (_counter("Transactions with participants, by outcome.", "result"), lambda c: c.transactions),
     "coord_lock_cache_events": (
-        _counter("Acquires served from the lock cache, and recalls of cached locks.", "event"),
+        _counter("Acquires served from the lock cache, and recalls of cached locks.", "result"),
         lambda c: c.lock_cache,
     ),
     "coord_lock_losses": (

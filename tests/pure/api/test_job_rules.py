@@ -40,7 +40,9 @@ class Store:
         if isinstance(start, str):
             return start
         self.commit(start.update)
-        self.commit(job_rules.end(period, self.read, start.record, error and job_rules.Failure(error), 2.0))
+        self.commit(
+            job_rules.end(period, self.read, start.record, None if error is None else job_rules.Failure(error), 2.0)
+        )
         return "ran"
 
 
@@ -49,6 +51,7 @@ def test_stored_format() -> None:
     store.run(Period("a/b", "50 %/x", retry=7.0), "e" * 300)
     record = {"state": "failed", "tries": 1, "by": "a", "began": 1.0, "ended": 2.0, "error": "e" * 200}
     record |= {"last_success": None, "failures": 1, "explicit": False, "keep": 172_800.0, "retry": 7.0, "host": None}
+    record |= {"delay": 7.0, "traceback": ""}
     assert {key: (value, store.ttls[key]) for key, (value, _) in store.entries.items()} == {
         "coord/once/a/b/50%20%25%2Fx": (record, None),
         "coord/once-newest/a/b": ("50 %/x", None),

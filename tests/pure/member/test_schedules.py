@@ -89,7 +89,7 @@ def test_a_member_ignores_foreign_values():
     foreign += [VALUE | {field: value} for field in ("when", "tz", "next", "renewed") for value in wrong]
     write(store, {f"coord/schedule/x/{number}": value for number, value in enumerate(foreign)})
     write(store, {"coord/schedule/nameless": VALUE, "coord/schedules/x/1": VALUE, "coord/schedule/a/b/1": VALUE})
-    assert ScheduleIndex(store).schedules() == [HOURLY]
+    assert ScheduleIndex(store).schedules() == [HOURLY._replace(definition="a/b/1")]
     latest = HOURLY._replace(next=249_999_999_999, following=math.inf)
     assert summarize_schedules([latest], [run("running")], 3e11)[0].overdue
 

@@ -129,6 +129,7 @@ WALL_CLOCK_USERS = {
     "coord/api/cluster.py": "when somebody began to lead, shown to people",
     "coord/etcd/locks.py": "when a lock was asked for and granted, shown to people",
     "coord/etcd/view.py": "the same",
+    "examples/rate_limit.py": "time slots that all machines share",
 }
 #: The only doors to these libraries.
 DOORS = {

@@ -15,6 +15,7 @@ import pytest
 import coord
 import coord.aio
 from coord.jobs.invocation import JobInvocation
+from coord.jobs.store import CoordinatorStore
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
@@ -71,7 +72,8 @@ class Gate:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
         self.reached, self.opened, self.succeeded = threading.Event(), threading.Event(), threading.Event()
-        original = getattr(JobInvocation, step)
+        owner = JobInvocation if hasattr(JobInvocation, step) else CoordinatorStore
+        original = getattr(owner, step)
 
         def gated(*arguments: Any) -> None:
             self.reached.set()
@@ -79,7 +81,7 @@ class Gate:
             original(*arguments)
             self.succeeded.set()
 
-        monkeypatch.setattr(JobInvocation, step, gated)
+        monkeypatch.setattr(owner, step, gated)
 
 
 def test_the_function_runs_in_the_callers_task_and_context(here: coord.aio.Coordinator) -> None:

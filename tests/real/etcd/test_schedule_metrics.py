@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 from prometheus_client import CollectorRegistry
 
-from cli.harness import output
+from cli.harness import output, run
 from support.waiting import until
 
 
@@ -56,5 +56,5 @@ def test_the_job_command_works_on_etcd_and_a_client_reports_the_pause(shared_etc
                 "coord_job_paused_seconds", {"group": group, "node": "a", "name": "sweep"}
             )
         )
-        assert "succeeded" in output("job", "run", "sweep", "--again", *at)
+        assert "succeeded" in run("job", "run", "sweep", "--again", *at).stdout
         assert "paused" in output("job", "ls", *at)

@@ -279,7 +279,7 @@ def test_a_follower_shows_jobs_and_a_dead_member(site, monkeypatch):
     until(lambda: "running" not in page.text("#jobs"), "it shows the end of the run")
     nightly, error, *others = page.rows("jobs")
     assert nightly.pop(2).endswith(" min ago")
-    assert nightly == ["reports/nightly", "failed", "2026-12-20", "3 s", fourth.name, "30 h ago", "3"]
+    assert nightly == ["reports/nightly", "failed (attempt 3)", "2026-12-20", "3 s", fourth.name, "30 h ago", "3"]
     assert error == [repr(refused)]
     assert [(row[0], row[1]) for row in others] == [
         (name, "succeeded") for name in ("invoices/monthly", "search/reindex", "sessions/cleanup")
@@ -291,10 +291,21 @@ def test_a_follower_shows_jobs_and_a_dead_member(site, monkeypatch):
     ]
     # These share the site, because starting it takes most of the time.
     check_long_and_hostile_names(page, second)
+    check_a_pause(page, first)
     check_shards(page, first)
     check_the_report_of_an_elastic_group(page)
     check_the_report_of_an_older_member(page, monkeypatch)
     assert not page.driver.get_log("browser")
+
+
+def check_a_pause(page, worker):
+    job = worker.once("reports/nightly", key="any")(lambda: None)
+    job.pause(reason=HOSTILE)
+    (row,) = until(lambda: page.rows("pauses"), "it shows the pause")
+    assert [row[0], *row[2:]] == ["reports/nightly", "when resumed", worker.name, HOSTILE]
+    assert ["reports/nightly", "paused"] in [row[::3] for row in page.rows("schedules")]
+    job.resume()
+    until(lambda: not page.driver.find_element(By.ID, "pauses").is_displayed(), "it hides the section")
 
 
 def check_long_and_hostile_names(page, worker):

@@ -31,7 +31,8 @@ def here():
         *[("tz", value) for value in ("Europe/Nowhere", "", None, timezone.utc)],
         *[("grace", value) for value in (0, -1, math.nan, math.inf, True, "60")],
         *[("attempts", value) for value in (0, 1.5, True)],
-        *[("retry", value) for value in (-1, math.nan, None)],
+        *[("retry", value) for value in (-1, math.nan, "60")],
+        *[(name, value) for name in ("time_limit", "lock_delay") for value in (-1, math.nan, True)],
         *[("name", value) for value in ("", "x" * 201)],
     ],
 )

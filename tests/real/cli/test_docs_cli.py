@@ -117,7 +117,7 @@ def names(text: str) -> list[str]:
 
 def test_json_output_has_the_documented_keys(workdir: Path) -> None:
     rows = re.findall(r"^\| `coord ([^`]+)` \| [^|]+ \| (.+) \|$", PAGE, re.MULTILINE)
-    assert len(rows) == 17
+    assert len(rows) == 18
     at, address = ("-d", str(workdir / "a")), f"tcp://127.0.0.1:{free_port()}"
     with (
         Node("a", bind=address, peers={"a": address}, data_dir=workdir / "a", registry=None) as node,

@@ -148,12 +148,10 @@ class ScheduleCheck:
         def call(hold: Hold) -> None:
             nonlocal ending
             self._timer.on_call(schedule.name, schedule.timetable.after(self._store.now()) or math.inf)
-            # Without this, the last worker could stop before it has updated the timetable's key.
-            self._cleanup.enter_context(self._jobs.awaited())
-            run.on_cancel(self._on_cancel)
             schedule.call(due, hold, run)
             ending = "finished, but could not be recorded, and may be repeated"
 
+        run.on_cancel = self._on_cancel
         try:
             execute(schedule.job, run, call, partial(self._is_allowed, may_start))
         except BaseException:
@@ -169,5 +167,7 @@ class ScheduleCheck:
                 self._plan.finish()
 
     def _is_allowed(self, may_start: Callable[[float], bool]) -> bool:
+        # Without this, the last worker could stop before it has updated the timetable's key.
+        self._cleanup.enter_context(self._jobs.awaited())
         stays = self._cleanup.enter_context(recycling_postponed())
         return stays and self._timer.may_run and may_start(self._store.now())

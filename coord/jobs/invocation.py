@@ -82,6 +82,8 @@ class JobInvocation:
         self.outcome = BUSY
         #: Returns the coroutine of an async run, whose stack a time limit records.
         self.coroutine: Callable[[], object] = lambda: None
+        #: Called on another thread if the run is cancelled before its function has returned. Set it before `begin`.
+        self.on_cancel: Callable[[], None] = lambda: None
         self._caller, self._pid = caller, os.getpid()
         self._store, self._period, self._time_limit = store, period, time_limit
         self._recorder = RunRecorder(store, period, history)
@@ -191,14 +193,10 @@ class JobInvocation:
             self.outcome = self._recorder.begin()
             if self.outcome == RAN:
                 self._started_at = self._store.clock()
-                self.on_cancel(self._on_revoked)
+                self._hold.on_lost(self._on_lost)
                 if self._time_limit is not None:
                     self._enforce(self._started_at + self._time_limit)
             return self.outcome == RAN
-
-    def on_cancel(self, function: Callable[[], None]) -> None:
-        """Call `function` on the callback thread if an operator or the time limit ends the run."""
-        self._hold.on_lost(lambda reason: function() if reason == REVOKED else None)
 
     def finish(self, error: BaseException | None) -> None:
         """Record the end of the run if it has started, and release the lock. `error` is the run's exception, if any.
@@ -235,12 +233,13 @@ class JobInvocation:
             self.move_to(None)
             give_up(self._hold)
 
-    def _on_revoked(self) -> None:
-        """End the run although its function may continue. The operator's command has recorded the failure."""
-        if self._end_lock.acquire(blocking=False):
+    def _on_lost(self, reason: str) -> None:
+        """End a revoked run although its function may continue. The operator's command has recorded the failure."""
+        if reason == REVOKED and self._end_lock.acquire(blocking=False):
             _log.warning("Job %r was cancelled in period %r.", self._period.name, self.key)
             self._count_run(failed=True)
             self.move_to(None)
+            self.on_cancel()
 
     def _enforce(self, deadline: float) -> None:
         """Cancel the run if it has not ended by `deadline`. Never blocks."""
@@ -272,6 +271,7 @@ class JobInvocation:
         finally:
             give_up(self._hold)
             self.move_to(None)
+            self.on_cancel()
             recorded.set()
 
     def _count_run(self, *, failed: bool) -> None:

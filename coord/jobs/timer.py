@@ -156,9 +156,10 @@ class Timer:
             self._starter.run(partial(thread.run, partial(_run_and_close, work, thread)))
 
     def _on_call(self, name: str, following: float) -> None:
-        self._checking.discard(name)
-        self._running[name] = following
-        self._start_checks()
+        if name in self._checking:  # otherwise the run has already been cancelled
+            self._checking.remove(name)
+            self._running[name] = following
+            self._start_checks()
 
     def _on_end(self, name: str) -> None:
         self._checking.discard(name)

@@ -111,6 +111,17 @@ def test_a_time_limit_records_the_stack_and_starts_the_retry_delay(site):
     assert hanging.run().outcome == "resting"
 
 
+def test_a_time_limit_frees_a_schedule_whose_hung_run_has_already_lost_its_lock(single):
+    def work(run):
+        if len(single.runs) == 1:
+            single.group.lose_lock_now("a")
+            single.group.run(17)
+
+    single.declare(5, work=work, time_limit=7, fenced=True)
+    single.run_until(NOON + 23)
+    assert seconds(single) == [5, 10, 15, 20]
+
+
 def test_a_cancel_that_the_group_cannot_perform_changes_nothing(single, monkeypatch):
     @single.group["a"].once("job", key="k")
     def job():
@@ -227,7 +238,7 @@ class _Faults:
             self.site.restart(name := self.rng.choice(self.site.names))
             self.jobs[name] = self.declare(name)
             self.group.run(5)
-        assert self.trigger(self.jobs["a"], fault=False) == (1, 1)
+        assert self.trigger(self.jobs["a"], fault=False) == (1, 1) and self.cancelled
 
     def pause(self, job):
         job.resume()

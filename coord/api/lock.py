@@ -402,6 +402,8 @@ class Acquisition:
         #: `seconds` is the timeout of the whole call.
         self._waits, self.seconds = lock._begin(blocking, timeout)
         self.waits_forever = self.seconds == FOREVER
+        #: Whether a single attempt fails immediately while the group is known to have no quorum.
+        self.fails_fast = True
         #: The hold being acquired. After the last step it is held, or is None if it was not granted in time.
         self.hold: Hold | None = None
 
@@ -430,7 +432,7 @@ class Acquisition:
             if request.state != NEW:  # another thread took the cached hold first
                 self.give_up()
                 continue
-            if not self._waits and lock._caller.view.lacks_majority():
+            if not self._waits and self.fails_fast and lock._caller.view.lacks_majority():
                 raise lock._caller.view.no_answer(True, 0.0)
             if type(waiter) is Waiter:
                 send_acquire(loop, request, deadline)

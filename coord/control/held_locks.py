@@ -34,6 +34,7 @@ from coord.control.protocol import (
     receive_frame,
     send_frame,
 )
+from coord.engine.lease import REVOKED
 from coord.engine.lock_request import LockRequest
 from coord.engine.loop import Loop
 from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown, Unavailable
@@ -216,8 +217,8 @@ class _CommandHold:
             self.hold.on_lost(self.done)
             self._maintain()
         finally:
-            if not end_of(self.hold):
-                # The command is gone, or this module has a bug.
+            if not end_of(self.hold) or reason_of(self.hold) == REVOKED:
+                # The program may still be running, and a clean stop of this node would release the lock.
                 self._wait_for_lease_expiry()
                 give_up(self.hold)
 
@@ -226,7 +227,7 @@ class _CommandHold:
     def _acquire(self, wait: bool, timeout: float | None) -> Hold:
         """Run the library's steps for acquiring a lock, while also listening to the command."""
         acquisition = Acquisition(self._lock, wait, -1, None)
-        acquisition.seconds = float("inf") if timeout is None else timeout
+        acquisition.seconds, acquisition.fails_fast = float("inf") if timeout is None else timeout, False
         steps, result = acquisition.steps(lambda loop: self), None
         try:
             with contextlib.suppress(StopIteration):
@@ -334,9 +335,9 @@ class _CommandHold:
             self._holds.promised()
 
     def _wait_for_lease_expiry(self) -> None:
-        """Wait for the lease of a disconnected command to expire. Its program must have been killed by then."""
+        """Wait for the lease that was promised to the command to expire. Its program has been killed by then."""
         while (left := self.promised - clock()) > 0:
-            if self.hold.lost.is_set():
+            if self.hold.lost.is_set() and reason_of(self.hold) != REVOKED:
                 return  # the loss may be only local, so keep the lease on record for the member's next process
             if wait_readable([self._wake_read.fileno()], left):
                 self._drain()

@@ -13,9 +13,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from coord.api.hold import Hold, end_of, give_up, lapse, reason_of
+from coord.api.hold import Hold, end_of, give_up, lapse, reason_of, request_of
 from coord.api.lock import Lock, gate_notice
 from coord.engine.lease import REVOKED
+from coord.engine.lock_request import LockRequest
 from coord.errors import (
     AlreadyHeld,
     ClosedError,
@@ -193,7 +194,7 @@ class JobInvocation:
             self.outcome = self._recorder.begin()
             if self.outcome == RAN:
                 self._started_at = self._store.clock()
-                self._hold.on_lost(self._on_lost)
+                self._watch_for_revocation()
                 if self._time_limit is not None:
                     self._enforce(self._started_at + self._time_limit)
             return self.outcome == RAN
@@ -233,9 +234,28 @@ class JobInvocation:
             self.move_to(None)
             give_up(self._hold)
 
-    def _on_lost(self, reason: str) -> None:
+    def _watch_for_revocation(self) -> None:
+        """Avoid `Hold.on_lost`, because the callback thread may hang for the same reason as the job."""
+        request = request_of(self._hold)
+        mark_lost = request.lost
+
+        def lost(request: LockRequest, reason: str) -> None:
+            mark_lost(request, reason)
+            if reason == REVOKED:
+                self._on_own_thread(self._on_revoked)
+
+        request.lost = lost
+        if self.is_cancelled:
+            self._hold.check()
+
+    def _on_own_thread(self, function: Callable[[], None]) -> None:
+        thread = self._store.loop.executor("job-cancel")
+        thread.run(function)
+        thread.run(thread.close)
+
+    def _on_revoked(self) -> None:
         """End a revoked run although its function may continue. The operator's command has recorded the failure."""
-        if reason == REVOKED and self._end_lock.acquire(blocking=False):
+        if self._end_lock.acquire(blocking=False):
             _log.warning("Job %r was cancelled in period %r.", self._period.name, self.key)
             self._count_run(failed=True)
             self.move_to(None)
@@ -249,9 +269,7 @@ class JobInvocation:
         if (left := deadline - loop.clock()) > BRIEF_WAIT_SECONDS:
             loop.later(min(left, _TIMER_SECONDS), partial(self._enforce, deadline))
         else:
-            thread = loop.executor("time-limit")
-            thread.run(self._exceed_limit)
-            thread.run(thread.close)
+            self._on_own_thread(self._exceed_limit)
 
     def _exceed_limit(self) -> None:
         self._cancellation = recorded = self._store.loop.event()

@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from coord.errors import ConfigurationError, CoordError
-from coord.jobs.attempts import Attempt
+from coord.jobs.attempts import Attempt, attempts_in
 from coord.jobs.listing import find_job, items_of
 from coord.jobs.recorder import record_cancellation
 from coord.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, RUNNING, check_duration, record_path
@@ -23,6 +23,7 @@ from coord.wire.version import active
 _KEEP_SECONDS = 7 * 86_400.0
 #: This many of a job's latest runs are checked for workers that would ignore a pause.
 _RECENT_RUNS = 20
+_CANCELLED = "cancelled by "
 
 
 def pause(store: JobStore, name: str, by: str, duration: float | None, reason: str) -> Pause:
@@ -43,7 +44,7 @@ def pause(store: JobStore, name: str, by: str, duration: float | None, reason: s
 
 
 def _older_workers(store: JobStore, name: str) -> str:
-    """Return why the job may have workers that do not support pauses, or ""."""
+    """Return why the job may have workers of 0.2.0 or earlier, or ""."""
     if (version := store.protocol_version) and not active("paused jobs", version):
         return "The group still has such a member or worker."
     # Clients do not affect the cluster protocol version, but their records lack a newer field.
@@ -65,14 +66,20 @@ def resume(store: JobStore, name: str, by: str) -> bool:
 
 def cancel(store: JobStore, name: str, by: str) -> Attempt:
     """Record the running attempt as failed, revoke its hold, and return it. Raises CoordError if none is running."""
+    store.read(NEWEST + name, True)  # this member may not have seen the start of the run yet
     holder = store.holder(name)
     attempt = next(iter(find_job(store, name).attempts), None)
-    if holder is None or attempt is None or holder != store.holder(name):
+    # An earlier cancel may have been interrupted after it changed the record.
+    is_current = attempt is not None and (attempt.state == RUNNING or attempt.error.startswith(_CANCELLED))
+    if holder is None or attempt is None or not is_current or holder != store.holder(name):
         raise CoordError(f"Job {name!r} is not running. Nothing was changed.")
     # No hold has this token. A missing permission or an older group must fail before the record is changed.
     store.revoke(name, holder.session, 1)
-    record_cancellation(store, record_path(name, attempt.key), attempt.began, Failure(f"cancelled by {by}"))
-    if not store.revoke(name, holder.session, holder.token):
+    path = record_path(name, attempt.key)
+    record_cancellation(store, path, attempt.began, Failure(_CANCELLED + by))
+    store.revoke(name, holder.session, holder.token)
+    errors = {one.began: one.error for one in attempts_in(path, store.read(path, True)[0])}
+    if not errors.get(attempt.began, "").startswith(_CANCELLED):
         raise CoordError(f"The run of job {name!r} ended before it was cancelled. `coord job show` has its result.")
     return attempt
 
@@ -87,6 +94,8 @@ def remove(store: JobStore, name: str) -> None:
         )
     if job.attempts and job.attempts[0].state == RUNNING:
         raise CoordError(f"Job {name!r} was not removed, because it is running. Wait for the run, or cancel it.")
+    if evidence := _older_workers(store, name):
+        store.warn(f"A worker of coord 0.2.0 may still declare {name!r}, and would create it again. {evidence}")
     # The records and the pause go last, so that the job remains known if the removal has to be repeated.
     paths = [path for prefix in (RETRY_DELAYS, SCHEDULES, RECORDS) for path, _ in items_of(store, prefix, name)]
     for path in [NEWEST + name, *paths, pause_path(name)]:

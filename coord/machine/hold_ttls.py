@@ -59,12 +59,14 @@ class HoldTtls:
     def revoke(self, id: RequestId, session_ttl: int) -> None:
         """Mark a hold as revoked. Idempotent."""
         if not self.is_revoked(id):
-            self.put(id, Ttl(session_ttl, _REVOKED, TIME_MAX))
+            # A TTL bounds the holder's lease by itself. The holder may even have dropped the hold already.
+            self.put(id, Ttl(session_ttl, _REVOKED, self.records[id].ends_at if id in self.records else TIME_MAX))
 
     def deliver(self, id: RequestId, now: int) -> None:
         """Mark the revocation of a hold as delivered, if it has one. Idempotent."""
-        if id in self.undelivered:
-            self.granted(id, now)
+        if self.is_revoked(id):
+            ttl = self.records[id]
+            self.put(id, ttl._replace(ends_at=min(ttl.ends_at, now + ttl.length)))
 
     def is_revoked(self, id: RequestId) -> bool:
         return (ttl := self.records.get(id)) is not None and ttl.sequence == _REVOKED

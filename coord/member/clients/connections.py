@@ -28,6 +28,7 @@ class AttachedClient:
         "key",
         "name",
         "lock_update_index",
+        "revocations",
         "outcomes",
         "pinged_revision",
         "process",
@@ -53,6 +54,8 @@ class AttachedClient:
         self.incarnation = sender.incarnation
         #: The newest protocol version that the client supports.
         self.version = sender.max_version
+        #: For an older client: the log index at which each unconfirmed revocation was first reported.
+        self.revocations: dict[tuple[int, int], int] = {}
         #: Its connection's public key, or b"".
         self.key = b""
         #: The client's permissions, or None if it is unrestricted.

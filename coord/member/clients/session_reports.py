@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from coord.engine.lock_request import ignore
 from coord.machine import commands, replies
+from coord.machine.commands import SIGNED_MAX
 from coord.machine.lock_table import HoldRecord, LockEvent
 from coord.member.clients.connections import AttachedClient
 from coord.member.clients.context import ClientService
@@ -124,7 +125,9 @@ class SessionReports:
             self._service.send(client, AttachResponse(client.session, machine.applied_index, OVER, [], []))
             return
         known = [(number, session.replies[number]) for number in message.unanswered if number in session.replies]
-        locks = [row for row in self._lock_rows(client, sorted(session.requests)) if row[1] != GONE]
+        locks = [
+            row for row in self._lock_rows(client, sorted(session.requests), message.applied_index) if row[1] != GONE
+        ]
         pages: list[tuple[list[tuple[int, replies.Reply]], list[LockRow]]]
         pages = [(page, []) for page in pages_of(known)] or [([], [])]
         for start in range(0, len(locks), ROWS_MAX):
@@ -139,14 +142,14 @@ class SessionReports:
                 client, AttachResponse(client.session, machine.applied_index, OPEN, page, rows, part, more)
             )
 
-    def _lock_rows(self, client: AttachedClient, requests: list[int]) -> list[LockRow]:
+    def _lock_rows(self, client: AttachedClient, requests: list[int], seen: int = 0) -> list[LockRow]:
         locks, session = self._replica.machine.locks, client.session
         rows: list[LockRow] = []
         for request in requests:
             if (hold := locks.hold(session, request)) is not None:
                 state = CACHED if locks.is_reusable(session, request) else HELD
                 if locks.is_revoked(session, request):
-                    state = self._revoked_state(client, hold)
+                    state = self._revoked_state(client, hold, seen)
                 rows.append((request, state, hold.token, hold.slot, hold.shared))
             elif (waiting := locks.waiting(session, request)) is not None:
                 rows.append((request, WAITING, 0, 0, waiting.shared))
@@ -154,10 +157,16 @@ class SessionReports:
                 rows.append((request, GONE, 0, 0, False))
         return rows
 
-    def _revoked_state(self, client: AttachedClient, hold: HoldRecord) -> str:
-        """Return the state to report for a revoked hold."""
+    def _revoked_state(self, client: AttachedClient, hold: HoldRecord, seen: int) -> str:
+        """Return the state to report for a revoked hold. `seen` is a log index that the client has confirmed."""
         if active("revocation", client.version):
             return REVOKED
-        # An older client stops using the lock but does not release it, which would cost it its session.
-        self._replica.submit(commands.revoke, (hold.name, hold.session, hold.token, True), ignore)
+        # An older client stops using the lock but does not release it, which would cost it its session. A gap in its
+        # lock updates makes it attach again, and that request shows whether it has received this report.
+        index = self._replica.machine.applied_index
+        if seen >= client.revocations.setdefault((hold.session, hold.request), index):
+            del client.revocations[hold.session, hold.request]
+            self._replica.submit(commands.revoke, (hold.name, hold.session, hold.token, True), ignore)
+        else:
+            self._replica.defer(self._service.send, client, LockUpdate(client.session, SIGNED_MAX, SIGNED_MAX, []))
         return GONE

@@ -9,6 +9,8 @@ from prometheus_client import CollectorRegistry
 
 import coord
 from cli.harness import Process, error_line, output, parsed, run
+from coord.calls.local_view import LocalView
+from coord.control import held_locks
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
@@ -27,7 +29,9 @@ def registry():
 
 @pytest.fixture
 def here(workdir, address, registry):
-    with coord.open("a", bind=address, peers={"a": address}, data_dir=workdir, registry=registry) as worker:
+    with coord.open(
+        "a", bind=address, peers={"a": address}, data_dir=workdir, registry=registry, mode="thread"
+    ) as worker:
         yield worker
 
 
@@ -78,6 +82,7 @@ def test_cancel_ends_one_run_and_the_schedule_continues(here, at):
     holds, release = queue.SimpleQueue(), threading.Event()
     declare(here, lambda hold: (holds.put(hold), release.wait(3 * MAX_WAIT)), 1)
     try:
+        here.config.watch("coord/serving/", callback=lambda event: release.wait(3 * MAX_WAIT))  # blocks all callbacks
         with here.lock("other"):
             first = holds.get(timeout=MAX_WAIT)
             key = parsed("job", "cancel", "reports/nightly", *at)["key"]
@@ -121,12 +126,19 @@ def test_keep_session_ends_only_one_lock(here, at):
         assert here.lock("l").acquire(timeout=MAX_WAIT) and hold.lost.is_set()
 
 
-def test_keep_session_kills_the_program_of_lock_run(here, workdir):
-    at = "-d", str(workdir)
+def test_keep_session_kills_the_program_of_lock_run_and_honours_its_lease(here, workdir, monkeypatch):
+    at, expired = ("-d", str(workdir)), threading.Event()
+    monkeypatch.setattr(held_locks._CommandHold, "_wait_for_lease_expiry", lambda hold: expired.set())
     command = Process("lock", "run", "l", *at, "--", "sh", "-c", f"touch {workdir}/started; exec sleep 600")
     try:
         until((workdir / "started").exists)
         output("lock", "release", "l", "--keep-session", *at)
-        assert command.wait() > 128 and "revoked" in command.errors
+        assert command.wait() > 128 and "revoked" in command.errors and expired.wait(MAX_WAIT)
     finally:
         command.end()
+
+
+def test_a_single_attempt_waits_for_a_quorum_that_returns(here, workdir, monkeypatch):
+    monkeypatch.setattr(LocalView, "lacks_majority", lambda view: True)
+    here.lock("started").acquire().release()
+    output("lock", "run", "l", "--no-wait", "-d", str(workdir), "--", "true")

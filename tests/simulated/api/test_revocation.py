@@ -60,6 +60,14 @@ def test_a_delegated_hold_expires_without_ending_the_session(group):
         assert group.leader().lock("l").acquire(timeout=3)
 
 
+def test_revoking_a_hold_whose_ttl_has_ended_only_at_its_holder_keeps_the_session(group):
+    with group.leader().lock("other") as other:
+        assert group.leader().lock("l", ttl=20).acquire().lost.wait(30)
+        revoke_first(group)
+        group.run(15)
+        assert other.held()
+
+
 def test_a_waiter_that_has_not_seen_its_grant_gets_the_lock_again(group):
     waiter, first = group.followers()[0], group.leader().lock("l").acquire()
 

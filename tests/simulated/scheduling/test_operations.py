@@ -122,6 +122,12 @@ def test_a_time_limit_frees_a_schedule_whose_hung_run_has_already_lost_its_lock(
     assert seconds(single) == [5, 10, 15, 20]
 
 
+def test_a_cancel_ignores_a_holder_that_has_not_started_its_run(single):
+    single.declare(HOUR)()
+    with single.group["a"].lock("once:job"), pytest.raises(coord.CoordError, match="not running"):
+        operations.cancel(store(single), "job", "operator")
+
+
 def test_a_cancel_that_the_group_cannot_perform_changes_nothing(single, monkeypatch):
     @single.group["a"].once("job", key="k")
     def job():

@@ -177,7 +177,8 @@ class Serving:
         if now >= self._unserved_since + exemption.fallback_after:
             _log.warning(
                 "No process serves %s, so %s now runs its background work, although %s. Declare the work in a "
-                "long-lived worker and call start() there, or pass serve=True if this process should run it.",
+                "long-lived worker and call start() there, or pass serve=True if this process should run it. Forked "
+                "workers inherit the work only with on_fork='attach'.",
                 *arguments,
             )
             self._waived = exemption

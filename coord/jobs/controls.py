@@ -34,7 +34,9 @@ class JobControls:
         name, store = self._name, CoordinatorStore(self._caller)
         if not isinstance(name, str) or name not in self._caller.schedules:
             raise TypeError("Only a schedule can be triggered. To run a `once` job, call it.")
-        seconds = timeout_seconds(timeout, self._caller.default_timeout)
+        timeout_seconds(timeout, self._caller.default_timeout)  # reject an invalid timeout before starting
+        seconds = timeout_seconds(self._caller.await_start(timeout), self._caller.default_timeout)
+        store.deadline = store.clock() + seconds + triggers.WITHDRAW_SECONDS
         key, attempt = triggers.trigger(store, name, store.name, check_due(name, due), bool(again), seconds)
         if attempt is not None and attempt.state != DONE:
             details = attempt.error or "its worker died or lost the lock"

@@ -69,7 +69,8 @@ class Job(Protocol[T_co]):
 
         due: a past due time. None means the latest due time.
         again: repeat a completed run, instead of returning the outcome "done".
-        timeout: seconds to wait for the run. -1 waits forever, and None uses `default_timeout`.
+        timeout: seconds to wait for the run. -1 waits forever, and None uses `default_timeout`. Withdrawing a request
+            that no worker has taken may add up to 2 s.
 
         Raises CoordError if the run fails or no worker starts it within 15 s, and OutcomeUnknown if it is still running
         at the timeout. Raises ConfigurationError if `due` is not a past due time, and TypeError for a `once` job.

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, NamedTuple, Protocol
@@ -14,7 +15,7 @@ from coord.api.hold import Hold
 from coord.calls.caller import Caller
 from coord.calls.revocation import revoke
 from coord.engine.loop import Loop
-from coord.errors import CoordError, QuotaExceeded
+from coord.errors import CoordError, QuotaExceeded, Unavailable
 from coord.jobs.cleanup import commit_start
 from coord.jobs.records import LOCK
 from coord.jobs.rules import Period, Update
@@ -86,6 +87,8 @@ class CoordinatorStore:
     errors: tuple[type[Exception], ...] = (CoordError,)
     #: The hold that fenced commits require.
     hold: Hold
+    #: The time on `clock` by which all requests must end.
+    deadline = math.inf
 
     def __init__(
         self,
@@ -95,7 +98,7 @@ class CoordinatorStore:
         timeout: float | None = None,
         loop: Loop | None = None,
     ) -> None:
-        """Create a store. `send` commits a transaction as part of a batch. `timeout` applies to each commit."""
+        """Create a store. `send` commits a transaction as part of a batch. `timeout` applies to each request."""
         self._caller, self._config, self._send, self._timeout = caller, ConfigMap(caller), send, timeout
         self._loop, self.is_batched = loop, send is not None
 
@@ -131,16 +134,16 @@ class CoordinatorStore:
         _log.warning(text)
 
     def read(self, path: str, linearizable: bool) -> tuple[Any, int]:
-        entry = self._config.entry(path, linearizable=linearizable)
+        entry = self._config.entry(path, linearizable=linearizable, timeout=self._time_left())
         value, revision = (None, 0) if entry is None else (entry.value, entry.revision)
         self._report(path, value)
         return value, revision
 
     def items(self, prefix: str) -> Iterable[tuple[str, Any]]:
-        return self._config.items(prefix)
+        return self._config.items(prefix, timeout=self._time_left())
 
     def delete(self, path: str, revision: int | None = None) -> None:
-        self._config.delete(path, revision=revision)
+        self._config.delete(path, revision=revision, timeout=self._time_left())
 
     def commit(self, update: Update, *, fenced: bool = False) -> None:
         try:
@@ -151,7 +154,7 @@ class CoordinatorStore:
             self._commit(smaller, fenced)
 
     def _commit(self, update: Update, fenced: bool) -> None:
-        transaction = self._config.transaction(timeout=self._timeout)
+        transaction = self._config.transaction(timeout=self._time_left())
         if fenced:
             transaction.require(self.hold)
         for path, revision in update.revisions.items():
@@ -167,11 +170,18 @@ class CoordinatorStore:
 
     def holder(self, name: str) -> JobHolder | None:
         self.loop.check()
-        holds = self._caller.view.lock(LOCK + name).holders
+        holds = self._caller.view.lock(LOCK + name, self._time_left()).holders
         return next((JobHolder(shown(hold.owner), hold.session, hold.token) for hold in holds), None)
 
     def revoke(self, name: str, session: int, token: int) -> bool:
         return revoke(self._caller, LOCK + name, session, token)
+
+    def _time_left(self) -> float | None:
+        if self.deadline == math.inf:
+            return self._timeout
+        if (left := self.deadline - self.clock()) <= 0:
+            raise Unavailable("The group did not respond within the timeout. Check that it has a quorum.")
+        return min(left, self._caller.default_timeout)
 
     def _report(self, path: str, value: object) -> None:
         """Pass a value to the metrics of a client, which has no copy of the config map."""

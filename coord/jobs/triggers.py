@@ -27,6 +27,8 @@ _START_SECONDS, _ANNOUNCE_SECONDS = 15.0, 5.0
 #: The requester gives up on a run after the group has been unreachable for this many seconds.
 _OUTAGE_SECONDS = 60.0
 _POLL_SECONDS = 0.2
+#: Seconds that the requester may take beyond its timeout to withdraw a trigger.
+WITHDRAW_SECONDS = 2.0
 
 
 def read_trigger(path: str, value: object, revision: int) -> Trigger | None:
@@ -75,10 +77,13 @@ def _request(store: JobStore, name: str, request: dict[str, Any], deadline: floa
                 if is_late and revision:
                     store.delete(path, revision)
                     break
-            except store.errors:
+            except store.errors as error:
                 # A worker has answered just now, or the member is restarting.
-                if store.clock() >= deadline + _ANNOUNCE_SECONDS:
-                    raise
+                if store.clock() >= deadline + WITHDRAW_SECONDS:
+                    raise OutcomeUnknown(
+                        f"The request to run job {name!r} could not be withdrawn, so the job may still run. "
+                        "Check `coord job show`."
+                    ) from error
             else:
                 if is_late:
                     raise OutcomeUnknown(f"The request to run job {name!r} has expired. Check `coord job show`.")

@@ -9,11 +9,14 @@ from datetime import datetime, timedelta
 import pytest
 
 import coord
+import coord.aio
 from conformance.holds import catch_up, sync
 from coord.jobs.once import records
 from coord.wire.timetable import Timetable, period_key
 from schedules.outage import LONG_PERIOD, key_after_outage
 from support.waiting import MAX_WAIT, until
+
+COVERS = (coord.aio.AsyncJob,)
 
 
 @pytest.fixture

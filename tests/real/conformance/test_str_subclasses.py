@@ -115,6 +115,15 @@ def test_locks_elections_and_jobs(here, other, prefix):
         assert here.once(name, key=key)(lambda: "ran")() is None
 
 
+@covers(name="Job.pause Job.resume")
+def test_paused_jobs(here, prefix):
+    job = here.once(lambda: f"{prefix}job", key="k")(lambda: None)
+    for text in (Odd, member):
+        job.pause(name=text(f"{prefix}job"))
+        assert job.run().outcome == "paused"
+        assert job.resume(name=text(f"{prefix}job"))
+
+
 @covers(name="Coordinator.schedule")
 def test_schedules(here, prefix):
     for text in (Odd, member):

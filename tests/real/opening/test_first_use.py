@@ -73,6 +73,7 @@ RAISING = {
     "Counter.add": lambda here, t: here.counter("c").add(1, timeout=t),
     "Counter.get": lambda here, t: here.counter("c").get(timeout=t),
     "DoubleBarrier.leave": lambda here, t: here.double_barrier("b", 2).leave(timeout=t),
+    "Job.trigger": lambda here, t: here.schedule("j", "@yearly")(lambda: None).trigger(timeout=t),
     "Party.join": lambda here, t: here.party("p").join(timeout=t),
     "Party.leave": lambda here, t: here.party("p").leave(timeout=t),
     "Party.members": lambda here, t: here.party("p").members(timeout=t),

@@ -90,6 +90,16 @@ def test_a_trigger_that_cannot_start_is_withdrawn(single):
     assert not single.runs
 
 
+def test_a_trigger_keeps_its_timeout_without_a_quorum(site):
+    job = site.declare(HOUR, on="a")
+    site.group.run(5)
+    site.group.partition(["a"], ["b", "c"])
+    started = site.now
+    with pytest.raises((coord.Unavailable, coord.OutcomeUnknown)):
+        job.trigger(timeout=1)
+    assert site.now - started < 3.5
+
+
 def test_a_trigger_reports_the_death_of_its_worker(site):
     job = site.declare(HOUR, on="a", work=lambda run: None)
     caller_of(site.group["a"]).schedules["job"].can_run = lambda: False

@@ -396,7 +396,7 @@ FOUND_HERE = [
     mutant(
         "a hold that was given up with its lease stays the group's",
         "found here",
-        (LockRequests, "_lose", "if reason == LAPSED:", "if False:"),
+        (LockRequests, "_lose", "elif reason in (LAPSED, REVOKED):", "elif reason == REVOKED:"),
         scenario=a_session_that_was_given_up_comes_back,
     ),
     mutant(

@@ -43,7 +43,7 @@ SECTIONS = [
         "Jobs",
         "`Coordinator.schedule` runs a function on a [schedule](../guides/schedules.md). `Coordinator.once` is for\n"
         "[jobs](../guides/jobs.md) that have their own trigger. With both, `job.run()` returns a `JobRun`.\n"
-        "A job also has [`pause`, `resume` and `trigger`](../operations/operating-jobs.md#from-python).",
+        "A job also has [`pause`, `resume` and `trigger`](../guides/operating-jobs.md#from-python).",
         "JobRun",
     ),
     ("Shards", "Guide: [shards](../guides/shards.md).", "Shards Shard"),
@@ -52,12 +52,12 @@ SECTIONS = [
     ("Membership", "Guide: [members](../operations/members.md).", "Cluster Member LeaderChange"),
     (
         "Transactions",
-        "This is an advanced feature. Guide: [transactions](../guides/transactions.md).",
+        "This is an advanced feature. Guide: [transactions](../advanced/transactions.md).",
         "DistributedTransaction Transactions TransactionStatus Participant MarkableParticipant Xid",
     ),
     (
         "Registers",
-        "This is an advanced feature. Guide: [registers](../guides/registers.md).",
+        "This is an advanced feature. Guide: [registers](../advanced/registers.md).",
         "Register RegisterEntry ThreePhaseTransaction",
     ),
     ("Exceptions", "See [errors](errors.md) for how to handle each exception.", ERRORS),

@@ -21,7 +21,7 @@ def _newest_roster(sim):
 
 def has_lost_acceptors(sim):
     """Faults spare a majority of the voters. While the acceptors change to those, the old ones may lose theirs for
-    good. Then the registers stand still, and members are replaced only by force, as docs/guides/registers.md says."""
+    good. Then the registers stand still, and members are replaced only by force, as docs/advanced/registers.md says."""
     roster = _newest_roster(sim)
     # One that was replaced may still run, but the group refuses its frames.
     running = {process.replica.identity.incarnation for process in sim.healthy()}

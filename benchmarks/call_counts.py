@@ -21,7 +21,7 @@ from benchmarks.processes import Ports, temporary_directory
 _OPERATIONS = 300
 #: The functions whose calls are also reported separately, as (end of the file's path, name).
 _COLUMNS = {
-    "loop iterations": ("engine/loop.py", "_iterate"),
+    "loop iterations": ("_client/loop.py", "_iterate"),
     "worker messages": ("client_codec.py", "encode"),
     "member messages": ("peer_codec.py", "encode"),
 }

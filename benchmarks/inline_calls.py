@@ -18,7 +18,7 @@ import coord
 from benchmarks.processes import Ports, temporary_directory
 from benchmarks.systems import Terms
 from benchmarks.systems.embedded_coord import Coord
-from coord.calls import inline_caller
+from coord._features.calls import inline_caller
 
 CALLS, PAUSE_SECONDS = 300, 0.003
 

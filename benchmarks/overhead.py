@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 from benchmarks.__main__ import say
 from benchmarks.processes import ROOT, JsonProcess, Ports, temporary_directory, usage_of
-from coord.security.keys import generate
+from coord._consensus.security.keys import generate
 
 WORKER = Path(__file__).with_name("overhead_worker.py")
 WORKLOADS = ("put", "one lock", "distinct locks")

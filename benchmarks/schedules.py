@@ -20,7 +20,7 @@ from pathlib import Path
 
 import coord
 from benchmarks.processes import ROOT, Failed, temporary_directory, usage_of
-from coord.wire.timetable import Timetable
+from coord._consensus.wire.timetable import Timetable
 
 sys.path += [str(ROOT / "tests"), str(ROOT / "tests" / "real")]
 

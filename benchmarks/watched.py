@@ -21,8 +21,8 @@ from benchmarks.__main__ import say
 from benchmarks.processes import Failed, Ports, temporary_directory
 from benchmarks.systems import Terms
 from benchmarks.systems.embedded_coord import Coord
+from coord._client.counters import Counters
 from coord.cli.load import Result
-from coord.engine.counters import Counters
 
 #: The statements with which the background thread updates a metric.
 COUNTS = {"a counter": "counters.iterations += 1", "a histogram": "counters.fsync.add(0.002)"}

@@ -2,18 +2,24 @@
 
 Importing starts no thread and opens no socket or file. It loads the whole library, so the process keeps working if the
 package is later replaced or becomes unreadable. Only the `coord` command loads less: it knows at startup what it needs.
+
+Packages whose names start with an underscore are private.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from coord._platform import old_paths as _old_paths
+from coord._platform.platforms import check_platform, is_command, is_supported
 from coord._version import __version__ as __version__
-from coord.system.platforms import check_platform, is_command, is_supported
 
 if TYPE_CHECKING or (is_supported() and not is_command()):
     from coord.public import *  # noqa: F403
     from coord.public import __all__ as __all__
+
+    if not TYPE_CHECKING:  # a type checker would accept every name
+        __getattr__ = _old_paths.moved_module
 else:
     # A portable application may import coord on Windows and catch its errors, as long as it uses nothing else.
     from coord.errors import *  # noqa: F403
@@ -23,5 +29,5 @@ else:
             check_platform()
             import coord.public
 
-            return getattr(coord.public, name)
+            return getattr(coord.public, name) if hasattr(coord.public, name) else _old_paths.moved_module(name)
         raise AttributeError(name)

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal
 
-from coord.api.coordinator import Coordinator, backend_of
-from coord.calls.caller import Caller
+from coord._backends.client import ClientBackend, check_addresses
+from coord._backends.extras import loading_etcd
+from coord._consensus.security.keys import Keys
+from coord._features.calls.caller import Caller
+from coord._features.coordinator import Coordinator, backend_of
+from coord._platform.strings import plain
 from coord.metrics.default_registry import Registry
 from coord.options import Options
-from coord.runtime.client import ClientBackend, check_addresses
-from coord.runtime.extras import loading_etcd
-from coord.security.keys import Keys
-from coord.system.strings import plain
 
 
 def connect(
@@ -89,7 +89,7 @@ class Client(Coordinator):
         super().__init__(Caller("", plain(group), options if options is not None else Options(), self.status))
         if isinstance(addresses, str) and addresses.startswith(("etcd://", "etcds://")):
             with loading_etcd():
-                from coord.etcd.backend import EtcdBackend, EtcdConfigMap
+                from coord._backends.etcd.backend import EtcdBackend, EtcdConfigMap
             self._backend = EtcdBackend(
                 self, addresses, name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
             )

@@ -1,7 +1,7 @@
 """Health checks and the status report of a coordinator, used by probes and the status page.
 
 They return promptly even if the background thread hangs or the group is down. `coord.metrics.http` serves them, and
-`coord.member.report` builds the report.
+`coord._member.report` builds the report.
 """
 
 from __future__ import annotations
@@ -11,15 +11,15 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from coord.calls.caller import Caller
+from coord._consensus.raft.roles import LEADER
+from coord._features.calls.caller import Caller
+from coord._member.replica import Replica, member_of
+from coord._member.report import report_of
 from coord.errors import CoordError, Unavailable
-from coord.member.replica import Replica, member_of
-from coord.member.report import report_of
-from coord.raft.roles import LEADER
 
 if TYPE_CHECKING:
-    from coord.calls.remote_view import RemoteView
-    from coord.engine.loop import Loop
+    from coord._client.loop import Loop
+    from coord._features.calls.remote_view import RemoteView
 
 #: How long a probe waits for the loop or for a client's attached member, in seconds.
 _PROBE_SECONDS = 1.0

@@ -6,19 +6,19 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
 
-from coord.api.coordinator import Coordinator, bounded_timeout
-from coord.calls.caller import Caller
+from coord._backends.member_config import ALONE, MemberConfig
+from coord._backends.shared import SharedBackend
+from coord._consensus.security.keys import Keys
+from coord._features.calls.caller import Caller
+from coord._features.coordinator import Coordinator, bounded_timeout
+from coord._platform import shutdown
+from coord._platform.callbacks import check_sync
+from coord._platform.strings import plain
 from coord.client import Client
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
 from coord.options import Options
 from coord.peer_list import DnsName
-from coord.runtime.member_config import ALONE, MemberConfig
-from coord.runtime.shared import SharedBackend
-from coord.security.keys import Keys
-from coord.system import shutdown
-from coord.system.callbacks import check_sync
-from coord.system.strings import plain
 
 
 def open(

@@ -3,7 +3,7 @@
 A member's address may change but its name is permanent, so a string must yield the same names every time it is parsed.
 `read` only parses the string. `resolve` queries DNS, only at startup and for a limited time.
 
-After bootstrap, the membership is stored in the log (see `coord.raft.membership`).
+After bootstrap, the membership is stored in the log (see `coord._consensus.raft.membership`).
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import product
 
+from coord._consensus.raft.membership import is_name
+from coord._platform.clock import clock
+from coord._platform.strings import split_list, variable
+from coord._platform.threads import wait_for
 from coord.errors import ConfigurationError, Unavailable
-from coord.raft.membership import is_name
-from coord.system.clock import clock
-from coord.system.strings import split_list, variable
-from coord.system.threads import wait_for
 from coord.transports.address import endpoint_of, parse_peer
 
 ENVIRONMENT = "COORD_PEERS"

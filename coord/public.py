@@ -2,25 +2,33 @@
 
 from __future__ import annotations
 
-from coord.api.config_map import ABSENT, ConfigMap, Transaction
-from coord.api.coordinator import Coordinator
-from coord.api.election import Election
-from coord.api.hold import Hold
-from coord.api.leadership import Leader, Leadership, Observation
-from coord.api.lock import Holder, Lock, LockInfo, WaiterInfo
-from coord.api.pickles import add_old_modules, exported_by, publish
-from coord.api.recipes.barrier import Barrier, DoubleBarrier
-from coord.api.recipes.counter import Counter
-from coord.api.recipes.party import Party
-from coord.api.recipes.shards.handle import Shards
-from coord.api.recipes.shards.ownership import Shard
-from coord.api.register import Register, RegisterEntry
-from coord.api.session import Session
-from coord.calls.config_writes import Entry
-from coord.calls.status import LeaderChange, Member, Status
+from coord._client.watches import Event, Watch
+from coord._consensus.security.keys import Keys
+from coord._features.calls.config_writes import Entry
+from coord._features.calls.status import LeaderChange, Member, Status
+from coord._features.config_map import ABSENT, ConfigMap, Transaction
+from coord._features.coordinator import Coordinator
+from coord._features.election import Election
+from coord._features.fencing.guard import FenceGuard
+from coord._features.hold import Hold
+from coord._features.jobs.records import JobRun
+from coord._features.leadership import Leader, Leadership, Observation
+from coord._features.lock import Holder, Lock, LockInfo, WaiterInfo
+from coord._features.pickles import exported_by, publish
+from coord._features.recipes.barrier import Barrier, DoubleBarrier
+from coord._features.recipes.counter import Counter
+from coord._features.recipes.party import Party
+from coord._features.recipes.shards.handle import Shards
+from coord._features.recipes.shards.ownership import Shard
+from coord._features.register import Register, RegisterEntry
+from coord._features.session import Session
+from coord._features.transactions.participants.base import MarkableParticipant, Participant, Xid
+from coord._features.transactions.records import TransactionStatus
+from coord._features.transactions.registry import Transactions
+from coord._features.transactions.three_phase import ThreePhaseTransaction
+from coord._features.transactions.transaction import DistributedTransaction
 from coord.client import Client, connect
 from coord.cluster import Cluster
-from coord.engine.watches import Event, Watch
 from coord.errors import (
     AlreadyHeld,
     AuthenticationError,
@@ -53,17 +61,9 @@ from coord.errors import (
     UnstorableValue,
     Unsupported,
 )
-from coord.fencing.guard import FenceGuard
-from coord.jobs.records import JobRun
 from coord.node import Node
 from coord.opening import open
 from coord.options import Options
-from coord.security.keys import Keys
-from coord.transactions.participants.base import MarkableParticipant, Participant, Xid
-from coord.transactions.records import TransactionStatus
-from coord.transactions.registry import Transactions
-from coord.transactions.three_phase import ThreePhaseTransaction
-from coord.transactions.transaction import DistributedTransaction
 
 __all__ = [
     "ABSENT",
@@ -143,4 +143,3 @@ __all__ = [
 ]
 
 publish("coord", exported_by(__name__).values())
-add_old_modules(exported_by(__name__))

@@ -13,20 +13,20 @@ from itertools import chain, islice
 from operator import attrgetter, itemgetter
 from typing import NamedTuple, Protocol
 
-from coord.engine import counters as events
-from coord.engine.counters import Counters, Event
+from coord._client import counters as events
+from coord._client.counters import Counters, Event
+from coord._consensus.security.permissions import ELECTION as ELECTION_PREFIX
+from coord._consensus.security.permissions import UPDATE as UPDATE_PREFIX
+from coord._consensus.wire.job_summary import LOCK as JOB_PREFIX
+from coord._consensus.wire.job_summary import JobSummary
+from coord._consensus.wire.schedule_summary import ScheduleSummary
+from coord._consensus.wire.shard_layout import PLANNER
+from coord._consensus.wire.shard_summary import is_shard_lock
+from coord._platform.clock import clock
+from coord._platform.logs import Log
 from coord.metrics import names
 from coord.metrics.families import ELECTION, FAMILIES, JOB, LOCK, Key, Sample
 from coord.metrics.names import Subject, Table
-from coord.security.permissions import ELECTION as ELECTION_PREFIX
-from coord.security.permissions import UPDATE as UPDATE_PREFIX
-from coord.system.clock import clock
-from coord.system.logs import Log
-from coord.wire.job_summary import LOCK as JOB_PREFIX
-from coord.wire.job_summary import JobSummary
-from coord.wire.schedule_summary import ScheduleSummary
-from coord.wire.shard_layout import PLANNER
-from coord.wire.shard_summary import is_shard_lock
 
 _log = Log("coord.metrics")
 

@@ -10,10 +10,10 @@ from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING
 
+from coord._platform import forks
+from coord._platform.logs import Log
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import Unset
-from coord.system import forks
-from coord.system.logs import Log
 from coord.transports.address import Address, parse_bind
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ import operator
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple, Protocol
 
-from coord.engine.counters import Counters, Durations
+from coord._client.counters import Counters, Durations
 
 #: Identifies a metric value by its family, followed by its label values. A histogram's key ends with the upper bound of
 #: one bucket (not cumulative) or "sum". A summary's key ends with "count" or "sum".
@@ -100,7 +100,7 @@ _GAUGES: tuple[tuple[str, str, Callable[[StatusView], float]], ...] = (
     ("coord_start_timestamp_seconds", "Start time of this node, in seconds since the epoch.", lambda s: s.started_at),
 )
 
-#: Each gauge's name, help text, and key in `coord.member.metric_values`. Values that a node lacks are omitted.
+#: Each gauge's name, help text, and key in `coord._member.metric_values`. Values that a node lacks are omitted.
 _VALUE_GAUGES: tuple[tuple[str, str, str], ...] = (
     ("coord_raft_voter", "1 if this member is a voter.", "voter"),
     ("coord_raft_voters", "Number of voters in the group.", "voters"),

@@ -22,10 +22,10 @@ from typing import Any
 
 import msgpack
 
+from coord._consensus.storage.directory import IDENTITY, boot_id
+from coord._platform.descriptors import Descriptors
+from coord._platform.ownership import keep_owner
 from coord.metrics.names import Table
-from coord.storage.directory import IDENTITY, boot_id
-from coord.system.descriptors import Descriptors
-from coord.system.ownership import keep_owner
 
 _PREFIX = "metrics-"
 _NAMES = f"{_PREFIX}names"

@@ -32,8 +32,8 @@ from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
 from prometheus_client import CollectorRegistry, make_wsgi_app
 
+from coord._platform import sigpipe
 from coord.metrics.collector import GLOBAL
-from coord.system import sigpipe
 
 logger = logging.getLogger("coord.metrics")
 
@@ -222,7 +222,7 @@ def _page() -> tuple[bytes, str]:
 
 
 class Guard(Protocol):
-    """The interface of `coord.system.forks.Guard`, a lock that delays forks while any thread holds it."""
+    """The interface of `coord._platform.forks.Guard`, a lock that delays forks while any thread holds it."""
 
     @property
     def lock(self) -> AbstractContextManager[Any]: ...
@@ -280,7 +280,7 @@ class Server(ThreadingMixIn, WSGIServer):
         self.server_close()
 
     def _release_in_child(self) -> None:
-        # The server's thread does not run in a forked child; see `coord.system.forks`.
+        # The server's thread does not run in a forked child; see `coord._platform.forks`.
         self.socket.close()
         for connection in self._open:
             with contextlib.suppress(OSError):

@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import threading
 
+from coord._platform.clock import clock
 from coord.metrics.by_name import MetricsReader, PerNameTotals, with_labels
 from coord.metrics.families import Key
 from coord.metrics.names import MemoryNameStore
-from coord.system.clock import clock
 
 #: Seconds that a scrape waits for another thread to aggregate events. After that it returns slightly stale counts.
 _BUSY_SECONDS = 0.1

@@ -21,9 +21,9 @@ from prometheus_client import values
 from prometheus_client.metrics_core import Metric
 from prometheus_client.multiprocess import MultiProcessCollector
 
+from coord._platform.forks import ForkGuard
 from coord.metrics.collector import MetricsSource, NodeCollector
 from coord.metrics.shared import SharedSource
-from coord.system.forks import ForkGuard
 
 logger = logging.getLogger("coord.metrics")
 

@@ -15,14 +15,14 @@ import time
 from functools import cache
 from typing import Any
 
+from coord._platform import forks
+from coord._platform.clock import clock
+from coord._platform.logs import Log
+from coord._platform.threads import ReentrantEvent, is_awaited, start_thread
 from coord.metrics.by_name import MetricsReader, MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import Key, Sample
 from coord.metrics.files import MetricsDirectory, MetricsFile
 from coord.metrics.names import REFRESH_SECONDS
-from coord.system import forks
-from coord.system.clock import clock
-from coord.system.logs import Log
-from coord.system.threads import ReentrantEvent, is_awaited, start_thread
 
 _log = Log("coord.metrics")
 

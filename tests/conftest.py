@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 import pytest
 from hypothesis import HealthCheck, settings
 
-from coord.system import logs
+from coord._platform import logs
 from coord.transports.zeromq import ZeroMQTransport
 from support import leaks, retries
 from support.checkout import TESTS

@@ -14,8 +14,8 @@ import sys
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from coord._platform.paths import expand_path
 from coord.errors import ConfigurationError
-from coord.system.paths import expand_path
 
 #: The maximum length of a Unix socket path. sockaddr_un holds 108 bytes on Linux and 104 on macOS and BSD, including
 #: the terminating zero.

@@ -1,8 +1,8 @@
 """The transport interface, which sends datagrams between named members and reports connection events.
 
 A transport may lose, delay or duplicate a frame, but never silently corrupts or merges frames. It treats frames as
-opaque bytes, which `coord.wire.peer_codec` and higher layers validate. With CURVE keys, a transport also authenticates
-the process at the other end of each connection, and drops frames that claim to come from another process.
+opaque bytes, which `coord._consensus.wire.peer_codec` and higher layers validate. With CURVE keys, a transport also
+authenticates the process at the other end of each connection, and drops frames that claim to come from another process.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from typing import Any
 
 import zmq
 
-from coord.system.green_threads import is_gevent_patched
+from coord._platform.green_threads import is_gevent_patched
 from coord.transports import contexts
 from coord.transports.address import Target
 from coord.transports.base import Arrival

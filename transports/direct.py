@@ -19,8 +19,8 @@ import struct
 import sys
 from contextlib import suppress
 
-from coord.system.descriptors import owned_socket
-from coord.system.sigpipe import NO_SIGNAL
+from coord._platform.descriptors import owned_socket
+from coord._platform.sigpipe import NO_SIGNAL
 from coord.transports import nonblocking
 from coord.transports.base import Arrival
 from coord.transports.descriptor_limit import has_spare_descriptors

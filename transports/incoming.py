@@ -27,7 +27,7 @@ from typing import Any
 
 import zmq
 
-from coord.system.descriptors import close_socket_if
+from coord._platform.descriptors import close_socket_if
 
 _EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)
 _EVENT = struct.Struct("=Hi")

@@ -9,10 +9,10 @@ import os
 import socket
 import stat
 
+from coord._platform.descriptors import owned_socket
+from coord._platform.logs import Log
+from coord._platform.ownership import LOCK, keep_owner
 from coord.errors import ConfigurationError
-from coord.system.descriptors import owned_socket
-from coord.system.logs import Log
-from coord.system.ownership import LOCK, keep_owner
 from coord.transports.address import Address, Target, explain_bind
 from coord.transports.probe import has_listener
 from coord.transports.socket_paths import restore_directory

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 
 import zmq
 
-from coord.system.descriptors import close_socket_if
-from coord.system.logs import Log
+from coord._platform.descriptors import close_socket_if
+from coord._platform.logs import Log
 from coord.transports import nonblocking
 from coord.transports.address import Address, Target
 from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, PAUSED, UP, PeerEvent

@@ -14,9 +14,9 @@ from functools import partial
 
 import zmq
 
+from coord._platform.descriptors import owned_socket
+from coord._platform.logs import Log
 from coord.errors import ConfigurationError
-from coord.system.descriptors import owned_socket
-from coord.system.logs import Log
 from coord.transports.address import Address, bind_endpoint, explain_bind
 from coord.transports.descriptor_limit import descriptors_are_scarce
 from coord.transports.direct import Direct, direct_address

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from coord.system.sigpipe import NO_SIGNAL
+from coord._platform.sigpipe import NO_SIGNAL
 
 try:
     import ctypes

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from coord.system.green_threads import is_gevent_patched
+from coord._platform.green_threads import is_gevent_patched
 from coord.transports import nonblocking
 
 _ONE = (1).to_bytes(8, sys.byteorder)

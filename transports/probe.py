@@ -10,8 +10,8 @@ from __future__ import annotations
 import errno
 import socket
 
-from coord.system.descriptors import owned_socket
-from coord.system.sigpipe import NO_SIGNAL
+from coord._platform.descriptors import owned_socket
+from coord._platform.sigpipe import NO_SIGNAL
 from coord.transports.address import Target
 
 #: The result is not known yet.

@@ -21,9 +21,9 @@ from functools import partial
 
 import zmq
 
+from coord._platform import forks
+from coord._platform.logs import Log, clean_up
 from coord.errors import ConfigurationError
-from coord.system import forks
-from coord.system.logs import Log, clean_up
 from coord.transports import routes
 from coord.transports.address import Address, Target, look_up, parse_bind, parse_peers
 from coord.transports.base import Arrival, PeerEvent

@@ -14,7 +14,7 @@ from typing import Any
 
 import zmq
 
-from coord.system import forks
+from coord._platform import forks
 
 _EVENTFD, _EPOLL = "anon_inode:[eventfd]", "anon_inode:[eventpoll]"
 #: The descriptors that libzmq opens, in order: for a context or monitor, and for the threads of the first socket.

@@ -11,6 +11,15 @@ Each class wraps its synchronous counterpart, which contains the logic. `bridge`
 
 from __future__ import annotations
 
+from coord._features import pickles as _pickles
+from coord._features.calls.config_writes import Entry as Entry
+from coord._features.calls.status import Member as Member
+from coord._features.calls.status import Status as Status
+from coord._features.hold import Hold as Hold
+from coord._features.leadership import Leader as Leader
+from coord._features.leadership import Leadership as Leadership
+from coord._features.lock import LockInfo as LockInfo
+from coord._features.recipes.shards.ownership import Shard as Shard
 from coord.aio.cluster import Cluster, Health
 from coord.aio.config_map import ConfigMap, Transaction
 from coord.aio.coordinator import Coordinator, T
@@ -25,15 +34,6 @@ from coord.aio.shards import Shards
 from coord.aio.subscription import Subscription
 from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions
 from coord.aio.watch import Watch
-from coord.api import pickles as _pickles
-from coord.api.hold import Hold as Hold
-from coord.api.leadership import Leader as Leader
-from coord.api.leadership import Leadership as Leadership
-from coord.api.lock import LockInfo as LockInfo
-from coord.api.recipes.shards.ownership import Shard as Shard
-from coord.calls.config_writes import Entry as Entry
-from coord.calls.status import Member as Member
-from coord.calls.status import Status as Status
 from coord.errors import CoordError, LeadershipLost, LockTimeout, QueueFull
 
 # Earlier releases exported these names. They also exported `T` and the four exceptions.

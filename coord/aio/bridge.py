@@ -12,18 +12,18 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
+from coord._client.conditions import RESPONSE_SECONDS
+from coord._client.loop import Loop
+from coord._features.calls.caller import caller_of
+from coord._features.calls.steps import Steps
+from coord._features.checks import timeout_seconds
+from coord._features.coordinator import Coordinator
+from coord._platform.callbacks import check_callable
+from coord._platform.clock import clock
+from coord._platform.event_loops import TaskWaiter, outcome_of
+from coord._platform.threads import Cancellation, ReentrantEvent
 from coord.aio.callbacks import Callbacks, block_on, hook_thread
-from coord.api.checks import timeout_seconds
-from coord.api.coordinator import Coordinator
-from coord.calls.caller import caller_of
-from coord.calls.steps import Steps
-from coord.engine.conditions import RESPONSE_SECONDS
-from coord.engine.loop import Loop
 from coord.errors import Unavailable
-from coord.system.callbacks import check_callable
-from coord.system.clock import clock
-from coord.system.event_loops import TaskWaiter, outcome_of
-from coord.system.threads import Cancellation, ReentrantEvent
 
 T = TypeVar("T")
 
@@ -167,7 +167,7 @@ class Bridge:
             raise
 
     async def run(self, steps: Steps, timeout: float | None) -> None:
-        """Run a step generator (see `coord.calls.steps`) in the current task. Its waiters must be `TaskWaiter` objects.
+        """Run a step generator (see `coord._features.calls.steps`) in this task. It must use `TaskWaiter` objects.
 
         Raises Unavailable if a blocking step gets no thread within the call's `timeout`. -1 waits forever.
         """

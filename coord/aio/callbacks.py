@@ -18,11 +18,11 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any
 
+from coord._platform.callbacks import check_callable, check_ignored, is_async
+from coord._platform.event_loops import running_event_loop, schedule_on_loop, this_task, when_set
+from coord._platform.logs import Log
+from coord._platform.threads import waiting_for_task
 from coord.errors import ClosedError
-from coord.system.callbacks import check_callable, check_ignored, is_async
-from coord.system.event_loops import running_event_loop, schedule_on_loop, this_task, when_set
-from coord.system.logs import Log
-from coord.system.threads import waiting_for_task
 
 _log = Log("coord.host")
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from coord.api.config_map import Transaction
-from coord.api.hold import Hold
-from coord.machine.values import Value
-from coord.transactions.three_phase import ThreePhaseTransaction
+from coord._consensus.machine.values import Value
+from coord._features.config_map import Transaction
+from coord._features.hold import Hold
+from coord._features.transactions.three_phase import ThreePhaseTransaction
 
 
 class ConfigChanges:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import partial
 
 import coord.health
+from coord._features import cluster
+from coord._features.calls.status import LeaderChange, Member
+from coord._platform.event_loops import outcome_of
 from coord.aio.bridge import Bridge, spawn
-from coord.api import cluster
-from coord.calls.status import LeaderChange, Member
-from coord.system.event_loops import outcome_of
 
 
 class Cluster:

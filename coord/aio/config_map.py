@@ -7,23 +7,23 @@ from functools import partial
 from types import TracebackType
 from typing import Any
 
+from coord._client.proposals import Maker
+from coord._client.watches import Event
+from coord._consensus.machine import commands
+from coord._consensus.machine.replies import OK
+from coord._consensus.machine.values import Value
+from coord._features import config_map as maps
+from coord._features.calls import config_writes as writes
+from coord._features.calls import steps
+from coord._features.calls.config_writes import Entry
+from coord._features.calls.local_view import LocalView
+from coord._features.watching import open_watch
+from coord._member.replica import member_of
+from coord._platform.event_loops import TaskWaiter
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.aio.changes import ConfigChanges
 from coord.aio.watch import Watch
-from coord.api import config_map as maps
-from coord.api.watching import open_watch
-from coord.calls import config_writes as writes
-from coord.calls import steps
-from coord.calls.config_writes import Entry
-from coord.calls.local_view import LocalView
-from coord.engine.proposals import Maker
-from coord.engine.watches import Event
 from coord.errors import CoordError
-from coord.machine import commands
-from coord.machine.replies import OK
-from coord.machine.values import Value
-from coord.member.replica import member_of
-from coord.system.event_loops import TaskWaiter
 
 
 class ConfigMap:

@@ -8,6 +8,15 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
 
+from coord._consensus.machine.values import Value
+from coord._features import coordinator as coordinators
+from coord._features.callables import Name
+from coord._features.calls.local_view import LocalView
+from coord._features.calls.status import Member, Status
+from coord._features.transactions import three_phase
+from coord._platform.callbacks import is_async, name_of
+from coord._platform.clock import clock
+from coord._platform.event_loops import outcome_of
 from coord.aio import election as elections
 from coord.aio import lock as locks
 from coord.aio.bridge import Bridge, spawn
@@ -23,16 +32,7 @@ from coord.aio.schedule import schedule
 from coord.aio.session import Session
 from coord.aio.shards import Shards
 from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions, wait_for_recovery
-from coord.api import coordinator as coordinators
-from coord.api.callables import Name
-from coord.calls.local_view import LocalView
-from coord.calls.status import Member, Status
-from coord.machine.values import Value
 from coord.options import Options
-from coord.system.callbacks import is_async, name_of
-from coord.system.clock import clock
-from coord.system.event_loops import outcome_of
-from coord.transactions import three_phase
 
 T = TypeVar("T")
 

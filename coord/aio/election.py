@@ -14,18 +14,18 @@ from inspect import isawaitable
 from types import TracebackType
 from typing import Any, TypeVar
 
+from coord._features import election as elections
+from coord._features import leadership as leaderships
+from coord._features.callables import Decorated
+from coord._features.hold import why_not_held
+from coord._features.leadership import Leader, Leadership
+from coord._platform.callbacks import check_callable, check_result, name_of
+from coord._platform.event_loops import Interruption, TaskWaiter, outcome_of, running_event_loop
+from coord._platform.threads import Cancellation, waiting_for_task
 from coord.aio.bridge import Bridge, HasBridge, bridge_of, spawn, wait_for_withdrawal
 from coord.aio.callbacks import block_on
 from coord.aio.subscription import AsyncFeed, Subscription
-from coord.api import election as elections
-from coord.api import leadership as leaderships
-from coord.api.callables import Decorated
-from coord.api.hold import why_not_held
-from coord.api.leadership import Leader, Leadership
 from coord.errors import ClosedError, LeadershipLost, LockTimeout, NotHeld
-from coord.system.callbacks import check_callable, check_result, name_of
-from coord.system.event_loops import Interruption, TaskWaiter, outcome_of, running_event_loop
-from coord.system.threads import Cancellation, waiting_for_task
 
 T = TypeVar("T")
 Hook = TypeVar("Hook", bound=Callable[..., object])

@@ -8,6 +8,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Literal
 
 import coord.node
+from coord._consensus.security.keys import Keys
+from coord._platform.callbacks import check_callable
 from coord.aio.bridge import bridge_of
 from coord.aio.callbacks import block_on
 from coord.aio.coordinator import Coordinator
@@ -16,8 +18,6 @@ from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
 from coord.opening import Opened
 from coord.options import Options
 from coord.peer_list import DnsName
-from coord.security.keys import Keys
-from coord.system.callbacks import check_callable
 
 
 def Node(

@@ -1,7 +1,7 @@
 """The `once` decorator for coroutine functions.
 
-The caller's task waits for the job's lock and runs the job's function. `coord.jobs.invocation` reads and writes the
-job's records.
+The caller's task waits for the job's lock and runs the job's function. `coord._features.jobs.invocation` reads and
+writes the job's records.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ from functools import partial
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from coord._features.callables import Decorated, Name
+from coord._features.jobs.controls import JobControls
+from coord._features.jobs.invocation import NO_THREAD
+from coord._features.jobs.once import JobSettings
+from coord._features.jobs.records import JobRun
+from coord._platform.callbacks import check_callable, check_result, is_async
+from coord._platform.event_loops import Interruption, outcome_of, this_task
 from coord.aio.bridge import Bridge, spawn
 from coord.aio.lock import acquire
-from coord.api.callables import Decorated, Name
-from coord.jobs.controls import JobControls
-from coord.jobs.invocation import NO_THREAD
-from coord.jobs.once import JobSettings
-from coord.jobs.records import JobRun
-from coord.system.callbacks import check_callable, check_result, is_async
-from coord.system.event_loops import Interruption, outcome_of, this_task
 
 if TYPE_CHECKING:
     import asyncio
 
-    from coord.api.hold import Hold
-    from coord.jobs.invocation import JobInvocation
+    from coord._features.hold import Hold
+    from coord._features.jobs.invocation import JobInvocation
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)

@@ -8,15 +8,15 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any
 
+from coord._features import lock as locks
+from coord._features.callables import Decorated
+from coord._features.hold import Hold, end_of, give_up, leave, release_if_borrowed
+from coord._features.lock import LockInfo, timed_out
+from coord._platform.event_loops import TaskWaiter, this_task
+from coord._platform.scopes import calling_frame
 from coord.aio import blocks
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
-from coord.api import lock as locks
-from coord.api.callables import Decorated
-from coord.api.hold import Hold, end_of, give_up, leave, release_if_borrowed
-from coord.api.lock import LockInfo, timed_out
 from coord.errors import AlreadyHeld
-from coord.system.event_loops import TaskWaiter, this_task
-from coord.system.scopes import calling_frame
 
 
 class Lock:

@@ -7,9 +7,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from coord._features.recipes import barrier, counter, party
 from coord.aio.bridge import Bridge
 from coord.aio.subscription import AsyncFeed, Subscription
-from coord.api.recipes import barrier, counter, party
 from coord.errors import CoordError, OutcomeUnknown
 
 

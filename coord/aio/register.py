@@ -6,10 +6,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from coord._consensus.machine.values import Value
+from coord._features import register as registers
+from coord._features.register import RegisterEntry
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
-from coord.api import register as registers
-from coord.api.register import RegisterEntry
-from coord.machine.values import Value
 
 
 class Register:

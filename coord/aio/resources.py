@@ -15,14 +15,14 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any, cast
 
+from coord._features.transactions.participants.adapt import ASYNC_SCOPED_SESSION, Mode, adapt, is_instance
+from coord._features.transactions.participants.base import Participant
+from coord._features.transactions.participants.driver import Await
+from coord._features.transactions.pools import PoolFinder
+from coord._platform.event_loops import outcome_of
 from coord.aio.bridge import Bridge
 from coord.aio.callbacks import block_on
 from coord.errors import ClosedError
-from coord.system.event_loops import outcome_of
-from coord.transactions.participants.adapt import ASYNC_SCOPED_SESSION, Mode, adapt, is_instance
-from coord.transactions.participants.base import Participant
-from coord.transactions.participants.driver import Await
-from coord.transactions.pools import PoolFinder
 
 _SQLALCHEMY = "sqlalchemy.ext.asyncio"
 

@@ -1,4 +1,4 @@
-"""`run_transaction` for asyncio. The retry rule is in `coord.transactions.retry`."""
+"""`run_transaction` for asyncio. The retry rule is in `coord._features.transactions.retry`."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from collections.abc import Callable
 from inspect import isawaitable
 from typing import Any
 
+from coord._features.transactions.retry import TransactionRetries
+from coord._platform.callbacks import check_callable, check_result
 from coord.aio.transactions import DistributedTransaction
-from coord.system.callbacks import check_callable, check_result
-from coord.transactions.retry import TransactionRetries
 
 
 async def run_transaction(

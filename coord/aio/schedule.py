@@ -1,7 +1,7 @@
 """`schedule` for coroutine functions.
 
-It uses the timer of `coord.jobs.schedule`. Each run's thread waits while the event loop awaits the function. A manual
-call runs in the caller's task, like a call of `once`.
+It uses the timer of `coord._features.jobs.schedule`. Each run's thread waits while the event loop awaits the function.
+A manual call runs in the caller's task, like a call of `once`.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from inspect import isawaitable
 from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from coord._features.callables import Decorated
+from coord._features.jobs.definition import Schedule
+from coord._features.jobs.records import JobRun
+from coord._features.jobs.schedule import INJECTED, declare
+from coord._platform.callbacks import check_result
 from coord.aio.bridge import Bridge
 from coord.aio.callbacks import block_on
 from coord.aio.jobs import AsyncJob, async_methods, execute
-from coord.api.callables import Decorated
-from coord.jobs.definition import Schedule
-from coord.jobs.records import JobRun
-from coord.jobs.schedule import INJECTED, declare
-from coord.system.callbacks import check_result
 
 if TYPE_CHECKING:
-    from coord.api.hold import Hold
-    from coord.jobs.invocation import JobInvocation
+    from coord._features.hold import Hold
+    from coord._features.jobs.invocation import JobInvocation
 
 T = TypeVar("T")
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from coord._features import session
+from coord._platform.event_loops import running_event_loop
 from coord.aio.bridge import Bridge
-from coord.api import session
-from coord.system.event_loops import running_event_loop
 
 
 class Session(session.Session):

@@ -1,15 +1,16 @@
 """Shards for asyncio.
 
-This uses the worker of `coord.api.recipes.shards`. Each owned item's thread waits while the event loop runs its task.
+This uses the worker of `coord._features.recipes.shards`. Each owned item's thread waits while the event loop runs its
+task.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
+from coord._features.recipes.shards import handle
 from coord.aio.bridge import Bridge
 from coord.aio.election import Hook, elected_hook
-from coord.api.recipes.shards import handle
 
 
 class Shards:

@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future
 from typing import Any, Generic, Protocol, TypeVar
 
+from coord._platform.event_loops import outcome_of, running_event_loop
+from coord._platform.logs import Log
 from coord.aio.bridge import Bridge
-from coord.system.event_loops import outcome_of, running_event_loop
-from coord.system.logs import Log
 
 _log = Log("coord.config")
 

@@ -13,17 +13,17 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar
 
+from coord._consensus.machine.values import Value
+from coord._features.transactions import registry, three_phase, transaction
+from coord._features.transactions.participants.adapt import Mode, adapt
+from coord._features.transactions.participants.base import Participant
+from coord._features.transactions.records import TransactionStatus
+from coord._platform.callbacks import check_callable
+from coord._platform.logs import Log
 from coord.aio.bridge import Bridge
 from coord.aio.changes import ConfigChanges
 from coord.aio.resources import RecoveryConnections, check_out, wait_on
 from coord.errors import ConfigurationError, HeuristicMixed, OutcomeUnknown
-from coord.machine.values import Value
-from coord.system.callbacks import check_callable
-from coord.system.logs import Log
-from coord.transactions import registry, three_phase, transaction
-from coord.transactions.participants.adapt import Mode, adapt
-from coord.transactions.participants.base import Participant
-from coord.transactions.records import TransactionStatus
 
 T = TypeVar("T")
 Sync = TypeVar("Sync", transaction.DistributedTransaction, three_phase.ThreePhaseTransaction)

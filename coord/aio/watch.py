@@ -13,15 +13,15 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any
 
+from coord._client import watches
+from coord._client.watches import Event
+from coord._platform.callbacks import check_callable, is_async
+from coord._platform.event_loops import TaskWaiter
+from coord._platform.logs import Log
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.aio.callbacks import Call, Pump
 from coord.aio.subscription import AsyncFeed, Subscription
-from coord.engine import watches
-from coord.engine.watches import Event
 from coord.errors import ClosedError, CoordError
-from coord.system.callbacks import check_callable, is_async
-from coord.system.event_loops import TaskWaiter
-from coord.system.logs import Log
 
 _log = Log("coord.config")
 

@@ -12,13 +12,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 
+from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
+from coord._platform.clock import clock
 from coord.cli import load
 from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
 from coord.cli.load import Histogram, Result
 from coord.cli.output import DIM, GREEN, RED, Canvas, bar, print_json, style, table
 from coord.client import Client, connect
-from coord.control.errors import FAILED, OK, USAGE, CommandError
-from coord.system.clock import clock
 
 CALLS = {"put": load.puts, "read": load.reads, "lock": load.own_lock}
 #: Prefix of all keys and locks that the benchmark uses. It deletes the keys at the end.

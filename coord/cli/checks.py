@@ -19,6 +19,15 @@ from typing import Any
 
 import msgpack
 
+from coord._backends.dns_seeds import DnsSeeds
+from coord._backends.member_config import ALONE, DESCRIPTORS, generate_name
+from coord._consensus.machine.quotas import JOB_QUOTA_FACTOR
+from coord._consensus.raft.quorum import majority
+from coord._consensus.security.keys import Keys, check_keys
+from coord._consensus.storage.directory import DamagedIdentity, read_identity
+from coord._consensus.storage.files import OsFiles
+from coord._consensus.wire import version
+from coord._member.conflict_file import read_conflict
 from coord._version import __version__
 from coord.cli.measure import (
     ProbeResult,
@@ -31,15 +40,7 @@ from coord.cli.measure import (
     sync_times,
 )
 from coord.errors import ConfigurationError, CoordError
-from coord.machine.quotas import JOB_QUOTA_FACTOR
-from coord.member.conflict_file import read_conflict
 from coord.options import Options
-from coord.raft.quorum import majority
-from coord.runtime.dns_seeds import DnsSeeds
-from coord.runtime.member_config import ALONE, DESCRIPTORS, generate_name
-from coord.security.keys import Keys, check_keys
-from coord.storage.directory import DamagedIdentity, read_identity
-from coord.storage.files import OsFiles
 from coord.transports.address import (
     explain_bind,
     has_same_port_or_path,
@@ -49,7 +50,6 @@ from coord.transports.address import (
     parse_bind,
 )
 from coord.transports.probe import has_listener
-from coord.wire import version
 
 PASSED, WARNING, ERROR = "ok", "warning", "wrong"
 

@@ -24,9 +24,9 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import FrameType, TracebackType
 
+from coord._backends.control.errors import CommandError
+from coord._platform.clock import clock
 from coord.cli.output import Interrupted
-from coord.control.errors import CommandError
-from coord.system.clock import clock
 from coord.transports.poller import wait_readable
 
 #: Exit codes that shells use for a command that does not exist, and for one that cannot be run.
@@ -147,7 +147,7 @@ class Child:
     def set_kill_deadline(self, at: float) -> None:
         """Set the deadline at which the command is killed, even if this process is paused.
 
-        `at` is a time on `coord.system.clock`. Each call replaces the previous deadline.
+        `at` is a time on `coord._platform.clock`. Each call replaces the previous deadline.
         """
         if at != self._deadline:
             self._watchdog.set_deadline(at, self._group)

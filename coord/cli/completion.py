@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from coord.control.errors import OK
+from coord._backends.control.errors import OK
 
 _DESCRIPTION = """\
 Print a script that completes commands, options and file names in your shell. Add this line to ~/.bashrc:

@@ -6,13 +6,13 @@ import argparse
 import sys
 from typing import Any
 
+from coord._backends.control.errors import FAILED, OK, TIMEOUT, USAGE, CommandError
+from coord._consensus.machine.values import encode_value
+from coord._platform.strings import decode
 from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
 from coord.cli.json_values import from_json
 from coord.cli.output import complain, print_json, print_value, printable, show_value
 from coord.cli.reading import reader_of
-from coord.control.errors import FAILED, OK, TIMEOUT, USAGE, CommandError
-from coord.machine.values import encode_value
-from coord.system.strings import decode
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from coord.control.client import ControlClient, control_address
-from coord.control.errors import USAGE, CommandError
-from coord.system.paths import expand_path
-from coord.system.strings import variable
+from coord._backends.control.client import ControlClient, control_address
+from coord._backends.control.errors import USAGE, CommandError
+from coord._platform.paths import expand_path
+from coord._platform.strings import variable
 from coord.transports.address import Address
 
 #: The settings needed to reach a remote group, in addition to its addresses.

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from coord._backends.discovery import family_of, local_address
+from coord._backends.dns_seeds import DnsResolver
+from coord._backends.member_config import MemberConfig, own_address
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
-from coord.runtime.discovery import family_of, local_address
-from coord.runtime.dns_seeds import DnsResolver
-from coord.runtime.member_config import MemberConfig, own_address
 from coord.transports.address import endpoint_of
 
 #: A finding names at most this many addresses.

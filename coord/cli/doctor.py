@@ -13,6 +13,13 @@ from contextlib import suppress
 from dataclasses import asdict, fields, replace
 
 import coord.peer_list as peer_list
+from coord._backends.control.client import ControlClient, control_address
+from coord._backends.control.errors import FAILED, OK, CommandError
+from coord._backends.discovery import locate
+from coord._backends.dns_seeds import parse_dns
+from coord._backends.member_config import MemberConfig, split_seeds
+from coord._consensus.security.keys import Keys
+from coord._platform.clock import clock
 from coord.cli import checks
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
 from coord.cli.control import seconds
@@ -21,16 +28,9 @@ from coord.cli.measure import ClockRate, holder_of, host_lag, hosts_of, member_l
 from coord.cli.node import make
 from coord.cli.output import DIM, GREEN, RED, YELLOW, can_show, print_json, printable, style
 from coord.cli.settings import NodeSettings, add_arguments, settings_of
-from coord.control.client import ControlClient, control_address
-from coord.control.errors import FAILED, OK, CommandError
 from coord.errors import ConfigurationError, Unavailable
 from coord.options import Options
 from coord.peer_list import DnsName
-from coord.runtime.discovery import locate
-from coord.runtime.dns_seeds import parse_dns
-from coord.runtime.member_config import MemberConfig, split_seeds
-from coord.security.keys import Keys
-from coord.system.clock import clock
 from coord.transports.address import Address
 
 _MARKS = {PASSED: "✓", WARNING: "!", ERROR: "✗"}

@@ -6,12 +6,12 @@ import argparse
 import time
 from typing import Any
 
+from coord._backends.control.client import ControlClient
+from coord._backends.control.errors import NO_QUORUM, OK, USAGE, CommandError
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, table
 from coord.cli.reading import reader_of
 from coord.cli.status import UNKNOWN, for_json
-from coord.control.client import ControlClient
-from coord.control.errors import NO_QUORUM, OK, USAGE, CommandError
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:

@@ -3,7 +3,8 @@
 Each member reports its state hash through the log, at the indexes where all members take snapshots, so any running
 member knows the hashes of all members. A member that is queried directly also reports the hash of its current state.
 
-`coord.machine.digests` computes the hashes, and `coord.member.divergence` handles a member whose state has diverged.
+`coord._consensus.machine.digests` computes the hashes, and `coord._member.divergence` handles a member whose state has
+diverged.
 """
 
 from __future__ import annotations
@@ -13,12 +14,12 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from coord._backends.control.client import ControlClient, Unreachable
+from coord._backends.control.errors import FAILED, NO_QUORUM, OK, USAGE, CommandError
+from coord._consensus.raft.quorum import majority
+from coord._platform.clock import clock
 from coord.cli.control import add_node_arguments, add_timeout, addresses_of
 from coord.cli.output import complain, print_json, printable, table
-from coord.control.client import ControlClient, Unreachable
-from coord.control.errors import FAILED, NO_QUORUM, OK, USAGE, CommandError
-from coord.raft.quorum import majority
-from coord.system.clock import clock
 from coord.transports.address import Address
 
 DIVERGED, NOT_COMPARABLE = FAILED, NO_QUORUM

@@ -13,9 +13,9 @@ from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
-from coord.engine.counters import Durations
-from coord.runtime.helper_main import WorkerSender, serve
-from coord.runtime.metric_readers import MemberReader
+from coord._backends.helper_main import WorkerSender, serve
+from coord._backends.metric_readers import MemberReader
+from coord._client.counters import Durations
 
 #: The counters known to protocol 1 and protocol 2 workers. Both kinds of worker fail on an unknown name.
 _COUNTERS_1 = frozenset(

@@ -1,4 +1,7 @@
-"""`coord job`: lists, pauses, resumes, runs, cancels and removes jobs. `coord.jobs` implements the operations."""
+"""`coord job`: lists, pauses, resumes, runs, cancels and removes jobs.
+
+`coord._features.jobs` implements the operations.
+"""
 
 from __future__ import annotations
 
@@ -12,18 +15,18 @@ from collections.abc import Callable
 from datetime import datetime
 from functools import partial
 
-from coord.api.checks import NAME_BYTES_MAX, check_name
+from coord._backends.control.errors import FAILED, OK
+from coord._features.checks import NAME_BYTES_MAX, check_name
+from coord._features.jobs import operations
+from coord._features.jobs.listing import find_job, list_jobs
+from coord._features.jobs.records import DONE, PAUSED, RAN, RUNNING
+from coord._features.jobs.store import JobStore
+from coord._features.jobs.triggers import trigger
+from coord._platform.strings import printable
 from coord.cli import job_output
 from coord.cli.control import add_node_arguments, seconds
 from coord.cli.job_store import job_store_of
 from coord.cli.output import print_json
-from coord.control.errors import FAILED, OK
-from coord.jobs import operations
-from coord.jobs.listing import find_job, list_jobs
-from coord.jobs.records import DONE, PAUSED, RAN, RUNNING
-from coord.jobs.store import JobStore
-from coord.jobs.triggers import trigger
-from coord.system.strings import printable
 
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _PART = r"(\d+(?:\.\d+)?)([smhd])"

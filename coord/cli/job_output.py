@@ -6,11 +6,11 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
+from coord._consensus.wire.job_pause import Pause
+from coord._features.jobs.attempts import Attempt
+from coord._features.jobs.listing import JobStatus
+from coord._features.jobs.records import DONE, PAUSED, RUNNING, timestamp
 from coord.cli.output import RED, YELLOW, table
-from coord.jobs.attempts import Attempt
-from coord.jobs.listing import JobStatus
-from coord.jobs.records import DONE, PAUSED, RUNNING, timestamp
-from coord.wire.job_pause import Pause
 
 #: `coord job show` prints this many of the latest attempts, and this many of the latest unsuccessful ones.
 _ATTEMPTS_SHOWN = 5

@@ -9,19 +9,19 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from functools import cached_property, partial
 from typing import Any
 
-from coord.calls.caller import caller_of
-from coord.calls.revocation import CANNOT_REVOKE
+from coord._backends.control.client import ControlClient
+from coord._backends.control.errors import CommandError
+from coord._features.calls.caller import caller_of
+from coord._features.calls.revocation import CANNOT_REVOKE
+from coord._features.jobs.records import LOCK, timestamp
+from coord._features.jobs.rules import Period, Update
+from coord._features.jobs.store import CoordinatorStore, JobHolder, JobStore
+from coord._platform.clock import clock
 from coord.cli.control import client_of, endpoints_of, remote_settings
 from coord.cli.output import complain
 from coord.cli.reading import reader_of
 from coord.cli.remote import start_client
-from coord.control.client import ControlClient
-from coord.control.errors import CommandError
 from coord.errors import Conflict, CoordError
-from coord.jobs.records import LOCK, timestamp
-from coord.jobs.rules import Period, Update
-from coord.jobs.store import CoordinatorStore, JobHolder, JobStore
-from coord.system.clock import clock
 
 #: The timeout of one request, and of a listing.
 ANSWER_SECONDS, _LIST_SECONDS = 10.0, 60.0

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import argparse
 
+from coord._backends.control.errors import FAILED, OK
+from coord._consensus.security.keys import generate
 from coord.cli.output import complain
-from coord.control.errors import FAILED, OK
-from coord.security.keys import generate
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:

@@ -20,8 +20,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from dataclasses import dataclass, field
 from typing import Any
 
-from coord.api.coordinator import Coordinator
-from coord.engine.watches import Event
+from coord._client.watches import Event
+from coord._features.coordinator import Coordinator
 
 VALUE_BYTES = 256
 #: Number of keys, 8 bytes each, that are written and read in round-robin order.

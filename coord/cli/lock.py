@@ -8,6 +8,8 @@ import sys
 from contextlib import ExitStack
 from typing import Any
 
+from coord._backends.control.client import ControlClient
+from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.child import Child, Signals, find
 from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
 from coord.cli.init import fork_if_pid_1
@@ -15,8 +17,6 @@ from coord.cli.output import complain, print_json, printable, table
 from coord.cli.reading import reader_of
 from coord.cli.session import SESSION_END_HELP, end_all, sessions
 from coord.cli.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
-from coord.control.client import ControlClient
-from coord.control.errors import FAILED, OK, CommandError
 
 #: Extra seconds to wait for the node's response, beyond the request's timeout.
 _MARGIN_SECONDS = 5.0

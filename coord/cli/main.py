@@ -7,10 +7,10 @@ import os
 import sys
 from collections.abc import Sequence
 
+from coord._backends.control.errors import FAILED, USAGE, CommandError, exit_code
+from coord._platform.platforms import check_platform
 from coord.cli.output import INTERRUPTED, Interrupted, complain
-from coord.control.errors import FAILED, USAGE, CommandError, exit_code
 from coord.errors import CoordError
-from coord.system.platforms import check_platform
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -14,13 +14,13 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
+from coord._backends.control.client import ControlClient
+from coord._consensus.security.keys import Keys
+from coord._consensus.storage.directory import IDENTITY, LOCK, is_locked
+from coord._consensus.storage.files import OsFiles
+from coord._platform.clock import clock
 from coord.client import Client
-from coord.control.client import ControlClient
 from coord.errors import CoordError
-from coord.security.keys import Keys
-from coord.storage.directory import IDENTITY, LOCK, is_locked
-from coord.storage.files import OsFiles
-from coord.system.clock import clock
 from coord.transports.address import Address, look_up, parse_bind
 
 #: Size and number of the test writes. Like a member's log writes, they go to a preallocated file.

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import argparse
 
+from coord._backends.control.errors import OK
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json
-from coord.control.errors import OK
 
 _ADD = """You can run this on any node of the group. Before or afterwards, start the new member with an empty directory:
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 
-from coord.control.errors import OK
+from coord._backends.control.errors import OK
 from coord.metrics import alerts, dashboard
 
 

@@ -5,7 +5,7 @@ hand over, and open the namespace. The command keeps no state, and each step is 
 started. Before the handover, the group's log arbitrates between a move and an undo, so an undo does not need etcd.
 After the handover, the claim in etcd arbitrates.
 
-`coord.machine.move` implements the closed group, and `coord.cli.move_target` sends the requests to etcd.
+`coord._consensus.machine.move` implements the closed group, and `coord.cli.move_target` sends the requests to etcd.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ import time
 from contextlib import closing
 from typing import TYPE_CHECKING
 
+from coord._backends.control.errors import OK, TIMEOUT, USAGE, CommandError, exit_code
+from coord._backends.extras import loading_etcd
+from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN
+from coord._consensus.machine.move import MoveProgress
+from coord._platform.clock import clock
 from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
 from coord.cli.output import complain, print_json, printable
-from coord.control.errors import OK, TIMEOUT, USAGE, CommandError, exit_code
 from coord.errors import CoordError
-from coord.machine.commands import CLOSED, HANDED_OVER, OPEN
-from coord.machine.move import MoveProgress
-from coord.runtime.extras import loading_etcd
-from coord.system.clock import clock
 
 if TYPE_CHECKING:
     from coord.cli.move_target import EtcdTarget, Key, NamespaceClaim

@@ -13,14 +13,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from coord.control.errors import CommandError
+from coord._backends.control.errors import CommandError
+from coord._backends.etcd import kv
+from coord._backends.etcd.address import parse
+from coord._backends.etcd.epoch import raise_epoch
+from coord._backends.etcd.gateway import Gateway, Json, NoLease
+from coord._backends.etcd.layout import ONE_KEY, Layout, new_lease, to_etcd, to_json
+from coord._platform.clock import clock
 from coord.errors import QuotaExceeded
-from coord.etcd import kv
-from coord.etcd.address import parse
-from coord.etcd.epoch import raise_epoch
-from coord.etcd.gateway import Gateway, Json, NoLease
-from coord.etcd.layout import ONE_KEY, Layout, new_lease, to_etcd, to_json
-from coord.system.clock import clock
 
 #: The maximum number of keys, and the approximate maximum size, of one request.
 _BATCH_KEYS, _BATCH_BYTES = 100, 256 << 10

@@ -15,17 +15,17 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
+from coord._backends.control.client import control_address
+from coord._backends.control.errors import FAILED, OK
+from coord._backends.member import take_commands_at
+from coord._consensus.security.keys import Keys
+from coord._platform.shutdown import LEAVE_SECONDS
+from coord._platform.threads import SIGNAL_CHECK_SECONDS
 from coord.cli.output import complain, printable
 from coord.cli.settings import NodeSettings, add_arguments, settings_of
 from coord.contrib import systemd
-from coord.control.client import control_address
-from coord.control.errors import FAILED, OK
 from coord.errors import CoordError
 from coord.node import Node
-from coord.runtime.member import take_commands_at
-from coord.security.keys import Keys
-from coord.system.shutdown import LEAVE_SECONDS
-from coord.system.threads import SIGNAL_CHECK_SECONDS
 from coord.transports.address import Address
 
 #: Seconds allowed for transferring leadership.

@@ -11,7 +11,13 @@ import time
 from contextlib import ExitStack
 from functools import partial
 
-from coord.api.checks import NAME_BYTES_MAX, check_name
+from coord._backends.control.client import ControlClient, Unreachable
+from coord._backends.control.errors import FAILED, NO_QUORUM, OK, TIMEOUT, USAGE, CommandError
+from coord._features.checks import NAME_BYTES_MAX, check_name
+from coord._features.jobs import rules
+from coord._features.jobs.recorder import RunRecorder
+from coord._features.jobs.records import DONE, GIVEN_UP, LOCK, PAUSED, RAN, RESTING, RETRY_SECONDS, check_key, timestamp
+from coord._features.jobs.rules import Period
 from coord.cli.child import Child, Signals, find
 from coord.cli.control import add_node_arguments, data_dir_of, seconds
 from coord.cli.init import fork_if_pid_1
@@ -20,13 +26,7 @@ from coord.cli.once_connection import connect
 from coord.cli.once_ls import ls
 from coord.cli.output import complain
 from coord.cli.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
-from coord.control.client import ControlClient, Unreachable
-from coord.control.errors import FAILED, NO_QUORUM, OK, TIMEOUT, USAGE, CommandError
 from coord.errors import Conflict
-from coord.jobs import rules
-from coord.jobs.recorder import RunRecorder
-from coord.jobs.records import DONE, GIVEN_UP, LOCK, PAUSED, RAN, RESTING, RETRY_SECONDS, check_key, timestamp
-from coord.jobs.rules import Period
 
 #: In seconds: how long to retry recording a run's result, and the retry delay.
 _RECORD_SECONDS, _PAUSE_SECONDS = 60.0, 0.5

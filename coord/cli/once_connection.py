@@ -12,21 +12,21 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from coord.calls.caller import caller_of
+from coord._backends.control.client import ControlClient, Unreachable
+from coord._backends.control.errors import FAILED, USAGE, CommandError
+from coord._backends.host import ATTACH
+from coord._backends.member_config import ALONE
+from coord._consensus.storage import liveness
+from coord._consensus.storage.directory import IDENTITY, is_locked
+from coord._features.calls.caller import caller_of
+from coord._features.jobs.records import LOCK
+from coord._features.jobs.rules import Period
+from coord._platform.clock import clock
 from coord.cli.control import client_of, data_dir_of
 from coord.cli.remote import InProcessConnection, start_within_limit
 from coord.cli.standby import is_standby, require_single, standby_worker
 from coord.cli.stopped import StoredClient, read_directory
 from coord.client import Client
-from coord.control.client import ControlClient, Unreachable
-from coord.control.errors import FAILED, USAGE, CommandError
-from coord.jobs.records import LOCK
-from coord.jobs.rules import Period
-from coord.runtime.host import ATTACH
-from coord.runtime.member_config import ALONE
-from coord.storage import liveness
-from coord.storage.directory import IDENTITY, is_locked
-from coord.system.clock import clock
 from coord.transports.address import look_up, parse_peer
 from coord.transports.probe import has_listener
 from coord.transports.socket_paths import find_socket, socket_path

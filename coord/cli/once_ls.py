@@ -9,15 +9,15 @@ import argparse
 import time
 from typing import Any
 
+from coord._backends.control.client import Unreachable
+from coord._backends.control.errors import FAILED, OK, CommandError
+from coord._consensus.wire.job_summary import RECORDS, JobSummary, summarize
+from coord._consensus.wire.schedule_summary import ScheduleSummary
+from coord._consensus.wire.timetable import SCHEDULES, period_key
+from coord._features.jobs.listing import LATE_SECONDS, items_of, schedules_of
 from coord.cli.job_store import ControlStore
 from coord.cli.output import complain, print_json, table
 from coord.cli.reading import reader_of
-from coord.control.client import Unreachable
-from coord.control.errors import FAILED, OK, CommandError
-from coord.jobs.listing import LATE_SECONDS, items_of, schedules_of
-from coord.wire.job_summary import RECORDS, JobSummary, summarize
-from coord.wire.schedule_summary import ScheduleSummary
-from coord.wire.timetable import SCHEDULES, period_key
 
 #: Record fields that only `coord job` reports.
 _OMITTED = "crashes", "delay", "earlier", "traceback", "triggered_by"

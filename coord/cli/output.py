@@ -12,9 +12,9 @@ import unicodedata
 from collections.abc import Callable, Sequence
 from typing import Any, TextIO
 
+from coord._platform.strings import printable as printable
+from coord._platform.strings import printable_lines
 from coord.cli.json_values import to_json
-from coord.system.strings import printable as printable
-from coord.system.strings import printable_lines
 
 #: The exit code that shells use for a process ended by Ctrl-C.
 INTERRUPTED = 130

@@ -6,8 +6,8 @@ import argparse
 from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
-from coord.system.paths import expand_path
-from coord.system.strings import printable
+from coord._platform.paths import expand_path
+from coord._platform.strings import printable
 
 #: Arguments with these metavars are paths.
 _PATHS = ("FILE", "DIR")

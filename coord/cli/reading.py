@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import argparse
 
+from coord._backends.control.client import ControlClient, Unreachable
 from coord.cli.control import client_of, data_dir_of
 from coord.cli.output import complain
-from coord.control.client import ControlClient, Unreachable
 
 
 def reader_of(args: argparse.Namespace) -> ControlClient:

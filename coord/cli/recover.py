@@ -7,13 +7,13 @@ import os
 import sys
 from collections.abc import Iterable, Iterator
 
-from coord.backup.new_group import NewGroup, force_new_group, mint, next_epoch
-from coord.backup.survey import Survey, survey
+from coord._backends.backup.new_group import NewGroup, force_new_group, mint, next_epoch
+from coord._backends.backup.survey import Survey, survey
+from coord._backends.control.errors import OK, USAGE, CommandError
+from coord._consensus.machine.commands import set_epoch
+from coord._consensus.storage.offline import StoppedDirectory, open_stopped
 from coord.cli.control import data_dir_variable
 from coord.cli.output import print_json, printable
-from coord.control.errors import OK, USAGE, CommandError
-from coord.machine.commands import set_epoch
-from coord.storage.offline import StoppedDirectory, open_stopped
 
 _DESCRIPTION = """\
 Use this only if a majority of the members and their disks are permanently lost. It converts the data directory of a

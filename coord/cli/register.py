@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
+from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.config import print_entry, value_of
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, printable
-from coord.control.errors import FAILED, OK, CommandError
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:

@@ -8,20 +8,20 @@ import tempfile
 from collections.abc import Callable
 from contextlib import ExitStack
 
-from coord.api.coordinator import set_backend
-from coord.calls.caller import caller_of
+from coord._backends.client import ClientBackend
+from coord._backends.control.client import ControlClient
+from coord._backends.control.listener import Listener, address_in
+from coord._backends.control.server import ControlServer
+from coord._client.loop import Loop
+from coord._client.remote.engine import Remote
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.security.keys import Keys
+from coord._features.calls.caller import caller_of
+from coord._features.coordinator import set_backend
+from coord._platform.strings import split_list
 from coord.client import Client
-from coord.control.client import ControlClient
-from coord.control.listener import Listener, address_in
-from coord.control.server import ControlServer
-from coord.engine.loop import Loop
 from coord.errors import ConfigurationError
-from coord.machine.cluster_clock import NANOSECONDS
 from coord.options import Options
-from coord.remote.engine import Remote
-from coord.runtime.client import ClientBackend
-from coord.security.keys import Keys
-from coord.system.strings import split_list
 
 #: Seconds allowed for finding a member, and for finishing in-flight requests on exit.
 _START_SECONDS, _END_SECONDS = 10.0, 1.0

@@ -6,6 +6,7 @@ import argparse
 from contextlib import ExitStack
 from dataclasses import dataclass
 
+from coord._backends.control.errors import OK, USAGE, CommandError
 from coord.cli.child import NOT_RUNNABLE, Child, Signals, find
 from coord.cli.control import add_node_arguments, client_of
 from coord.cli.init import fork_if_pid_1
@@ -19,7 +20,6 @@ from coord.cli.supervisor import (
     print_notice,
     request_hold,
 )
-from coord.control.errors import OK, USAGE, CommandError
 
 #: A command that exits sooner than this may be failing, so the restart delay increases.
 _STEADY_SECONDS = 10.0

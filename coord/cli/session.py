@@ -5,11 +5,11 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
+from coord._backends.control.client import ControlClient
+from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, printable, table
 from coord.cli.reading import reader_of
-from coord.control.client import ControlClient
-from coord.control.errors import FAILED, OK, CommandError
 
 SESSION_END_HELP = """\
 The group stops renewing the session. Its locks can be granted again after the session TTL (10 seconds by default)

@@ -11,11 +11,11 @@ from dataclasses import dataclass, fields
 from typing import Any, Literal
 
 import coord.peer_list as peer_list
+from coord._platform.paths import expand_path
+from coord._platform.strings import decode_settings, split_list, unquote, variable
 from coord.errors import ConfigurationError
 from coord.options import Options
 from coord.peer_list import DnsName
-from coord.system.paths import expand_path
-from coord.system.strings import decode_settings, split_list, unquote, variable
 
 #: String settings and their help texts. The environment variables are COORD_NAME and so on.
 TEXTS = {

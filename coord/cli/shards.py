@@ -8,15 +8,15 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
+from coord._backends.control.client import ControlClient
+from coord._backends.control.errors import FAILED, OK, CommandError
+from coord._consensus.machine.records import KeyRecord
+from coord._consensus.machine.values import encode_value
+from coord._consensus.wire import shard_layout
+from coord._consensus.wire.shard_summary import ShardSummary, StoredSet, read_set, summarize_set
 from coord.cli.control import add_node_arguments
 from coord.cli.output import print_json, table
 from coord.cli.reading import reader_of
-from coord.control.client import ControlClient
-from coord.control.errors import FAILED, OK, CommandError
-from coord.machine.records import KeyRecord
-from coord.machine.values import encode_value
-from coord.wire import shard_layout
-from coord.wire.shard_summary import ShardSummary, StoredSet, read_set, summarize_set
 
 #: Seconds to wait for each part of a listing.
 _TIMEOUT = 60.0

@@ -1,7 +1,7 @@
 """`coord snapshot save|inspect|restore`: backs up a group's state to a file, and creates new groups from backups.
 
-`coord.machine.state_snapshot` encodes the state, `coord.backup` derives the new group from it, and
-`coord.storage.offline` writes the data directory.
+`coord._consensus.machine.state_snapshot` encodes the state, `coord._backends.backup` derives the new group from it, and
+`coord._consensus.storage.offline` writes the data directory.
 
 File layout, little endian::
 
@@ -25,19 +25,19 @@ from typing import Any
 import msgpack
 
 import coord.peer_list as peer_list
-from coord.backup.new_group import describe, mint
-from coord.backup.restore import ATTEMPTS_MAX, plan_restore
-from coord.backup.survey import replay, survey
+from coord._backends.backup.new_group import describe, mint
+from coord._backends.backup.restore import ATTEMPTS_MAX, plan_restore
+from coord._backends.backup.survey import replay, survey
+from coord._backends.control.client import ControlClient, Unreachable
+from coord._backends.control.errors import OK, USAGE, CommandError
+from coord._backends.control.state_export import FORMAT_VERSION, BackupMetadata
+from coord._consensus.machine.state_snapshot import DamagedState, MachineState, read_state
+from coord._consensus.raft.membership import read_membership
+from coord._consensus.storage.offline import open_stopped
+from coord._consensus.wire.frame import fingerprint
 from coord.cli.control import add_timeout, addresses_of, data_dir_of
 from coord.cli.output import print_json, printable, table
-from coord.control.client import ControlClient, Unreachable
-from coord.control.errors import OK, USAGE, CommandError
-from coord.control.state_export import FORMAT_VERSION, BackupMetadata
-from coord.machine.state_snapshot import DamagedState, MachineState, read_state
 from coord.node import Node
-from coord.raft.membership import read_membership
-from coord.storage.offline import open_stopped
-from coord.wire.frame import fingerprint
 
 MAGIC, END_MAGIC = b"coordsav", b"coordend"
 _HEADER = struct.Struct("<8sH6x")

@@ -15,23 +15,23 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from coord.api.coordinator import set_backend
+from coord._backends.helper import Helper
+from coord._backends.host import Host, HostMember, attach_address
+from coord._backends.member_config import MemberConfig
+from coord._backends.shared import SharedBackend
+from coord._client.loop import Loop
+from coord._client.remote.engine import Remote
+from coord._consensus.machine.limits import Limits
+from coord._consensus.storage import liveness
+from coord._consensus.storage.directory import DataDirectory
+from coord._consensus.wire.version import NEWEST
+from coord._features.coordinator import set_backend
+from coord._member.replica import Replica, member_of
+from coord._platform.clock import clock
 from coord.cli.stopped import StoppedMember, read_directory
 from coord.client import Client
-from coord.engine.loop import Loop
 from coord.errors import CoordError, Unavailable
-from coord.machine.limits import Limits
-from coord.member.replica import Replica, member_of
 from coord.options import COMMAND_MARGIN_BYTES, Options
-from coord.remote.engine import Remote
-from coord.runtime.helper import Helper
-from coord.runtime.host import Host, HostMember, attach_address
-from coord.runtime.member_config import MemberConfig
-from coord.runtime.shared import SharedBackend
-from coord.storage import liveness
-from coord.storage.directory import DataDirectory
-from coord.system.clock import clock
-from coord.wire.version import NEWEST
 
 #: Prefix of the commands' client names, and of the standby member's liveness lock.
 _PREFIX = "coord-standby-"

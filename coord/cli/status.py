@@ -14,11 +14,11 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
+from coord._backends.control.client import ControlClient
+from coord._backends.control.errors import OK, TIMEOUT, USAGE, CommandError
+from coord._platform.clock import clock
 from coord.cli.control import add_node_arguments, addresses_of, seconds
 from coord.cli.output import BOLD, GREEN, RED, YELLOW, Canvas, complain, print_json, printable, style, table
-from coord.control.client import ControlClient
-from coord.control.errors import OK, TIMEOUT, USAGE, CommandError
-from coord.system.clock import clock
 from coord.transports.address import Address
 
 _HEADER = ("NAME", "ROLE", "TERM", "ALIVE", "MATCH", "LAG", "APPLIED", "HASH", "ADDRESS")

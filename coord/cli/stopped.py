@@ -12,18 +12,18 @@ import time
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
-from coord.backup.survey import replay
-from coord.calls.caller import caller_of
-from coord.control.client import ControlClient, control_address
-from coord.control.held_locks import CommandHolds
-from coord.control.protocol import ConnectionClosed
-from coord.control.requests import ControlRequest
-from coord.control.server import answer_next
-from coord.control.stored_state import StoredCoordinator
+from coord._backends.backup.survey import replay
+from coord._backends.control.client import ControlClient, control_address
+from coord._backends.control.held_locks import CommandHolds
+from coord._backends.control.protocol import ConnectionClosed
+from coord._backends.control.requests import ControlRequest
+from coord._backends.control.server import answer_next
+from coord._backends.control.stored_state import StoredCoordinator
+from coord._consensus.storage.directory import IDENTITY
+from coord._consensus.storage.offline import last_written, read_stopped
+from coord._features.calls.caller import caller_of
+from coord._features.jobs.records import timestamp
 from coord.errors import StorageError
-from coord.jobs.records import timestamp
-from coord.storage.directory import IDENTITY
-from coord.storage.offline import last_written, read_stopped
 
 #: A member that starts during a read replaces files, which looks like corruption. Real corruption fails every attempt.
 _READ_ATTEMPTS = 3

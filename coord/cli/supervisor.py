@@ -19,13 +19,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from coord._backends.control.client import ControlClient, Unreachable
+from coord._backends.control.errors import FAILED, OK, TIMEOUT, CommandError
+from coord._backends.control.protocol import DONE, ENDING, HELD, LEASE, LOST, RELEASE, WAITING
+from coord._platform.clock import clock
 from coord.cli.child import Child, Signals
 from coord.cli.control import seconds
 from coord.cli.output import printable
-from coord.control.client import ControlClient, Unreachable
-from coord.control.errors import FAILED, OK, TIMEOUT, CommandError
-from coord.control.protocol import DONE, ENDING, HELD, LEASE, LOST, RELEASE, WAITING
-from coord.system.clock import clock
 from coord.transports.poller import wait_readable
 
 #: SIGKILL is sent this many seconds before the lease ends, or a quarter of the time from SIGTERM to that end, if that
@@ -124,7 +124,7 @@ class _HoldState:
 
     token: int = 0
     sequencer: str = ""
-    #: Times on `coord.system.clock`.
+    #: Times on `coord._platform.clock`.
     jeopardy_at: float = -math.inf
     ends_at: float = -math.inf
     #: The reason why the hold must be released, and the reason why it was lost.

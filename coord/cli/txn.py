@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
+from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, printable, table
-from coord.control.errors import FAILED, OK, CommandError
 
 _RESOLVE_HELP = """\
 Without options, this command is always safe. Use the options only if no worker can reach a database any more, or if

@@ -1,6 +1,6 @@
 """`coord wal dump|verify`: inspects the data directory of a running or stopped member, without locking or changing it.
 
-It validates the log with `coord.storage.recovery`, as a member does at startup.
+It validates the log with `coord._consensus.storage.recovery`, as a member does at startup.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ import json
 import sys
 from collections.abc import Callable, Iterator
 
-from coord.storage.directory import DamagedIdentity, read_identity
-from coord.storage.files import Files, OsFiles
-from coord.storage.records import (
+from coord._consensus.storage.directory import DamagedIdentity, read_identity
+from coord._consensus.storage.files import Files, OsFiles
+from coord._consensus.storage.records import (
     CHECKPOINT,
     KIND_NAMES,
     SEGMENT_HEADER_BYTES,
@@ -22,9 +22,9 @@ from coord.storage.records import (
     read_record,
     read_segment_header,
 )
-from coord.storage.recovery import is_segment_name, read_log
-from coord.storage.snapshots import DamagedSnapshot, is_snapshot_name, read_meta, verify_content
-from coord.system.strings import printable
+from coord._consensus.storage.recovery import is_segment_name, read_log
+from coord._consensus.storage.snapshots import DamagedSnapshot, is_snapshot_name, read_meta, verify_content
+from coord._platform.strings import printable
 
 OK, DAMAGED, USAGE = 0, 1, 2
 #: A running member may delete a segment during a read, in which case the whole read is retried.

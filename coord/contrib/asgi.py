@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import coord.aio
-from coord.api.coordinator import Coordinator
+from coord._features.coordinator import Coordinator
 
 Application = Callable[[Any, Any, Any], Awaitable[None]]
 

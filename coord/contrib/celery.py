@@ -22,12 +22,12 @@ from celery.utils.imports import import_from_cwd, symbol_by_name
 from celery.utils.log import get_logger
 
 import coord.aio
-from coord.api.coordinator import Coordinator
-from coord.api.election import Election
-from coord.api.leadership import Leadership
-from coord.calls.caller import caller_of
+from coord._consensus.machine.commands import KEY_BYTES_MAX
+from coord._features.calls.caller import caller_of
+from coord._features.coordinator import Coordinator
+from coord._features.election import Election
+from coord._features.leadership import Leadership
 from coord.errors import CoordError, LeadershipLost, QuotaExceeded
-from coord.machine.commands import KEY_BYTES_MAX
 
 _logger = get_logger("celery.beat")
 

@@ -11,15 +11,15 @@ import os
 import socket
 from typing import TYPE_CHECKING
 
-from coord.api.coordinator import Coordinator
-from coord.calls.caller import caller_of
+from coord._features.calls.caller import caller_of
+from coord._features.coordinator import Coordinator
+from coord._platform.logs import Log
+from coord._platform.sigpipe import NO_SIGNAL
 from coord.errors import ConfigurationError
-from coord.system.logs import Log
-from coord.system.sigpipe import NO_SIGNAL
 
 if TYPE_CHECKING:
     import coord.aio
-    from coord.engine.loop import Loop
+    from coord._client.loop import Loop
 
 _log = Log("coord.host")
 

@@ -28,9 +28,10 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 from tooz import ToozError, coordination, locking, utils
 from tooz.coordination import CoordinationDriverCachedRunWatchers, CoordinationDriverWithExecutor
 
-from coord.api.config_map import ABSENT, ConfigMap
-from coord.api.hold import Hold
-from coord.api.lock import Lock
+from coord._consensus.security.keys import Keys
+from coord._features.config_map import ABSENT, ConfigMap
+from coord._features.hold import Hold
+from coord._features.lock import Lock
 from coord.client import Client, connect
 from coord.errors import (
     AuthenticationError,
@@ -44,7 +45,6 @@ from coord.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from coord.security.keys import Keys
 
 T = TypeVar("T")
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from coord.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch
-from coord.raft.log import RaftLog
-from coord.raft.membership import MemberRecord, Membership, placeholder_name
-from coord.raft.messages import (
+from coord._consensus.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch
+from coord._consensus.raft.log import RaftLog
+from coord._consensus.raft.membership import MemberRecord, Membership, placeholder_name
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     Apply,
@@ -47,10 +47,10 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.progress import PROBE, REPLICATE, Progress
-from coord.raft.roles import LEADER
-from coord.raft.state import RaftState
-from coord.wire.peer_messages import (
+from coord._consensus.raft.progress import PROBE, REPLICATE, Progress
+from coord._consensus.raft.roles import LEADER
+from coord._consensus.raft.state import RaftState
+from coord._consensus.wire.peer_messages import (
     AnyMessage,
     BootstrapMessage,
     ChangeRequest,

@@ -12,14 +12,14 @@ import threading
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 
-from coord.raft.batch import Batch
-from coord.raft.messages import HardState, Persist, SnapshotMeta
-from coord.storage.base import Recovered
-from coord.storage.directory import DataDirectory
-from coord.storage.disk import DiskStorage, Group
-from coord.storage.records import RECORD_HEADER_BYTES
-from coord.storage.recovery import SEGMENT_PREFIX, is_segment_name
-from coord.storage.snapshots import PREFIX as SNAPSHOT_PREFIX
+from coord._consensus.raft.batch import Batch
+from coord._consensus.raft.messages import HardState, Persist, SnapshotMeta
+from coord._consensus.storage.base import Recovered
+from coord._consensus.storage.directory import DataDirectory
+from coord._consensus.storage.disk import DiskStorage, Group
+from coord._consensus.storage.records import RECORD_HEADER_BYTES
+from coord._consensus.storage.recovery import SEGMENT_PREFIX, is_segment_name
+from coord._consensus.storage.snapshots import PREFIX as SNAPSHOT_PREFIX
 from coord.testing.memory_disk import SECTOR_BYTES, MemoryDisk, NameChange
 
 #: Where a member keeps its data.

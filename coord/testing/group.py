@@ -11,17 +11,17 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Protocol
 
-from coord.api.pickles import publish
-from coord.calls.caller import caller_of
+from coord._consensus.machine import commands
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.raft.core import Core
+from coord._consensus.raft.roles import LEADER
+from coord._features.calls.caller import caller_of
+from coord._features.pickles import publish
+from coord._member.replica import Replica, member_of
+from coord._platform.callbacks import check_ignored, check_result, check_sync
 from coord.errors import CoordError
-from coord.machine import commands
-from coord.member.replica import Replica, member_of
 from coord.node import Node
 from coord.options import Options
-from coord.raft.batch import encode_entry
-from coord.raft.core import Core
-from coord.raft.roles import LEADER
-from coord.system.callbacks import check_ignored, check_result, check_sync
 from coord.testing.realtime import QUICK, RealTimeRuntime
 from coord.testing.virtual import VirtualTimeRuntime
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from coord.member.seeds import Seeds
+from coord._member.seeds import Seeds
 
 
 @dataclass(slots=True)

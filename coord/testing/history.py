@@ -2,7 +2,7 @@
 
 A history is kept in memory, and can be dumped and reloaded. It can also be streamed to a file, which preserves the
 operations that were in flight when a process was killed. Files from several processes on one machine can be loaded as
-one history, because the processes share a clock (`coord.system.clock`).
+one history, because the processes share a clock (`coord._platform.clock`).
 """
 
 from __future__ import annotations

@@ -6,15 +6,15 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
+from coord._backends.client import ClientBackend
+from coord._backends.host import attach_address
+from coord._consensus.wire.client_messages import CLIENT_NAME_BYTES_MAX
+from coord._features.calls.caller import caller_of
+from coord._features.coordinator import Coordinator, backend_of, set_backend
+from coord._platform.logs import Log
 from coord.aio import coordinator as aio
-from coord.api.coordinator import Coordinator, backend_of, set_backend
-from coord.calls.caller import caller_of
 from coord.node import Node
 from coord.options import for_member
-from coord.runtime.client import ClientBackend
-from coord.runtime.host import attach_address
-from coord.system.logs import Log
-from coord.wire.client_messages import CLIENT_NAME_BYTES_MAX
 
 _log = Log("coord.host")
 

@@ -1,7 +1,7 @@
 """A simulated in-memory disk on which a crash can lose, tear or reorder unsynced writes, as on a real disk.
 
-It implements `coord.storage.files.Files`. It uses no random source or clock of its own, so the simulation or the
-exhaustive crash-point runner controls every outcome.
+It implements `coord._consensus.storage.files.Files`. It uses no random source or clock of its own, so the simulation or
+the exhaustive crash-point runner controls every outcome.
 
 A write is immediately visible to readers and is added to a list of pending changes. `sync` makes one file's contents
 and size durable, and `sync_directory` does the same for one directory's names. A crash keeps only some of the pending

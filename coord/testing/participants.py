@@ -17,15 +17,15 @@ from functools import partial
 from itertools import product
 from typing import Any, NamedTuple
 
+from coord._features.transactions.participants.adapt import Mode, adapt, is_asynchronous
+from coord._features.transactions.participants.base import MARKABLE, Participant
+from coord._features.transactions.participants.driver import Await
+from coord._features.transactions.recovery import Branch
+from coord._platform.callbacks import check_callable, check_result
 from coord.aio.resources import wait_on
 from coord.errors import TransactionAborted, TransactionInDoubt
 from coord.options import Options
-from coord.system.callbacks import check_callable, check_result
 from coord.testing.group import Group
-from coord.transactions.participants.adapt import Mode, adapt, is_asynchronous
-from coord.transactions.participants.base import MARKABLE, Participant
-from coord.transactions.participants.driver import Await
-from coord.transactions.recovery import Branch
 
 _NAME = "checked"
 _GRACE = 2.0

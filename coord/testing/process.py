@@ -9,25 +9,25 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
-from coord.backup.automatic import finish_recovery
-from coord.engine.proposals import Maker, Proposal
-from coord.engine.reads import Read
+from coord._backends.backup.automatic import finish_recovery
+from coord._client.proposals import Maker, Proposal
+from coord._client.reads import Read
+from coord._consensus.raft.batch import Batch
+from coord._consensus.raft.messages import Command, InstallSnapshot
+from coord._consensus.storage.directory import open_directory
+from coord._consensus.wire.frame import Identity, fingerprint
+from coord._consensus.wire.peer_messages import AnyMessage
+from coord._member.applier import Applier
+from coord._member.inbox import Inbox
+from coord._member.replica import Replica
 from coord.errors import ClosedError, CoordError
-from coord.member.applier import Applier
-from coord.member.inbox import Inbox
-from coord.member.replica import Replica
 from coord.options import Options
-from coord.raft.batch import Batch
-from coord.raft.messages import Command, InstallSnapshot
-from coord.storage.directory import open_directory
 from coord.testing.disk import DATA, SimDisk, SimStorage
 from coord.testing.hardware import Hardware, StartArguments
 from coord.testing.network import Network
 from coord.testing.random_streams import stream
 from coord.testing.timeline import Timeline
 from coord.transports.base import Arrival, PeerEvent
-from coord.wire.frame import Identity, fingerprint
-from coord.wire.peer_messages import AnyMessage
 
 #: Maximum seconds between loop iterations while the process is stopping.
 _LEAVING_SECONDS = 0.05

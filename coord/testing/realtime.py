@@ -8,17 +8,17 @@ import threading
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 
-from coord.api.coordinator import set_backend
-from coord.calls.caller import caller_of
-from coord.engine.loop import Loop
+from coord._backends.member import MemberBackend
+from coord._backends.member_config import MemberConfig
+from coord._client.loop import Loop
+from coord._consensus.storage.directory import DataDirectory, open_directory
+from coord._features.calls.caller import caller_of
+from coord._features.coordinator import set_backend
+from coord._member.replica import Replica
+from coord._platform.clock import clock
 from coord.errors import ClosedError, CoordError
-from coord.member.replica import Replica
 from coord.node import Node
 from coord.options import Options
-from coord.runtime.member import MemberBackend
-from coord.runtime.member_config import MemberConfig
-from coord.storage.directory import DataDirectory, open_directory
-from coord.system.clock import clock
 from coord.testing.memory_disk import MemoryDisk
 from coord.transports.base import Arrival, PeerEvent
 from coord.transports.memory import LinkFaults, MemoryNetwork, MemoryTransport
@@ -41,7 +41,7 @@ def addresses(names: Sequence[str]) -> dict[str, str]:
 
 
 class Disk:
-    """A thread-safe, in-memory implementation of `coord.storage.files.Files` that outlives the member."""
+    """A thread-safe, in-memory implementation of `coord._consensus.storage.files.Files` that outlives the member."""
 
     def __init__(self, disk: MemoryDisk | None = None) -> None:
         self._disk = disk if disk is not None else MemoryDisk()

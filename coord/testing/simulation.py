@@ -11,9 +11,11 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
+from coord._consensus.raft.messages import Command
+from coord._consensus.wire.frame import HEADER_BYTES, BadFrame, Identity
+from coord._consensus.wire.peer_codec import decode
 from coord.errors import CoordError
 from coord.options import Options
-from coord.raft.messages import Command
 from coord.testing.describe import describe_command, describe_message
 from coord.testing.disk import SimDisk
 from coord.testing.hardware import Clock, Hardware, StartArguments, address_of
@@ -23,8 +25,6 @@ from coord.testing.random_streams import stream
 from coord.testing.timeline import Timeline
 from coord.transports.base import GONE, PAUSED, PROCESS_PAUSED, UNREACHABLE
 from coord.transports.pause_check import UNANSWERED
-from coord.wire.frame import HEADER_BYTES, BadFrame, Identity
-from coord.wire.peer_codec import decode
 
 #: Idle time after which the storage records that its last writes are durable.
 _IDLE_SECONDS = 0.5

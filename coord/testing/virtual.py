@@ -11,17 +11,17 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NoReturn
 
-from coord.api.coordinator import set_backend
-from coord.calls.caller import caller_of
-from coord.engine.loop import Loop
-from coord.engine.proposals import Maker, Proposal
-from coord.engine.reads import Read
+from coord._backends.member import MemberBackend
+from coord._backends.member_config import MemberConfig
+from coord._client.loop import Loop
+from coord._client.proposals import Maker, Proposal
+from coord._client.reads import Read
+from coord._features.calls.caller import caller_of
+from coord._features.coordinator import set_backend
+from coord._platform.threads import Dispatcher, LoopFuture, Task, Waitable, Waiter, attempt, copy_error
 from coord.errors import ClosedError, CoordError, Unavailable
 from coord.node import Node
 from coord.options import Options
-from coord.runtime.member import MemberBackend
-from coord.runtime.member_config import MemberConfig
-from coord.system.threads import Dispatcher, LoopFuture, Task, Waitable, Waiter, attempt, copy_error
 from coord.testing.hardware import Hardware
 from coord.testing.network import NetworkConditions, between
 from coord.testing.process import SimProcess, Watcher

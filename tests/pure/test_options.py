@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 
 from coord import options
 from coord import options as options_module
+from coord._consensus.machine.limits import Limits
 from coord.errors import ConfigurationError
-from coord.machine.limits import Limits
 from coord.options import Options
 
 NUMBERS = [field.name for field in fields(Options) if type(field.default) in (int, float)]

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from greenlet import getcurrent, greenlet
 
-from coord.calls.caller import caller_of
+from coord._features.calls.caller import caller_of
 
 
 @dataclass(eq=False)

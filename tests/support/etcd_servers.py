@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.etcd.address import parse
-from coord.etcd.gateway import Gateway
-from coord.system.clock import clock
+from coord._backends.etcd.address import parse
+from coord._backends.etcd.gateway import Gateway
+from coord._platform.clock import clock
 from support.node_group import STEADY
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until

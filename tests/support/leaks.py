@@ -21,8 +21,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from coord.engine.loop import Loop
-from coord.system import shutdown
+from coord._client.loop import Loop
+from coord._platform import shutdown
 
 #: Seconds within which a stopped thread or process must have ended.
 GRACE_SECONDS = 30.0

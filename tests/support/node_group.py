@@ -9,9 +9,9 @@ from dataclasses import replace
 from typing import Any
 
 import coord
-from coord.raft.election import FAST_ELECTION_ROUNDS
-from coord.runtime.member import MemberBackend
-from coord.system.clock import clock
+from coord._backends.member import MemberBackend
+from coord._consensus.raft.election import FAST_ELECTION_ROUNDS
+from coord._platform.clock import clock
 from coord.transports.zeromq import ZeroMQTransport
 from support.safety import check_states
 from support.waiting import MAX_WAIT, until

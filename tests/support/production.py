@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from unittest.mock import patch
 
-from coord.raft.core import Core
+from coord._consensus.raft.core import Core
 
 
 def with_follower_commit():

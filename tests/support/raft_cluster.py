@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
-from coord.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch, encode_entry, make_batch
-from coord.raft.core import Core, InitialState
-from coord.raft.membership import MemberRecord, Membership, membership_of
-from coord.raft.messages import (
+from coord._consensus.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch, encode_entry, make_batch
+from coord._consensus.raft.core import Core, InitialState
+from coord._consensus.raft.membership import MemberRecord, Membership, membership_of
+from coord._consensus.raft.messages import (
     AppendResponse,
     Apply,
     Command,
@@ -37,8 +37,8 @@ from coord.raft.messages import (
     StoreSnapshot,
     VoteResponse,
 )
-from coord.raft.roles import LEADER
-from coord.raft.settings import RaftSettings
+from coord._consensus.raft.roles import LEADER
+from coord._consensus.raft.settings import RaftSettings
 
 M = TypeVar("M")
 C = TypeVar("C")

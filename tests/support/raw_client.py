@@ -9,13 +9,11 @@ import zlib
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
-from coord.machine import commands
-from coord.raft.batch import encode_entry
-from coord.security.keys import Keys
-from coord.system.clock import clock
-from coord.transports.dialer import Dialer
-from coord.wire.client_codec import decode_from_member, encode
-from coord.wire.client_messages import (
+from coord._consensus.machine import commands
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.security.keys import Keys
+from coord._consensus.wire.client_codec import decode_from_member, encode
+from coord._consensus.wire.client_messages import (
     CLIENT,
     Attach,
     AttachResponse,
@@ -29,7 +27,9 @@ from coord.wire.client_messages import (
     Welcome,
     owner_of,
 )
-from coord.wire.frame import BadFrame, Identity, group_hash, sender_name
+from coord._consensus.wire.frame import BadFrame, Identity, group_hash, sender_name
+from coord._platform.clock import clock
+from coord.transports.dialer import Dialer
 from support.waiting import MAX_WAIT
 
 M = TypeVar("M")

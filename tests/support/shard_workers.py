@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.api.recipes.shards import ownership, planner
+from coord._features.recipes.shards import ownership, planner
 from support.waiting import until
 
 

@@ -12,11 +12,11 @@ import tempfile
 from collections.abc import Callable
 from itertools import pairwise
 
+from coord._backends.control.errors import FAILED, OK, CommandError
+from coord._platform.clock import clock
 from coord.cli.demo.processes import DemoGroup
 from coord.cli.demo.screen import DRAW_SECONDS, Screen
 from coord.cli.output import BOLD, CYAN, GREEN, RED, YELLOW, style
-from coord.control.errors import FAILED, OK, CommandError
-from coord.system.clock import clock
 
 NAMES = ("a", "b", "c")
 #: The demo fails if one step takes longer than this; each should take a few seconds at most.

@@ -13,11 +13,11 @@ import sys
 import threading
 from typing import Any
 
+from coord._backends.control.errors import FAILED, OK
+from coord._platform.clock import clock
 from coord.cli.output import complain
-from coord.control.errors import FAILED, OK
 from coord.errors import CoordError, OutcomeUnknown
 from coord.node import Node
-from coord.system.clock import clock
 
 #: Seconds between a worker's writes, and between status reports.
 PACE_SECONDS, REPORT_SECONDS = 0.02, 0.1

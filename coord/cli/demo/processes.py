@@ -11,9 +11,9 @@ import threading
 from pathlib import Path
 from typing import Any
 
+from coord._backends.control.errors import CommandError
+from coord._platform.clock import clock
 from coord.cli.demo.member import key_of, log_path
-from coord.control.errors import CommandError
-from coord.system.clock import clock
 
 #: Seconds to wait for a member to exit before killing it.
 _END_SECONDS = 5.0

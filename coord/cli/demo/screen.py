@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
+from coord._platform.clock import clock
 from coord.cli.output import BOLD, DIM, GREEN, RED, YELLOW, Canvas, style, table
-from coord.system.clock import clock
 
 #: Seconds between redraws.
 DRAW_SECONDS = 0.1

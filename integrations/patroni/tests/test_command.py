@@ -11,7 +11,7 @@ import patroni
 import pytest
 import yaml
 
-from coord.security.keys import generate
+from coord._consensus.security.keys import generate
 from patroni_coord import settings
 from patroni_coord.cli import main
 from patroni_coord.releases import store_class

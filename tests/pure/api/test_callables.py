@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from coord.api.callables import Decorated, Name
-from coord.system.callbacks import check_ignored, check_result, check_sync
+from coord._features.callables import Decorated, Name
+from coord._platform.callbacks import check_ignored, check_result, check_sync
 
 
 def decorator(name: Name = "name") -> Callable[[Any], Any]:

@@ -4,7 +4,8 @@ import math
 
 import pytest
 
-from coord.jobs.plan import (
+from coord._consensus.wire.timetable import Timetable
+from coord._features.jobs.plan import (
     JITTER_SECONDS,
     RENEW_SECONDS,
     SchedulePlan,
@@ -13,7 +14,6 @@ from coord.jobs.plan import (
     key_ttl,
     parse,
 )
-from coord.wire.timetable import Timetable
 
 HOUR, DAY, YEAR = 3600, 86_400, 365 * 86_400
 #: 2026-01-01 00:00 UTC.

@@ -14,9 +14,9 @@ from campaigns.locks.checker import File, Written
 from campaigns.locks.harness import Fault
 from campaigns.locks.record import Held, Records, read_records
 from campaigns.locks.truth import Grant, Truth, replay
-from coord.machine import commands
-from coord.raft.batch import COMMANDS, NOOP, encode_entry, make_batch
-from coord.system.clock import clock
+from coord._consensus.machine import commands
+from coord._consensus.raft.batch import COMMANDS, NOOP, encode_entry, make_batch
+from coord._platform.clock import clock
 
 
 @dataclass(slots=True)

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from coord._backends.member_config import split_seeds
 from coord.cli.settings import NodeSettings, add_arguments, parse_peers, settings_of
 from coord.errors import ConfigurationError
 from coord.options import Options
-from coord.runtime.member_config import split_seeds
 
 needs_toml = pytest.mark.skipif(sys.version_info < (3, 11), reason="tomllib came with Python 3.11")
 

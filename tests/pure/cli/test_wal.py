@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from coord._consensus.raft.messages import HardState, Persist
+from coord._consensus.storage.files import OsFiles
 from coord.cli.wal import DAMAGED, OK, USAGE, add_parser
-from coord.raft.messages import HardState, Persist
-from coord.storage.files import OsFiles
 from storage.builders import appended, batch, meta_of, open_storage, put, take_snapshot
 
 

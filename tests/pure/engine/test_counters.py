@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from coord.engine.counters import BOUNDS, RECENT_MAX, Counters, Durations, NotableEvent
-from coord.wire import frame as frames
+from coord._client.counters import BOUNDS, RECENT_MAX, Counters, Durations, NotableEvent
+from coord._consensus.wire import frame as frames
 
 
 def test_every_reason_to_drop_a_frame_is_counted_from_the_start() -> None:

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from coord.engine.lease import EXPIRED, JEOPARDY, SUSPENDED, VALID, Lease
+from coord._client.lease import EXPIRED, JEOPARDY, SUSPENDED, VALID, Lease
 from coord.options import Options
 
 OPTIONS = Options()

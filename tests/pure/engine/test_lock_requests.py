@@ -13,15 +13,15 @@ from typing import Any
 import pytest
 
 import coord
-from coord.engine.counters import Counters
-from coord.engine.lease import EXPIRED, SUSPENDED, VALID, Lease
-from coord.engine.lock_request import LockRequest
-from coord.engine.lock_requests import LockRequests
-from coord.engine.proposals import Maker, Numbering, Proposal
-from coord.machine import commands, replies
-from coord.machine.state_machine import Machine
+from coord._client.counters import Counters
+from coord._client.lease import EXPIRED, SUSPENDED, VALID, Lease
+from coord._client.lock_request import LockRequest
+from coord._client.lock_requests import LockRequests
+from coord._client.proposals import Maker, Numbering, Proposal
+from coord._consensus.machine import commands, replies
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.raft.batch import COMMANDS, make_batch
 from coord.options import Options
-from coord.raft.batch import COMMANDS, make_batch
 from support.sample_sizes import seeds
 
 OPTIONS = Options()

@@ -11,14 +11,14 @@ from typing import Any
 
 import pytest
 
-from coord.engine.proposals import Numbering, Outbox, Proposal
+from coord._client.proposals import Numbering, Outbox, Proposal
+from coord._consensus.machine import command_checks, commands
+from coord._consensus.machine.commands import WINDOW
+from coord._consensus.machine.replies import SESSION_ENDED
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.values import encode_value
+from coord._consensus.raft.batch import COMMANDS, encode_entry, make_batch
 from coord.errors import QuotaExceeded
-from coord.machine import command_checks, commands
-from coord.machine.commands import WINDOW
-from coord.machine.replies import SESSION_ENDED
-from coord.machine.state_machine import Machine
-from coord.machine.values import encode_value
-from coord.raft.batch import COMMANDS, encode_entry, make_batch
 from support.sample_sizes import seeds
 
 SESSION = 7

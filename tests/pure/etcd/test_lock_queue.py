@@ -10,13 +10,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from coord._backends.etcd import lock_state
+from coord._backends.etcd.kv import Pair
+from coord._backends.etcd.layout import to_json
+from coord._backends.etcd.lock_reads import read_for
+from coord._backends.etcd.lock_state import DELAY, WAITING, WATCHED_MAX, LockClaim, LockState
+from coord._backends.etcd.waiters import Waiters
 from coord.errors import Unavailable
-from coord.etcd import lock_state
-from coord.etcd.kv import Pair
-from coord.etcd.layout import to_json
-from coord.etcd.lock_reads import read_for
-from coord.etcd.lock_state import DELAY, WAITING, WATCHED_MAX, LockClaim, LockState
-from coord.etcd.waiters import Waiters
 
 PREFIX = b"/lock/"
 

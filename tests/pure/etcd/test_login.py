@@ -8,11 +8,11 @@ import threading
 
 import pytest
 
+from coord._backends.etcd import login as login_module
+from coord._backends.etcd.address import parse
+from coord._backends.etcd.login import RESEND_SECONDS, ROTATION_SECONDS, Login, LoginPending
+from coord._platform.threads import awaited, is_awaited
 from coord.errors import AuthenticationError, Unavailable
-from coord.etcd import login as login_module
-from coord.etcd.address import parse
-from coord.etcd.login import RESEND_SECONDS, ROTATION_SECONDS, Login, LoginPending
-from coord.system.threads import awaited, is_awaited
 
 
 class Harness:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from coord.etcd.feeds import CHECK_SECONDS
-from coord.etcd.renewal_schedule import RenewalSchedule
+from coord._backends.etcd.feeds import CHECK_SECONDS
+from coord._backends.etcd.renewal_schedule import RenewalSchedule
 from coord.options import Options
 
 OPTIONS = Options()

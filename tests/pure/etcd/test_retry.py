@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from coord._backends.etcd.retry import ATTEMPTS_MAX, ConflictRetries, backoff
+from coord._platform.clock import clock
 from coord.errors import Unavailable
-from coord.etcd.retry import ATTEMPTS_MAX, ConflictRetries, backoff
-from coord.system.clock import clock
 
 
 @pytest.mark.parametrize(("failures", "limit"), [(1, 1), (2, 2), (3, 4), (4, 5), (10**6, 5)])

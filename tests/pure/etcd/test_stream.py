@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from coord.etcd import stream
-from coord.etcd.stream import LineDecoder
+from coord._backends.etcd import stream
+from coord._backends.etcd.stream import LineDecoder
 
 CHUNKED = b"HTTP/1.1 200 OK\r\ntransfer-encoding: Chunked\r\n\r\n"
 RESPONSES = {

@@ -13,20 +13,16 @@ from typing import Any
 
 import msgpack
 
-from coord.errors import IdentityError
-from coord.machine import commands
-from coord.machine.state_machine import Machine
-from coord.member.clients.queries import _ARGUMENTS
-from coord.member.replica import Replica
-from coord.options import Options
-from coord.raft.batch import encode_entry
-from coord.raft.membership import ADD, MemberChange
-from coord.raft.messages import Propose
-from coord.security.permissions import Permissions
-from coord.storage.volatile import VolatileStorage
-from coord.wire import client_codec, peer_codec
-from coord.wire import frame as frames
-from coord.wire.client_messages import (
+from coord._consensus.machine import commands
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.raft.membership import ADD, MemberChange
+from coord._consensus.raft.messages import Propose
+from coord._consensus.security.permissions import Permissions
+from coord._consensus.storage.volatile import VolatileStorage
+from coord._consensus.wire import client_codec, peer_codec
+from coord._consensus.wire import frame as frames
+from coord._consensus.wire.client_messages import (
     CLIENT,
     Attach,
     CommandResults,
@@ -41,8 +37,12 @@ from coord.wire.client_messages import (
     WatchRequest,
     WatchUpdate,
 )
-from coord.wire.frame import Identity
-from coord.wire.peer_messages import AnyMessage, ChangeRequest, Introduction
+from coord._consensus.wire.frame import Identity
+from coord._consensus.wire.peer_messages import AnyMessage, ChangeRequest, Introduction
+from coord._member.clients.queries import _ARGUMENTS
+from coord._member.replica import Replica
+from coord.errors import IdentityError
+from coord.options import Options
 from fuzz.chooser import Chooser
 from golden.client_samples import FROM_CLIENT
 from golden.samples import COMMANDS_IN_ORDER, ONE, SECOND, TRANSACTION

@@ -10,12 +10,12 @@ from __future__ import annotations
 import struct
 from dataclasses import replace
 
-from coord.raft.membership import CHANGES, MemberChange, MemberRecord, Membership, placeholder_of
-from coord.raft.messages import Command, Send, SendSnapshot, SnapshotMeta, StoreSnapshot
-from coord.raft.settings import RaftSettings
-from coord.wire import peer_codec
-from coord.wire.frame import BadFrame, Identity
-from coord.wire.version import NEWEST
+from coord._consensus.raft.membership import CHANGES, MemberChange, MemberRecord, Membership, placeholder_of
+from coord._consensus.raft.messages import Command, Send, SendSnapshot, SnapshotMeta, StoreSnapshot
+from coord._consensus.raft.settings import RaftSettings
+from coord._consensus.wire import peer_codec
+from coord._consensus.wire.frame import BadFrame, Identity
+from coord._consensus.wire.version import NEWEST
 from fuzz.chooser import Chooser
 from raft.test_hostile import EVENTS, Forger, Target, befall, check
 

@@ -11,15 +11,15 @@ import zlib
 
 import msgpack
 
-from coord.machine import command_checks
-from coord.machine.commands import BadCommand
-from coord.raft.batch import HEADER_BYTES as BATCH_HEADER_BYTES
-from coord.raft.batch import MEMBERSHIP
-from coord.raft.membership import read_membership
-from coord.raft.messages import Append
-from coord.wire import client_codec, peer_codec
-from coord.wire import frame as frames
-from coord.wire.frame import BadFrame
+from coord._consensus.machine import command_checks
+from coord._consensus.machine.commands import BadCommand
+from coord._consensus.raft.batch import HEADER_BYTES as BATCH_HEADER_BYTES
+from coord._consensus.raft.batch import MEMBERSHIP
+from coord._consensus.raft.membership import read_membership
+from coord._consensus.raft.messages import Append
+from coord._consensus.wire import client_codec, peer_codec
+from coord._consensus.wire import frame as frames
+from coord._consensus.wire.frame import BadFrame
 from golden.client_samples import CLIENT_IDENTITY, FROM_CLIENT, FROM_HOME, HOME
 from golden.samples import COMMANDS_OF, MEMBERSHIP_SAMPLE
 from wire.test_peer_codec import SAMPLES, B, sent

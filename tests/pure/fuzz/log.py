@@ -11,18 +11,18 @@ import random
 import struct
 import zlib
 
+from coord._consensus.raft.batch import NOOP, encode_entry, make_batch
+from coord._consensus.raft.messages import Append, HardState, Heartbeat, Persist
+from coord._consensus.storage.directory import open_directory
+from coord._consensus.storage.disk import DiskStorage
+from coord._consensus.storage.records import HARD_STATE, POSITION, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, TRUNCATE
+from coord._consensus.storage.recovery import segment_name
+from coord._consensus.wire.frame import BadFrame, Identity
+from coord._consensus.wire.peer_codec import decode, encode
+from coord._member.replica import Replica
 from coord.errors import CoordError, IdentityError, StorageError
-from coord.member.replica import Replica
 from coord.options import Options
-from coord.raft.batch import NOOP, encode_entry, make_batch
-from coord.raft.messages import Append, HardState, Heartbeat, Persist
-from coord.storage.directory import open_directory
-from coord.storage.disk import DiskStorage
-from coord.storage.records import HARD_STATE, POSITION, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, TRUNCATE
-from coord.storage.recovery import segment_name
 from coord.testing.memory_disk import MemoryDisk
-from coord.wire.frame import BadFrame, Identity
-from coord.wire.peer_codec import decode, encode
 from fuzz.frames import repair_batches
 from golden import samples
 from properties.frames import noop_batch

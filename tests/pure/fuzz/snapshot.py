@@ -13,12 +13,12 @@ import zlib
 
 import msgpack
 
+from coord._consensus.machine import commands
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.state_snapshot import MAGIC, DamagedState
+from coord._consensus.storage.snapshots import DamagedSnapshot, SnapshotStore, read_meta, verify_content
+from coord._consensus.storage.wal import Reserve
 from coord.errors import IdentityError
-from coord.machine import commands
-from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import MAGIC, DamagedState
-from coord.storage.snapshots import DamagedSnapshot, SnapshotStore, read_meta, verify_content
-from coord.storage.wal import Reserve
 from golden import samples
 
 AS_IT_IS, FILE = 0x80, 0x40

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
+from coord._consensus.raft.membership import ADD, REPLACE, MemberChange
+from coord._consensus.raft.messages import HardState, Persist
+from coord._consensus.wire import client_codec, peer_codec
+from coord._consensus.wire import frame as frames
+from coord._consensus.wire.client_messages import CLIENT, REFUSED, Hello, QueryRequest, QueryResponse
+from coord._consensus.wire.peer_codec import decode
+from coord._consensus.wire.peer_messages import ChangeRequest, ChangeResponse
+from coord._member.joining import start_of
 from coord.errors import ConfigurationError, StorageError
-from coord.member.joining import start_of
-from coord.raft.membership import ADD, REPLACE, MemberChange
-from coord.raft.messages import HardState, Persist
 from coord.transports.address import parse_peer
-from coord.wire import client_codec, peer_codec
-from coord.wire import frame as frames
-from coord.wire.client_messages import CLIENT, REFUSED, Hello, QueryRequest, QueryResponse
-from coord.wire.peer_codec import decode
-from coord.wire.peer_messages import ChangeRequest, ChangeResponse
 from fuzz.chooser import Chooser
 from fuzz.clients import _MEMBER, _ROUTES, Harness
 from storage.builders import appended, fresh_storage, open_storage, put

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from coord.machine import replies
-from coord.raft.batch import encode_entry
-from coord.wire.client_messages import (
+from coord._consensus.machine import replies
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.wire.client_messages import (
     BYTES,
     CLIENT,
     GONE,
@@ -45,7 +45,7 @@ from coord.wire.client_messages import (
     Welcome,
     owner_of,
 )
-from coord.wire.frame import Identity, fingerprint
+from coord._consensus.wire.frame import Identity, fingerprint
 
 FOUNDING = fingerprint("orders", ["a", "b", "c"])
 CLIENT_IDENTITY = Identity(owner_of("web", 0xAB12CD), 0xAB12CD, FOUNDING, 0x9999)

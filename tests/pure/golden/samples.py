@@ -11,17 +11,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from coord.control import protocol
-from coord.machine import commands as make
-from coord.machine.limits import Limits
-from coord.machine.lock_table import EPOCH_SHIFT
-from coord.machine.roster import Roster
-from coord.machine.state_machine import Machine, Outcome
-from coord.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch, encode_entry, make_batch
-from coord.raft.membership import MemberRecord, Membership
-from coord.raft.messages import HardState, Persist, SnapshotMeta
-from coord.storage.directory import StoredIdentity, open_directory
-from coord.storage.disk import DiskStorage
+from coord._backends.control import protocol
+from coord._consensus.machine import commands as make
+from coord._consensus.machine.limits import Limits
+from coord._consensus.machine.lock_table import EPOCH_SHIFT
+from coord._consensus.machine.roster import Roster
+from coord._consensus.machine.state_machine import Machine, Outcome
+from coord._consensus.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch, encode_entry, make_batch
+from coord._consensus.raft.membership import MemberRecord, Membership
+from coord._consensus.raft.messages import HardState, Persist, SnapshotMeta
+from coord._consensus.storage.directory import StoredIdentity, open_directory
+from coord._consensus.storage.disk import DiskStorage
 from coord.testing.memory_disk import MemoryDisk
 
 SECOND = 1_000_000_000

@@ -13,19 +13,19 @@ from typing import get_args
 
 import pytest
 
+from coord._backends.control import protocol
+from coord._consensus.machine import command_checks
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.raft.batch import KINDS, read_batch
+from coord._consensus.raft.membership import membership_in
+from coord._consensus.storage.directory import read_identity
+from coord._consensus.storage.recovery import read_log
+from coord._consensus.storage.snapshots import read_meta, verify_content
+from coord._consensus.wire import client_codec
+from coord._consensus.wire.client_messages import ClientMessage
+from coord._consensus.wire.peer_codec import decode
+from coord._consensus.wire.version import NEWEST, OLDEST
 from coord.cli import snapshot as saved_snapshot
-from coord.control import protocol
-from coord.machine import command_checks
-from coord.machine.state_machine import Machine
-from coord.raft.batch import KINDS, read_batch
-from coord.raft.membership import membership_in
-from coord.storage.directory import read_identity
-from coord.storage.recovery import read_log
-from coord.storage.snapshots import read_meta, verify_content
-from coord.wire import client_codec
-from coord.wire.client_messages import ClientMessage
-from coord.wire.peer_codec import decode
-from coord.wire.version import NEWEST, OLDEST
 from golden import samples
 from golden.client_samples import CLIENT_IDENTITY, FROM_CLIENT, FROM_HOME, HOME
 from golden.samples import BATCHES, COMMANDS_IN_ORDER, COMMANDS_OF, CONTROL, IDENTITY, PATH, VOTE

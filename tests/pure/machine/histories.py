@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from coord.machine import commands
-from coord.machine.limits import Limits
+from coord._consensus.machine import commands
+from coord._consensus.machine.limits import Limits
 from machine.reference import Reference
 
 Made = tuple[bytes, tuple[Any, ...]]

@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from coord.jobs.records import NEWEST, RECORDS, RETRY_DELAYS
-from coord.machine import command_checks, commands, replies
-from coord.machine.commands import CLOSED, HANDED_OVER, OPEN
-from coord.machine.state_snapshot import read_state
-from coord.security.permissions import parse_permissions
-from coord.wire.client_messages import PAGE_BYTES, pages_of
+from coord._consensus.machine import command_checks, commands, replies
+from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN
+from coord._consensus.machine.state_snapshot import read_state
+from coord._consensus.security.permissions import parse_permissions
+from coord._consensus.wire.client_messages import PAGE_BYTES, pages_of
+from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS
 from machine.test_transactions import ID, apply, machine_after, spoiled
 
 TO = "etcd://there"

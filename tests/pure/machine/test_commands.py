@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.machine import command_checks, commands, replies
-from coord.machine.commands import (
+from coord._consensus.machine import command_checks, commands, replies
+from coord._consensus.machine.commands import (
     ABSENT,
     ANY,
     COMMAND_BYTES_MAX,
@@ -24,8 +24,8 @@ from coord.machine.commands import (
     WINDOW,
     BadCommand,
 )
-from coord.machine.limits import Limits
-from coord.machine.state_machine import Machine
+from coord._consensus.machine.limits import Limits
+from coord._consensus.machine.state_machine import Machine
 
 GOOD: list[bytes] = [
     commands.open_session(UNSIGNED_MAX, "owner", 0, SIGNED_MAX, UNSIGNED_MAX),

@@ -14,11 +14,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.machine import config_store, key_index
-from coord.machine.config_store import STRIDE, ConfigStore, Frozen, pack, unpack
-from coord.machine.expiry import Expiry
-from coord.machine.key_index import KeyIndex
-from coord.machine.records import Row, Write, make_row
+from coord._consensus.machine import config_store, key_index
+from coord._consensus.machine.config_store import STRIDE, ConfigStore, Frozen, pack, unpack
+from coord._consensus.machine.expiry import Expiry
+from coord._consensus.machine.key_index import KeyIndex
+from coord._consensus.machine.records import Row, Write, make_row
 
 CODE = config_store.__file__
 

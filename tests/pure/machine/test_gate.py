@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.machine import command_checks, commands, replies
-from coord.machine.cluster_clock import NANOSECONDS
-from coord.machine.gate import NO_GATE, Gate
-from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import DamagedState, read_state
-from coord.machine.values import pack
-from coord.member.epoch import CLOCK_SKEW, gate_command
-from coord.system import logs
+from coord._consensus.machine import command_checks, commands, replies
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.gate import NO_GATE, Gate
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.state_snapshot import DamagedState, read_state
+from coord._consensus.machine.values import pack
+from coord._member.epoch import CLOCK_SKEW, gate_command
+from coord._platform import logs
 from machine.test_lock_commands import EPOCH, A, B, C, Locks
 
 #: The start of epoch 1,000,000 as Unix time.

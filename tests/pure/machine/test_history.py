@@ -8,12 +8,12 @@ from unittest.mock import patch
 
 import pytest
 
-from coord.machine import commands, history
-from coord.machine.config_store import STRIDE, ConfigStore
-from coord.machine.history import ChangeHistory, Difference, InitialEvents
-from coord.machine.records import CHANGE_OVERHEAD_BYTES, PUT, KeyChange, Write, changes_of, make_row
-from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import nothing
+from coord._consensus.machine import commands, history
+from coord._consensus.machine.config_store import STRIDE, ConfigStore
+from coord._consensus.machine.history import ChangeHistory, Difference, InitialEvents
+from coord._consensus.machine.records import CHANGE_OVERHEAD_BYTES, PUT, KeyChange, Write, changes_of, make_row
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.state_snapshot import nothing
 from support.sample_sizes import seeds
 
 

@@ -7,11 +7,11 @@ from itertools import permutations
 import msgpack
 import pytest
 
-from coord.engine.lease import HoldLease
-from coord.machine import command_checks, commands, replies
-from coord.machine.state_snapshot import DamagedState, read_state
+from coord._client.lease import HoldLease
+from coord._consensus.machine import command_checks, commands, replies
+from coord._consensus.machine.state_snapshot import DamagedState, read_state
+from coord._consensus.security.permissions import parse_permissions
 from coord.options import Options
-from coord.security.permissions import parse_permissions
 from machine.test_transactions import HOLD, ID, apply, machine_after, spoiled
 
 RENEW, WAIT = commands.renew_hold(7, 2, 0, "job", 1, 10), commands.acquire(7, 3, 0, "job", ttl=5, delay=3)

@@ -7,10 +7,10 @@ import random
 
 import pytest
 
-from coord.machine import commands, replies
-from coord.machine.job_usage import JOB_KEYS
-from coord.machine.limits import RECORD_OVERHEAD_BYTES, Limits
-from coord.machine.state_machine import Machine
+from coord._consensus.machine import commands, replies
+from coord._consensus.machine.job_usage import JOB_KEYS
+from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES, Limits
+from coord._consensus.machine.state_machine import Machine
 from machine.test_transactions import apply, machine_after
 
 VALUE = bytes(100)

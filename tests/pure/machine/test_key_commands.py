@@ -5,15 +5,15 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from coord.calls.config_writes import outcome
+from coord._client.remote.subscriptions import KeyMirror
+from coord._consensus.machine import command_checks, commands, replies
+from coord._consensus.machine.history import Difference, InitialEvents
+from coord._consensus.machine.records import KeyChange, KeyRecord
+from coord._consensus.machine.sessions import ENDING
+from coord._consensus.machine.state_snapshot import nothing, read_state
+from coord._consensus.security.permissions import DEFAULT_PERMISSIONS, parse_permissions
+from coord._features.calls.config_writes import outcome
 from coord.errors import CoordError, QuotaExceeded
-from coord.machine import command_checks, commands, replies
-from coord.machine.history import Difference, InitialEvents
-from coord.machine.records import KeyChange, KeyRecord
-from coord.machine.sessions import ENDING
-from coord.machine.state_snapshot import nothing, read_state
-from coord.remote.subscriptions import KeyMirror
-from coord.security.permissions import DEFAULT_PERMISSIONS, parse_permissions
 from machine.test_transactions import ID, apply, machine_after, spoiled
 
 PUT = commands.put(7, 2, 0, "p/k", b"v")

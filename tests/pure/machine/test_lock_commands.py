@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from coord.machine import commands, replies
-from coord.machine.cluster_clock import TIME_MAX
-from coord.machine.commands import EPOCH_MAX, WINDOW
-from coord.machine.limits import Limits
-from coord.machine.lock_table import CHANGED, EPOCH_SHIFT, GONE, GRANTED
-from coord.machine.state_machine import TICK_LOCKS_MAX, Machine
+from coord._consensus.machine import commands, replies
+from coord._consensus.machine.cluster_clock import TIME_MAX
+from coord._consensus.machine.commands import EPOCH_MAX, WINDOW
+from coord._consensus.machine.limits import Limits
+from coord._consensus.machine.lock_table import CHANGED, EPOCH_SHIFT, GONE, GRANTED
+from coord._consensus.machine.state_machine import TICK_LOCKS_MAX, Machine
 
 A, B, C = 7, 8, 9
 TERM = 3

@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
-from coord.machine import commands, lock_table, replies
-from coord.machine.limits import Limits
-from coord.machine.lock_table import HoldRecord, LockEvent, LockRecord, LockTable, Waiting
-from coord.machine.state_machine import Machine
+from coord._consensus.machine import commands, lock_table, replies
+from coord._consensus.machine.limits import Limits
+from coord._consensus.machine.lock_table import HoldRecord, LockEvent, LockRecord, LockTable, Waiting
+from coord._consensus.machine.state_machine import Machine
 from machine.test_lock_commands import A, B, C, Locks
 from support.sample_sizes import seeds
 

@@ -7,12 +7,12 @@ import random
 import msgpack
 import pytest
 
-from coord.machine import command_checks, commands, outcomes, replies
-from coord.machine.move import MoveProgress
-from coord.machine.outcomes import RETENTION, CommitHistory
-from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import MAGIC, DamagedState, read_state
-from coord.security.permissions import parse_permissions
+from coord._consensus.machine import command_checks, commands, outcomes, replies
+from coord._consensus.machine.move import MoveProgress
+from coord._consensus.machine.outcomes import RETENTION, CommitHistory
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.state_snapshot import MAGIC, DamagedState, read_state
+from coord._consensus.security.permissions import parse_permissions
 from machine.test_transactions import spoiled
 
 HOUR = RETENTION // 24
@@ -191,7 +191,7 @@ def test_reported_branches_are_bounded(monkeypatch):
     driver, session = after_an_eviction()
     kinds = [driver.report(session, 2, None, f"db@{number}")[0] for number in range(commands.BRANCHES_MAX + 1)]
     assert kinds[-2:] == [replies.OK, replies.QUOTA]
-    monkeypatch.setattr("coord.machine.transaction_commands.RECORDS_MAX", 1)
+    monkeypatch.setattr("coord._consensus.machine.transaction_commands.RECORDS_MAX", 1)
     assert driver.report(session, 1, None)[0] == replies.QUOTA
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from coord.machine import commands, replies
-from coord.machine.limits import Limits
-from coord.machine.quotas import FREEING_VERSION
-from coord.machine.sessions import ending_key
-from coord.machine.state_snapshot import read_state
-from coord.machine.values import encode_value
+from coord._consensus.machine import commands, replies
+from coord._consensus.machine.limits import Limits
+from coord._consensus.machine.quotas import FREEING_VERSION
+from coord._consensus.machine.sessions import ending_key
+from coord._consensus.machine.state_snapshot import read_state
+from coord._consensus.machine.values import encode_value
 from machine.test_transactions import apply, machine_after
 
 TRUE = encode_value(True)

@@ -6,9 +6,9 @@ import hashlib
 import random
 from typing import Any
 
-from coord.machine.limits import Limits
-from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import read_state
+from coord._consensus.machine.limits import Limits
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.state_snapshot import read_state
 from machine.histories import SMALL, WIDE, Historian, limits_as_dict
 from machine.reference import Reference
 from support.sample_sizes import seeds

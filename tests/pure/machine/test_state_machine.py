@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from coord.machine import commands, replies
-from coord.machine.cluster_clock import TIME_MAX
-from coord.machine.commands import ABSENT, WINDOW
-from coord.machine.limits import RECORD_OVERHEAD_BYTES, Limits
-from coord.machine.sessions import CLOSED, ENDED_MAX, EXPIRED, OPENED, REPLY_VALUE_BYTES_MAX, SUPERSEDED
-from coord.machine.state_machine import TICK_KEYS_MAX, Machine
+from coord._consensus.machine import commands, replies
+from coord._consensus.machine.cluster_clock import TIME_MAX
+from coord._consensus.machine.commands import ABSENT, WINDOW
+from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES, Limits
+from coord._consensus.machine.sessions import CLOSED, ENDED_MAX, EXPIRED, OPENED, REPLY_VALUE_BYTES_MAX, SUPERSEDED
+from coord._consensus.machine.state_machine import TICK_KEYS_MAX, Machine
 
 A, B = 7, 8
 TERM = 3

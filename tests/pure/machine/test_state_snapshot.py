@@ -10,12 +10,12 @@ from typing import Any
 import msgpack
 import pytest
 
-from coord.machine import commands
-from coord.machine.config_store import STRIDE
-from coord.machine.limits import Limits
-from coord.machine.sessions import ENDED, OPENED
-from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import (
+from coord._consensus.machine import commands
+from coord._consensus.machine.config_store import STRIDE
+from coord._consensus.machine.limits import Limits
+from coord._consensus.machine.sessions import ENDED, OPENED
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.state_snapshot import (
     CHUNK_BYTES,
     FORMAT_VERSION,
     MAGIC,

@@ -8,12 +8,12 @@ import msgpack
 import pytest
 
 from coord import QuotaExceeded
-from coord.calls.config_writes import outcome
-from coord.machine import command_checks, commands, replies
-from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import MAGIC, DamagedState, read_state
-from coord.machine.transaction_table import TransactionTable
-from coord.security.permissions import DEFAULT_PERMISSIONS, parse_permissions
+from coord._consensus.machine import command_checks, commands, replies
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.state_snapshot import MAGIC, DamagedState, read_state
+from coord._consensus.machine.transaction_table import TransactionTable
+from coord._consensus.security.permissions import DEFAULT_PERMISSIONS, parse_permissions
+from coord._features.calls.config_writes import outcome
 
 ID = "00000000000000ab-2-1"
 HOLD = commands.compare_hold("job", 7, 1, (1 << 39) + 3)
@@ -65,7 +65,7 @@ def test_no_command_leaves_a_state_that_cannot_be_read_back(number):
 
 
 def test_too_many_unfinished_transactions(monkeypatch):
-    monkeypatch.setattr("coord.machine.transaction_commands.RECORDS_MAX", 0)
+    monkeypatch.setattr("coord._consensus.machine.transaction_commands.RECORDS_MAX", 0)
     machine = machine_after()
     with pytest.raises(QuotaExceeded, match=r"unfinished transactions; nothing was changed\. Run `coord txn ls`"):
         outcome(apply(machine, COMMANDS[0]), machine.store)

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.machine.values import DEPTH_MAX, UnstorableValue, Value, decode_value, encode_value
+from coord._consensus.machine.values import DEPTH_MAX, UnstorableValue, Value, decode_value, encode_value
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"]))
 LEAVES = (

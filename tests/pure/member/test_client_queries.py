@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from coord.machine import commands
-from coord.machine.state_machine import Machine
-from coord.member.clients import queries
+from coord._consensus.machine import commands
+from coord._consensus.machine.state_machine import Machine
+from coord._member.clients import queries
 from support.sample_sizes import seeds
 
 

@@ -8,9 +8,9 @@ from itertools import combinations_with_replacement
 
 import pytest
 
-from coord.member.elastic.roles import EXTRA_MEMBERS, TRANSFER, Leaving, MemberAssessment, next_step
-from coord.raft.membership import DEMOTE, PROMOTE, REMOVE
-from coord.raft.quorum import majority
+from coord._consensus.raft.membership import DEMOTE, PROMOTE, REMOVE
+from coord._consensus.raft.quorum import majority
+from coord._member.elastic.roles import EXTRA_MEMBERS, TRANSFER, Leaving, MemberAssessment, next_step
 
 MARKS = {
     # Late, missing for a few heartbeats, silent for the limit for voters, and for the limit for learners.

@@ -7,14 +7,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.jobs import rules as job_rules
-from coord.jobs.rules import Period
-from coord.machine.config_store import ConfigStore
-from coord.machine.records import make_row
-from coord.machine.values import decode_value, encode_value
-from coord.member import jobs
-from coord.member.jobs import JobIndex, job_summaries
-from coord.wire.job_summary import JobSummary, summarize
+from coord._consensus.machine.config_store import ConfigStore
+from coord._consensus.machine.records import make_row
+from coord._consensus.machine.values import decode_value, encode_value
+from coord._consensus.wire.job_summary import JobSummary, summarize
+from coord._features.jobs import rules as job_rules
+from coord._features.jobs.rules import Period
+from coord._member import jobs
+from coord._member.jobs import JobIndex, job_summaries
 
 
 class Member:

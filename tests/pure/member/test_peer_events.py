@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.member.peer_monitor import PeerMonitor
+from coord._consensus.raft.roles import FOLLOWER
+from coord._member.peer_monitor import PeerMonitor
 from coord.options import Options
-from coord.raft.roles import FOLLOWER
 
 
 class Follower:

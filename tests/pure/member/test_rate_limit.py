@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord.member.clients.rate_limit import (
+from coord._member.clients.rate_limit import (
     BAD_FRAME,
     BURST_FRAMES,
     FRAME_BYTES,

@@ -4,19 +4,19 @@ import math
 
 import pytest
 
-from coord.engine.counters import Counters
-from coord.machine.config_store import ConfigStore
-from coord.machine.records import make_row
-from coord.machine.values import pack
-from coord.member import schedules
-from coord.member.schedules import ScheduleIndex
+from coord._client.counters import Counters
+from coord._consensus.machine.config_store import ConfigStore
+from coord._consensus.machine.records import make_row
+from coord._consensus.machine.values import pack
+from coord._consensus.wire.job_summary import JobSummary
+from coord._consensus.wire.schedule_summary import ScheduleSummary, StoredSchedule, read_schedule, summarize_schedules
+from coord._consensus.wire.timetable import period_key
+from coord._member import schedules
+from coord._member.schedules import ScheduleIndex
 from coord.metrics import names
 from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import JOB, Sample
 from coord.metrics.local import LocalSource
-from coord.wire.job_summary import JobSummary
-from coord.wire.schedule_summary import ScheduleSummary, StoredSchedule, read_schedule, summarize_schedules
-from coord.wire.timetable import period_key
 
 DUE = 7200.0
 VALUE = {"when": "0 * * * *", "tz": "UTC", "since": 1.0, "next": DUE, "following": DUE + 3600, "renewed": 1.0}

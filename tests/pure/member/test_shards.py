@@ -4,15 +4,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.engine.counters import Counters
-from coord.machine.records import KeyRecord
-from coord.machine.values import encode_value
+from coord._client.counters import Counters
+from coord._consensus.machine.records import KeyRecord
+from coord._consensus.machine.values import encode_value
+from coord._consensus.wire import shard_layout
+from coord._consensus.wire.shard_layout import StoredPlan, lock_name
+from coord._consensus.wire.shard_summary import ShardSummary, read_set, summarize_set
 from coord.metrics import names
 from coord.metrics.by_name import MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import Sample
-from coord.wire import shard_layout
-from coord.wire.shard_layout import StoredPlan, lock_name
-from coord.wire.shard_summary import ShardSummary, read_set, summarize_set
 
 
 def rows(layout, assigned=None, workers=()):

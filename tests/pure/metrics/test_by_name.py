@@ -3,11 +3,11 @@
 import pytest
 
 import coord
-from coord.engine.counters import Counters
+from coord._client.counters import Counters
+from coord._consensus.wire.job_summary import JobSummary
 from coord.metrics import by_name, names
 from coord.metrics.by_name import MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import JOB, LOCK, Sample
-from coord.wire.job_summary import JobSummary
 
 CAP, DAY = names.CAPS[LOCK], names.EVICTION_SECONDS
 

@@ -10,11 +10,11 @@ import pytest
 from prometheus_client import CollectorRegistry, Counter, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
-from coord.engine.counters import Counters
+from coord._client.counters import Counters
+from coord._consensus.wire import frame as frames
 from coord.metrics import collector
 from coord.metrics.collector import register, unregister
 from coord.metrics.families import member_sample
-from coord.wire import frame as frames
 
 
 @dataclass(frozen=True)

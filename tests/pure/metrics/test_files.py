@@ -6,12 +6,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.engine.counters import Counters
+from coord._client.counters import Counters
+from coord._consensus.storage.directory import IDENTITY
 from coord.metrics import files, names, shared
 from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import activity_sample
 from coord.metrics.files import MetricsDirectory
-from coord.storage.directory import IDENTITY
 
 
 @pytest.fixture

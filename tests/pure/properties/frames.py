@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from coord.raft.batch import COMMANDS, KINDS, Batch, encode_entry, make_batch
-from coord.raft.membership import MemberRecord, Membership
-from coord.raft.messages import (
+from coord._consensus.raft.batch import COMMANDS, KINDS, Batch, encode_entry, make_batch
+from coord._consensus.raft.membership import MemberRecord, Membership
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     Heartbeat,
@@ -25,9 +25,9 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.wire import frame as frames
-from coord.wire import peer_codec
-from coord.wire.peer_messages import AnyMessage, Keepalive, KeepaliveResponse
+from coord._consensus.wire import frame as frames
+from coord._consensus.wire import peer_codec
+from coord._consensus.wire.peer_messages import AnyMessage, Keepalive, KeepaliveResponse
 from wire.test_peer_codec import summed_again
 
 LAST = frames.NUMBER_LIMIT - 1

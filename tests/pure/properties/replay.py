@@ -26,7 +26,7 @@ def bare_coord(package: str) -> None:
 
 def account(entries: Entries, cut_after: int) -> dict[str, Any]:
     """Everything that must be the same everywhere. A second machine goes on from a snapshot cut after `cut_after`."""
-    from coord.machine.state_machine import Machine
+    from coord._consensus.machine.state_machine import Machine
 
     machine, other = Machine(), Machine()
     replies, changes = [], hashlib.sha256()

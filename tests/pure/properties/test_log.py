@@ -7,8 +7,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from coord.raft.batch import COMMANDS, Batch, encode_entry, make_batch
-from coord.raft.log import RaftLog
+from coord._consensus.raft.batch import COMMANDS, Batch, encode_entry, make_batch
+from coord._consensus.raft.log import RaftLog
 
 
 class LogAgainstAList(RuleBasedStateMachine):

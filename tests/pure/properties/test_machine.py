@@ -12,9 +12,9 @@ import msgpack
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coord.machine import command_checks, commands
-from coord.machine.limits import Limits
-from coord.machine.state_machine import Machine
+from coord._consensus.machine import command_checks, commands
+from coord._consensus.machine.limits import Limits
+from coord._consensus.machine.state_machine import Machine
 from machine.histories import Historian
 from properties.replay import Entries, account
 

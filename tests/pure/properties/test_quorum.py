@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coord.raft.quorum import LOST, PENDING, WON, held_by_quorum, majority, vote_result
+from coord._consensus.raft.quorum import LOST, PENDING, WON, held_by_quorum, majority, vote_result
 
 PROPERTIES = settings.get_profile("properties")
 NAMES = "abcde"

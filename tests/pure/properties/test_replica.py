@@ -8,14 +8,14 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coord.machine import commands
-from coord.member.replica import Replica
+from coord._consensus.machine import commands
+from coord._consensus.raft.batch import COMMANDS, NOOP, encode_entry, make_batch
+from coord._consensus.raft.messages import Append, Heartbeat, HeartbeatResponse
+from coord._consensus.wire.frame import BadFrame
+from coord._consensus.wire.peer_codec import decode, encode
+from coord._member.replica import Replica
 from coord.options import Options
-from coord.raft.batch import COMMANDS, NOOP, encode_entry, make_batch
-from coord.raft.messages import Append, Heartbeat, HeartbeatResponse
 from coord.testing.memory_disk import MemoryDisk
-from coord.wire.frame import BadFrame
-from coord.wire.peer_codec import decode, encode
 from properties.frames import EXTREMES, damaged, noop_batch
 from storage.builders import open_storage
 from wire.test_peer_codec import FOUNDING, MESSAGES, SAMPLES, A, B, sent

@@ -11,13 +11,13 @@ from itertools import pairwise
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coord.raft.batch import COMMANDS, encode_entry, make_batch
-from coord.raft.messages import Append, Message
-from coord.wire import frame as frames
-from coord.wire.frame import BadFrame, Identity
-from coord.wire.peer_codec import PeerEnvelope, decode, encode
-from coord.wire.peer_messages import Introduction
-from coord.wire.version import NEWEST
+from coord._consensus.raft.batch import COMMANDS, encode_entry, make_batch
+from coord._consensus.raft.messages import Append, Message
+from coord._consensus.wire import frame as frames
+from coord._consensus.wire.frame import BadFrame, Identity
+from coord._consensus.wire.peer_codec import PeerEnvelope, decode, encode
+from coord._consensus.wire.peer_messages import Introduction
+from coord._consensus.wire.version import NEWEST
 from properties.frames import EXTREMES, damaged, forged, name, unsigned
 from wire.test_peer_codec import FOUNDING, MESSAGES, SAMPLES, A, B, sent
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.raft.batch import (
+from coord._consensus.raft.batch import (
     BATCH_BYTES_MAX,
     COMMANDS,
     HEADER_BYTES,

@@ -4,14 +4,14 @@ import random
 
 import pytest
 
-from coord.raft import bootstrap
-from coord.raft.bootstrap import INITIAL_MEMBERS_MAX, BootstrapRecord, read_bootstrap_record
-from coord.raft.membership import ADD, REMOVE, REPLACE, MemberChange, MemberRecord, Membership
-from coord.raft.membership_changes import changed_by, objection
+from coord._consensus.raft import bootstrap
+from coord._consensus.raft.bootstrap import INITIAL_MEMBERS_MAX, BootstrapRecord, read_bootstrap_record
+from coord._consensus.raft.membership import ADD, REMOVE, REPLACE, MemberChange, MemberRecord, Membership
+from coord._consensus.raft.membership_changes import changed_by, objection
+from coord._consensus.wire.frame import Identity
+from coord._consensus.wire.peer_codec import MEMBERSHIP_BYTES_MAX, decode, encode
+from coord._consensus.wire.peer_messages import BootstrapMessage, ChangeRequest
 from coord.transports.zeromq import DEALER_FRAME_BYTES_MAX
-from coord.wire.frame import Identity
-from coord.wire.peer_codec import MEMBERSHIP_BYTES_MAX, decode, encode
-from coord.wire.peer_messages import BootstrapMessage, ChangeRequest
 
 LARGEST = (1 << 64) - 1
 FAR = f"tcp://{'h' * 253}:65535"

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from coord.machine.commands import WINDOW
-from coord.raft.batch import encode_entry
-from coord.raft.messages import (
+from coord._consensus.machine.commands import WINDOW
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     Heartbeat,
@@ -14,7 +14,7 @@ from coord.raft.messages import (
     ReadResponse,
     Send,
 )
-from coord.raft.settings import RaftSettings
+from coord._consensus.raft.settings import RaftSettings
 from support.raft_cluster import Member, batch, messages
 
 PAUSE = 0.001

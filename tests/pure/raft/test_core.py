@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from coord.raft.batch import encode_entry
-from coord.raft.messages import (
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     Halt,
@@ -15,7 +15,7 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.roles import LEADER
+from coord._consensus.raft.roles import LEADER
 from support.raft_cluster import (
     Cluster,
     Member,

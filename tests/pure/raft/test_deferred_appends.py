@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from coord.raft.batch import encode_entry
-from coord.raft.messages import Append, Propose, ReadRequest
-from coord.raft.settings import RaftSettings
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.raft.messages import Append, Propose, ReadRequest
+from coord._consensus.raft.settings import RaftSettings
 from support.raft_cluster import Member, message, messages
 
 PAUSE = RaftSettings().append_pause

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import get_args
 
-from coord.raft.messages import Command
+from coord._consensus.raft.messages import Command
+from coord._consensus.wire.peer_messages import AnyMessage
 from coord.testing import describe
-from coord.wire.peer_messages import AnyMessage
 
 
 def test_every_message_and_command_has_a_notation() -> None:

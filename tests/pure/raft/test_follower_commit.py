@@ -1,8 +1,11 @@
-"""A follower's side of `coord.raft.follower_commit`. The simulation's scenarios cover the leader's conditions."""
+"""A follower's side of `coord._consensus.raft.follower_commit`.
+
+The simulation's scenarios cover the leader's conditions.
+"""
 
 import pytest
 
-from coord.raft.messages import Append, LeaderPersisted
+from coord._consensus.raft.messages import Append, LeaderPersisted
 from support.raft_cluster import Member, batch
 
 

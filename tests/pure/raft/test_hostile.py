@@ -14,10 +14,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coord.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch, encode_entry, make_batch
-from coord.raft.core import Core
-from coord.raft.membership import MemberRecord, Membership, membership_of
-from coord.raft.messages import (
+from coord._consensus.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch, encode_entry, make_batch
+from coord._consensus.raft.core import Core
+from coord._consensus.raft.membership import MemberRecord, Membership, membership_of
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     HardState,
@@ -39,8 +39,8 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
-from coord.raft.settings import RaftSettings
+from coord._consensus.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
+from coord._consensus.raft.settings import RaftSettings
 from support.raft_cluster import Disk, Member, batch, incarnation_of, roles
 from support.sample_sizes import seeds
 

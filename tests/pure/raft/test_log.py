@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.raft.batch import Batch
-from coord.raft.log import RaftLog
+from coord._consensus.raft.batch import Batch
+from coord._consensus.raft.log import RaftLog
 from support.raft_cluster import batch
 
 

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.raft.batch import COMMANDS, MEMBERSHIP, encode_entry, make_batch
-from coord.raft.membership import (
+from coord._consensus.raft.batch import COMMANDS, MEMBERSHIP, encode_entry, make_batch
+from coord._consensus.raft.membership import (
     MemberRecord,
     Membership,
     MembershipHistory,

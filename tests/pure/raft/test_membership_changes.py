@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.raft import membership_changes, state
-from coord.raft.membership import (
+from coord._consensus.raft import membership_changes, state
+from coord._consensus.raft.membership import (
     ADD,
     ANY,
     CHANGES,
@@ -23,8 +23,8 @@ from coord.raft.membership import (
     placeholder_of,
     read_membership,
 )
-from coord.raft.membership_changes import Verdict, changed_by, objection, promoted, settled
-from coord.raft.messages import (
+from coord._consensus.raft.membership_changes import Verdict, changed_by, objection, promoted, settled
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     Halt,
@@ -35,8 +35,8 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.quorum import LOST, PENDING, WON, held_by_all, joint_result, vote_result
-from coord.raft.roles import FOLLOWER, LEADER, PRE_CANDIDATE
+from coord._consensus.raft.quorum import LOST, PENDING, WON, held_by_all, joint_result, vote_result
+from coord._consensus.raft.roles import FOLLOWER, LEADER, PRE_CANDIDATE
 from support.raft_cluster import Cluster, Disk, Member, incarnation_of, membership_batch, messages
 
 

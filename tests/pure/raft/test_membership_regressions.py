@@ -12,21 +12,21 @@ from typing import Any
 import pytest
 
 import coord
+from coord._consensus.machine import commands
+from coord._consensus.raft.membership import ADD, REMOVE, REPLACE, MemberChange, MemberRecord, Membership
+from coord._consensus.raft.membership_changes import changed_by, objection
+from coord._consensus.raft.messages import Append, AppendResponse, Heartbeat, Introduce, Unknown
+from coord._consensus.raft.roles import LEADER
+from coord._consensus.raft.sender_check import incarnation_of as incarnation_to
+from coord._consensus.wire.frame import Identity
+from coord._consensus.wire.peer_codec import MEMBERSHIP_BYTES_MAX, decode, encode
+from coord._consensus.wire.peer_messages import ChangeRequest
+from coord._consensus.wire.version import NEWEST
+from coord._member.membership_requests import MembershipRequest
 from coord.errors import CoordError
-from coord.machine import commands
-from coord.member.membership_requests import MembershipRequest
-from coord.raft.membership import ADD, REMOVE, REPLACE, MemberChange, MemberRecord, Membership
-from coord.raft.membership_changes import changed_by, objection
-from coord.raft.messages import Append, AppendResponse, Heartbeat, Introduce, Unknown
-from coord.raft.roles import LEADER
-from coord.raft.sender_check import incarnation_of as incarnation_to
 from coord.testing.hardware import StartArguments, address_of
 from coord.testing.process import SimProcess
 from coord.testing.simulation import Simulation
-from coord.wire.frame import Identity
-from coord.wire.peer_codec import MEMBERSHIP_BYTES_MAX, decode, encode
-from coord.wire.peer_messages import ChangeRequest
-from coord.wire.version import NEWEST
 from raft.test_membership_changes import ask, group, start_joiner, voters
 from support.raft_cluster import Cluster, Member, incarnation_of, membership_batch
 

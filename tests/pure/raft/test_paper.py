@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from coord.raft.batch import Batch
-from coord.raft.messages import (
+from coord._consensus.raft.batch import Batch
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     HardState,
@@ -16,8 +16,8 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
-from coord.raft.settings import RaftSettings
+from coord._consensus.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
+from coord._consensus.raft.settings import RaftSettings
 from support.raft_cluster import Cluster, Disk, Member, batch, log_of, message, messages, roles
 
 FIVE = "abcde"

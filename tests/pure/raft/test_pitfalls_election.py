@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.raft.messages import (
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     HardState,
@@ -13,8 +13,8 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
-from coord.raft.settings import RaftSettings
+from coord._consensus.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
+from coord._consensus.raft.settings import RaftSettings
 from coord.testing.describe import describe_core
 from support.raft_cluster import (
     Cluster,

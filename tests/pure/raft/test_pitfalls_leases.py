@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from coord.raft.membership import membership_of
-from coord.raft.messages import (
+from coord._consensus.raft.membership import membership_of
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     HardState,
@@ -16,8 +16,8 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.roles import FOLLOWER, LEADER
-from coord.raft.settings import RaftSettings
+from coord._consensus.raft.roles import FOLLOWER, LEADER
+from coord._consensus.raft.settings import RaftSettings
 from support.raft_cluster import (
     Disk,
     Member,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from coord.raft.batch import MEMBERSHIP, NOOP, encode_entry, make_batch
-from coord.raft.membership import membership_of
-from coord.raft.messages import (
+from coord._consensus.raft.batch import MEMBERSHIP, NOOP, encode_entry, make_batch
+from coord._consensus.raft.membership import membership_of
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     HardState,
@@ -15,9 +15,9 @@ from coord.raft.messages import (
     MembershipChange,
     Send,
 )
-from coord.raft.quorum import held_by_quorum
-from coord.raft.roles import LEADER
-from coord.raft.settings import RaftSettings
+from coord._consensus.raft.quorum import held_by_quorum
+from coord._consensus.raft.roles import LEADER
+from coord._consensus.raft.settings import RaftSettings
 from support.raft_cluster import (
     Cluster,
     Disk,

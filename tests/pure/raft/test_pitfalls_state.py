@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from coord.raft.batch import encode_entry
-from coord.raft.membership import membership_of
-from coord.raft.messages import (
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.raft.membership import membership_of
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     Apply,
@@ -28,8 +28,8 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.roles import FOLLOWER, LEADER, PRE_CANDIDATE
-from coord.raft.settings import RaftSettings
+from coord._consensus.raft.roles import FOLLOWER, LEADER, PRE_CANDIDATE
+from coord._consensus.raft.settings import RaftSettings
 from support.raft_cluster import (
     Cluster,
     Disk,

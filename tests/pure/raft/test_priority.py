@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from coord.raft.roles import FOLLOWER, LEADER
+from coord._consensus.raft.roles import FOLLOWER, LEADER
 from support.raft_cluster import Cluster
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
+from coord._consensus.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 
 
 def replicating(match: int = 5) -> Progress:

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.raft.quorum import LOST, PENDING, WON, held_by_quorum, majority, vote_result
+from coord._consensus.raft.quorum import LOST, PENDING, WON, held_by_quorum, majority, vote_result
 
 NAMES = "abcdefg"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.raft.read_index import ForwardedReads, PendingReads, Rounds
+from coord._consensus.raft.read_index import ForwardedReads, PendingReads, Rounds
 
 ALL_COMMITTED = 1 << 60
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from coord.raft import leader
-from coord.raft.messages import Append, Heartbeat, RoleChange, TimeoutNow, VoteResponse
-from coord.raft.roles import ALLOWED, CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
+from coord._consensus.raft import leader
+from coord._consensus.raft.messages import Append, Heartbeat, RoleChange, TimeoutNow, VoteResponse
+from coord._consensus.raft.roles import ALLOWED, CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 from support.raft_cluster import Member, batch
 
 ROLES = (FOLLOWER, PRE_CANDIDATE, CANDIDATE, LEADER)

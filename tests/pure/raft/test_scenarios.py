@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from coord.raft.messages import Command, HardState, Heartbeat, HeartbeatResponse, Persist, Send
-from coord.raft.settings import RaftSettings
+from coord._consensus.raft.messages import Command, HardState, Heartbeat, HeartbeatResponse, Persist, Send
+from coord._consensus.raft.settings import RaftSettings
 from coord.testing.describe import describe_command, describe_core, describe_log, describe_progress, describe_send
 from support import datadriven
 from support.raft_cluster import Cluster, Disk, Member, log_of

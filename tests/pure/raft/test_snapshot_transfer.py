@@ -7,7 +7,7 @@ from itertools import pairwise
 
 import pytest
 
-from coord.raft.messages import (
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     Heartbeat,
@@ -22,8 +22,8 @@ from coord.raft.messages import (
     StoreSnapshot,
     Unknown,
 )
-from coord.raft.settings import RaftSettings
-from coord.raft.snapshot_transfer import wanted
+from coord._consensus.raft.settings import RaftSettings
+from coord._consensus.raft.snapshot_transfer import wanted
 from support.raft_cluster import Cluster, Disk, Member, batch, incarnation_of, message, messages
 
 #: Of a snapshot in these tests, unless it says otherwise: three pieces of 8 bytes, and 4 more.

@@ -5,9 +5,9 @@ from functools import partial
 
 import pytest
 
+from coord._client.remote.caches import Caches
+from coord._consensus.wire.client_messages import DENIED, OK, QueryRequest, QueryResponse, WatchRequest, WatchUpdate
 from coord.errors import ClosedError
-from coord.remote.caches import Caches
-from coord.wire.client_messages import DENIED, OK, QueryRequest, QueryResponse, WatchRequest, WatchUpdate
 from remote.test_engine import Harness
 from support.interruptions import at_line
 

@@ -9,18 +9,16 @@ from typing import Any
 import pytest
 
 import coord
-from coord.engine.lease import SUSPENDED, VALID
-from coord.engine.lock_request import GRANTED, LockRequest
-from coord.engine.lock_request import HELD as REQUEST_HELD
-from coord.machine import command_checks, commands, replies
-from coord.raft.batch import ENTRY_OVERHEAD_BYTES
-from coord.remote.engine import Remote
-from coord.remote.member_selector import MemberSelector
-from coord.remote.queries import Query
-from coord.transports.base import DOWN, UP, PeerEvent
-from coord.transports.base import GONE as PEER_GONE
-from coord.wire.client_codec import decode_from_client, encode
-from coord.wire.client_messages import (
+from coord._client.lease import SUSPENDED, VALID
+from coord._client.lock_request import GRANTED, LockRequest
+from coord._client.lock_request import HELD as REQUEST_HELD
+from coord._client.remote.engine import Remote
+from coord._client.remote.member_selector import MemberSelector
+from coord._client.remote.queries import Query
+from coord._consensus.machine import command_checks, commands, replies
+from coord._consensus.raft.batch import ENTRY_OVERHEAD_BYTES
+from coord._consensus.wire.client_codec import decode_from_client, encode
+from coord._consensus.wire.client_messages import (
     ATTACHED,
     FULL,
     GONE,
@@ -47,7 +45,9 @@ from coord.wire.client_messages import (
     Welcome,
     group_hash,
 )
-from coord.wire.frame import Identity
+from coord._consensus.wire.frame import Identity
+from coord.transports.base import DOWN, UP, PeerEvent
+from coord.transports.base import GONE as PEER_GONE
 
 OPTIONS = replace(coord.Options(), heartbeat=0.05, election_timeout=(0.3, 0.6), session_ttl=2.0)
 A, B = "tcp://10.0.0.1:7400", "tcp://10.0.0.2:7400"

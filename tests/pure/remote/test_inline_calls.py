@@ -5,12 +5,12 @@ from types import SimpleNamespace
 import pytest
 
 import coord
-from coord.machine import commands, replies
-from coord.remote import inline_calls
-from coord.remote.queries import Query
-from coord.remote.subscriptions import BEGINNING, WatchSink
-from coord.wire.client_codec import decode_from_client, encode
-from coord.wire.client_messages import (
+from coord._client.remote import inline_calls
+from coord._client.remote.queries import Query
+from coord._client.remote.subscriptions import BEGINNING, WatchSink
+from coord._consensus.machine import commands, replies
+from coord._consensus.wire.client_codec import decode_from_client, encode
+from coord._consensus.wire.client_messages import (
     FRAME,
     HELLO,
     INLINE_ENTRY_BYTES_MAX,
@@ -26,7 +26,7 @@ from coord.wire.client_messages import (
     Replies,
     Submit,
 )
-from coord.wire.frame import HEADER_BYTES
+from coord._consensus.wire.frame import HEADER_BYTES
 from remote.test_engine import A, Harness, command, member
 
 DONE = (replies.OK, 9, 1)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from itertools import pairwise
 
-from coord.remote.member_selector import (
+from coord._client.remote.member_selector import (
     BACKOFF_MAX,
     FAILBACK_MAX,
     FAILBACK_MIN,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import random
 
-from coord.member.seeds import DnsAnswer
-from coord.remote.member_selector import BACKOFF_MAX, STAGGER, MemberSelector
+from coord._client.remote.member_selector import BACKOFF_MAX, STAGGER, MemberSelector
+from coord._member.seeds import DnsAnswer
 from support.waiting import MAX_WAIT
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import coord
-from coord.remote.queries import WINDOW, Queries, Query
-from coord.wire.client_messages import LATE, OK, QueryResponse
+from coord._client.remote.queries import WINDOW, Queries, Query
+from coord._consensus.wire.client_messages import LATE, OK, QueryResponse
 
 
 def query(done: Any, **arguments: Any) -> Query:

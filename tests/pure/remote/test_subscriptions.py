@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 import coord
-from coord.engine.watches import Event, Watch
-from coord.machine.values import decode_value, encode_value
-from coord.remote.subscriptions import BEGINNING, KeyMirror, Subscriptions, WatchSink
-from coord.wire.client_messages import (
+from coord._client.remote.subscriptions import BEGINNING, KeyMirror, Subscriptions, WatchSink
+from coord._client.watches import Event, Watch
+from coord._consensus.machine.values import decode_value, encode_value
+from coord._consensus.wire.client_messages import (
     Busy,
     HolderUpdate,
     KeyRow,

@@ -1,4 +1,7 @@
-"""Only `coord.raft` changes the state of the Raft core. All other code reads it, or calls an input of `Core`."""
+"""Only `coord._consensus.raft` changes the state of the Raft core.
+
+All other code reads it, or calls an input of `Core`.
+"""
 
 import ast
 
@@ -6,7 +9,7 @@ import pytest
 
 from support.checkout import ROOT
 
-RAFT = ROOT / "coord" / "raft"
+RAFT = ROOT / "coord" / "_consensus" / "raft"
 #: The inputs that `Core` inherits from `State`. Its own public methods are inputs too.
 INHERITED_INPUTS = {"propose", "halt"}
 CONTAINER_MUTATORS = {

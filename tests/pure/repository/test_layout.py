@@ -39,49 +39,70 @@ def relative(path: Path) -> str:
 ARROWS: dict[str, tuple[str, ...]] = {
     "coord": ("coord",),
     "coord.errors": (),
-    "coord.system.logs": (
-        "coord.system.forks",
-        "coord.system.strings",
+    "coord._platform.logs": (
+        "coord._platform.forks",
+        "coord._platform.strings",
     ),
     "coord.options": ("coord.errors",),
-    "coord.raft": ("coord.raft",),
-    "coord.machine": ("coord.machine", "coord.errors"),
-    "coord.paxos": ("coord.paxos", "coord.machine"),
-    "coord.wire.version": ("coord.errors",),
-    "coord.wire.frame": ("coord.wire.version",),
-    "coord.wire.peer_messages": ("coord.raft",),
-    "coord.wire.peer_codec": (
-        "coord.raft",
-        "coord.wire.peer_messages",
-        "coord.wire.frame",
-        "coord.wire.frame_templates",
-        "coord.wire.version",
+    "coord._consensus.raft": ("coord._consensus.raft",),
+    "coord._consensus.machine": ("coord._consensus.machine", "coord.errors"),
+    "coord._consensus.paxos": ("coord._consensus.paxos", "coord._consensus.machine"),
+    "coord._consensus.wire.version": ("coord.errors",),
+    "coord._consensus.wire.frame": ("coord._consensus.wire.version",),
+    "coord._consensus.wire.peer_messages": ("coord._consensus.raft",),
+    "coord._consensus.wire.peer_codec": (
+        "coord._consensus.raft",
+        "coord._consensus.wire.peer_messages",
+        "coord._consensus.wire.frame",
+        "coord._consensus.wire.frame_templates",
+        "coord._consensus.wire.version",
     ),
-    "coord.engine.counters": ("coord.wire.frame", "coord.raft.roles"),
-    "coord.storage": (
-        *("coord.storage", "coord.raft", "coord.errors"),
-        *("coord.system.threads", "coord.system.ownership", "coord.system.descriptors"),
+    "coord._client.counters": ("coord._consensus.wire.frame", "coord._consensus.raft.roles"),
+    "coord._consensus.storage": (
+        *("coord._consensus.storage", "coord._consensus.raft", "coord.errors"),
+        *("coord._platform.threads", "coord._platform.ownership", "coord._platform.descriptors"),
     ),
     "coord.transports": (
         *("coord.transports", "coord.errors"),
-        *("coord.system.logs", "coord.system.green_threads", "coord.system.paths", "coord.system.ownership"),
-        *("coord.system.descriptors", "coord.system.forks", "coord.system.sigpipe"),
+        *(
+            "coord._platform.logs",
+            "coord._platform.green_threads",
+            "coord._platform.paths",
+            "coord._platform.ownership",
+        ),
+        *("coord._platform.descriptors", "coord._platform.forks", "coord._platform.sigpipe"),
     ),
-    "coord.metrics": ("coord.metrics", "coord.engine.counters", "coord.system"),
+    "coord.metrics": ("coord.metrics", "coord._client.counters", "coord._platform"),
     "coord.metrics.by_name": (
-        *("coord.metrics", "coord.engine.counters", "coord.system"),
-        *("coord.wire.job_summary", "coord.wire.schedule_summary", "coord.security.permissions"),
-        *("coord.wire.shard_layout", "coord.wire.shard_summary"),
+        *("coord.metrics", "coord._client.counters", "coord._platform"),
+        *(
+            "coord._consensus.wire.job_summary",
+            "coord._consensus.wire.schedule_summary",
+            "coord._consensus.security.permissions",
+        ),
+        *("coord._consensus.wire.shard_layout", "coord._consensus.wire.shard_summary"),
     ),
-    "coord.metrics.files": ("coord.metrics", "coord.system", "coord.storage.directory"),
-    "coord.metrics.export": ("coord.metrics", "coord.errors", "coord.system", "coord.transports.address"),
-    "coord.transactions.participants": ("coord.transactions.participants", "coord.errors", "coord.system"),
-    "coord.fencing": ("coord.fencing", "coord.errors", "coord.system"),
-    "coord.calls": (
-        *("coord.calls", "coord.errors", "coord.options", "coord.system", "coord.machine", "coord.paxos", "coord.wire"),
-        *("coord.transports", "coord.security", "coord.engine", "coord.member", "coord.remote"),
+    "coord.metrics.files": ("coord.metrics", "coord._platform", "coord._consensus.storage.directory"),
+    "coord.metrics.export": ("coord.metrics", "coord.errors", "coord._platform", "coord.transports.address"),
+    "coord._features.transactions.participants": (
+        "coord._features.transactions.participants",
+        "coord.errors",
+        "coord._platform",
     ),
-    "coord.control.listener": ("coord.errors", "coord.transports"),
+    "coord._features.fencing": ("coord._features.fencing", "coord.errors", "coord._platform"),
+    "coord._features.calls": (
+        *(
+            "coord._features.calls",
+            "coord.errors",
+            "coord.options",
+            "coord._platform",
+            "coord._consensus.machine",
+            "coord._consensus.paxos",
+            "coord._consensus.wire",
+        ),
+        *("coord.transports", "coord._consensus.security", "coord._client", "coord._member", "coord._client.remote"),
+    ),
+    "coord._backends.control.listener": ("coord.errors", "coord.transports"),
     "coord.cli": ("coord",),
     "coord.__main__": ("coord.cli",),
     "coord.testing": ("coord",),
@@ -89,14 +110,14 @@ ARROWS: dict[str, tuple[str, ...]] = {
 }
 #: Packages that need no other part of `coord` to be understood, and nothing of the world: all they may import.
 PURE = (
-    "coord.raft",
-    "coord.machine",
-    "coord.paxos",
-    "coord.wire.version",
-    "coord.wire.frame",
-    "coord.wire.peer_messages",
-    "coord.wire.peer_codec",
-    "coord.engine.counters",
+    "coord._consensus.raft",
+    "coord._consensus.machine",
+    "coord._consensus.paxos",
+    "coord._consensus.wire.version",
+    "coord._consensus.wire.frame",
+    "coord._consensus.wire.peer_messages",
+    "coord._consensus.wire.peer_codec",
+    "coord._client.counters",
     "coord.errors",
     "coord.options",
 )
@@ -120,23 +141,23 @@ PURE_LIBRARY = {
 WALL_CLOCKS = {"time.time", "time.time_ns", "datetime.now", "datetime.datetime.now", "datetime.utcnow"}
 #: Who may look at it all the same, and for what.
 WALL_CLOCK_USERS = {
-    "coord/engine/loop.py": "when the node was started, shown to people",
-    "coord/member/epoch.py": "the epoch of a new group",
-    "coord/member/metric_values.py": "when things happened, as Prometheus wants to know it",
-    "coord/member/report.py": "how long a schedule is overdue, shown to people",
+    "coord/_client/loop.py": "when the node was started, shown to people",
+    "coord/_member/epoch.py": "the epoch of a new group",
+    "coord/_member/metric_values.py": "when things happened, as Prometheus wants to know it",
+    "coord/_member/report.py": "how long a schedule is overdue, shown to people",
     "metrics/multiprocess.py": "which process wrote last, as prometheus_client compares it",
-    "coord/jobs/records.py": "when a job began and ended, shown to people",
-    "coord/api/cluster.py": "when somebody began to lead, shown to people",
-    "coord/etcd/locks.py": "when a lock was asked for and granted, shown to people",
-    "coord/etcd/view.py": "the same",
+    "coord/_features/jobs/records.py": "when a job began and ended, shown to people",
+    "coord/_features/cluster.py": "when somebody began to lead, shown to people",
+    "coord/_backends/etcd/locks.py": "when a lock was asked for and granted, shown to people",
+    "coord/_backends/etcd/view.py": "the same",
     "examples/rate_limit.py": "time slots that all machines share",
 }
 #: The only doors to these libraries.
 DOORS = {
     "zmq": ("coord.transports",),
-    "cronsim": ("coord.wire.timetable",),
+    "cronsim": ("coord._consensus.wire.timetable",),
     "prometheus_client": ("coord.metrics",),
-    "urllib3": ("coord.etcd.gateway", "coord.runtime.extras"),
+    "urllib3": ("coord._backends.etcd.gateway", "coord._backends.extras"),
 }
 FORBIDDEN_IMPORTS = {"pickle", "cPickle", "marshal", "shelve", "dill", "yaml", "imp"}
 FORBIDDEN_CALLS = {"eval", "exec", "compile", "__import__"}
@@ -231,7 +252,7 @@ def offenders(found: dict[str, set[str]]) -> dict[str, set[str]]:
 
 
 def test_all_parts_are_looked_at() -> None:
-    assert {"coord", "coord.raft.core", "coord.transports.base", "coord.metrics.collector"} <= SOURCES.keys()
+    assert {"coord", "coord._consensus.raft.core", "coord.transports.base", "coord.metrics.collector"} <= SOURCES.keys()
     assert "tests/pure/repository/test_layout.py" in TESTS
 
 
@@ -339,7 +360,7 @@ PRIVATE_NAMES = {name for path in SOURCES.values() for name in own_names(path) i
 def test_pure_modules_have_no_access_to_io() -> None:
     found = {}
     pure = {name: path for name, path in SOURCES.items() if any(within(name, package) for package in PURE)}
-    assert "coord.raft.core" in pure
+    assert "coord._consensus.raft.core" in pure
     for name, path in pure.items():
         used = {target.split(".")[0] for target in imports(path, types_too=False)}
         called = {call for _, call in calls(path)} & {"open", "print", "input", "hash", "id"}
@@ -349,7 +370,7 @@ def test_pure_modules_have_no_access_to_io() -> None:
 
 
 #: `hash()` of a str differs from process to process, so nothing replicated may depend on it. These define `__hash__`.
-HASHES_FOR_DICTS_ONLY = {"coord.raft.batch", "coord.raft.membership"}
+HASHES_FOR_DICTS_ONLY = {"coord._consensus.raft.batch", "coord._consensus.raft.membership"}
 
 
 @pytest.mark.parametrize("library", DOORS)

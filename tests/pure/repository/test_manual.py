@@ -10,10 +10,10 @@ import pytest
 
 import coord
 import coord.aio
-from coord.control import protocol, state_export
-from coord.machine import state_snapshot
-from coord.storage import acceptor, directory, records, snapshots
-from coord.wire import version
+from coord._backends.control import protocol, state_export
+from coord._consensus.machine import state_snapshot
+from coord._consensus.storage import acceptor, directory, records, snapshots
+from coord._consensus.wire import version
 from repository.test_layout import SOURCES, imports, within
 from support.checkout import ROOT, TESTS
 from support.pages import DOCS, functions, read

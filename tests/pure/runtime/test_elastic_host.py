@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from coord.runtime.elastic_host import ElasticSelector
-from coord.runtime.host import Host
-from coord.wire.client_messages import Declined
+from coord._backends.elastic_host import ElasticSelector
+from coord._backends.host import Host
+from coord._consensus.wire.client_messages import Declined
 
 HERE, MEMBER, OTHER = "ipc:///a/attach.sock", "tcp://127.0.0.1:1", "tcp://127.0.0.1:2"
 SPARE = Declined(1, "it is a spare", True, 77, [MEMBER])

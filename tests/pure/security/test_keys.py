@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from coord._consensus.security.keys import Keys, generate
+from coord._consensus.security.permissions import NO_PERMISSIONS, Permissions
 from coord.errors import ConfigurationError
-from coord.security.keys import Keys, generate
-from coord.security.permissions import NO_PERMISSIONS, Permissions
 
 CLIENT = "c1" * 32
 MEMBER = f"member a {'a1' * 32}\n"

@@ -6,13 +6,13 @@ import hashlib
 import itertools
 from collections.abc import Callable
 
-from coord.raft.batch import Batch, encode_entry, make_batch
-from coord.raft.membership import membership_of
-from coord.raft.messages import HardState, Persist, SnapshotMeta
-from coord.storage.base import Storage
-from coord.storage.directory import DataDirectory, open_directory
-from coord.storage.disk import DiskStorage
-from coord.storage.files import Files
+from coord._consensus.raft.batch import Batch, encode_entry, make_batch
+from coord._consensus.raft.membership import membership_of
+from coord._consensus.raft.messages import HardState, Persist, SnapshotMeta
+from coord._consensus.storage.base import Storage
+from coord._consensus.storage.directory import DataDirectory, open_directory
+from coord._consensus.storage.disk import DiskStorage
+from coord._consensus.storage.files import Files
 from coord.testing.memory_disk import MemoryDisk
 
 PATH = "/data"

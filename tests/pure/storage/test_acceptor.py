@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.storage import records
+from coord._consensus.storage import records
 from storage.builders import PATH, appended, fresh_storage, open_storage, take_snapshot
 
 PIECES = [b"%0100d" % number for number in range(1, 13)]

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from coord.raft.messages import HardState, Persist
+from coord._consensus.raft.messages import HardState, Persist
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import appended, batch, fresh_storage, open_storage, put, take_snapshot
 from storage.test_log import power_cut, segments, used

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from coord._consensus.storage.directory import DataDirectory, StoredIdentity, is_locked, open_directory, read_identity
+from coord._consensus.storage.files import OsFiles
 from coord.errors import ConfigurationError, IdentityError, StorageError
-from coord.storage.directory import DataDirectory, StoredIdentity, is_locked, open_directory, read_identity
-from coord.storage.files import OsFiles
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH, counter_mint, fresh_storage, open_data
 

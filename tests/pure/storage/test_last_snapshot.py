@@ -8,17 +8,17 @@ from typing import Any
 
 import pytest
 
-from coord.engine.counters import Counters
-from coord.machine import commands
-from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import read_state
-from coord.member import snapshots
-from coord.member.replica import Replica
-from coord.member.snapshots import Snapshots
+from coord._client.counters import Counters
+from coord._consensus.machine import commands
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.state_snapshot import read_state
+from coord._consensus.raft.messages import SnapshotMeta
+from coord._consensus.storage.disk import DiskStorage
+from coord._consensus.storage.volatile import VolatileStorage
+from coord._member import snapshots
+from coord._member.replica import Replica
+from coord._member.snapshots import Snapshots
 from coord.options import Options
-from coord.raft.messages import SnapshotMeta
-from coord.storage.disk import DiskStorage
-from coord.storage.volatile import VolatileStorage
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import MEMBERSHIP, PATH, appended, fresh_storage, open_storage, put, take_snapshot
 

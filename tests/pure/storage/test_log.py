@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from coord._consensus.raft.batch import MEMBERSHIP, encode_entry, make_batch
+from coord._consensus.raft.messages import HardState, Persist
+from coord._consensus.storage.base import Recovered
+from coord._consensus.storage.disk import DiskStorage
+from coord._consensus.storage.records import SEGMENT_HEADER_BYTES, read_record, read_segment_header
 from coord.errors import StorageError
-from coord.raft.batch import MEMBERSHIP, encode_entry, make_batch
-from coord.raft.messages import HardState, Persist
-from coord.storage.base import Recovered
-from coord.storage.disk import DiskStorage
-from coord.storage.records import SEGMENT_HEADER_BYTES, read_record, read_segment_header
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import (
     PATH,

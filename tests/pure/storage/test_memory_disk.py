@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.storage.files import Files, OsFiles
+from coord._consensus.storage.files import Files, OsFiles
 from coord.testing.memory_disk import MemoryDisk
 
 

@@ -7,9 +7,9 @@ import random
 
 import pytest
 
-from coord.raft.messages import HardState, Persist
-from coord.storage.base import Recovered
-from coord.storage.records import (
+from coord._consensus.raft.messages import HardState, Persist
+from coord._consensus.storage.base import Recovered
+from coord._consensus.storage.records import (
     PERSIST,
     RECORD_HEADER_BYTES,
     encode_persist,
@@ -17,7 +17,7 @@ from coord.storage.records import (
     read_record,
     read_segment_header,
 )
-from coord.storage.recovery import read_log
+from coord._consensus.storage.recovery import read_log
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import (
     PATH,

@@ -7,9 +7,9 @@ import itertools
 
 import pytest
 
+from coord._consensus.storage.directory import DataDirectory, StoredIdentity, open_directory
+from coord._consensus.storage.retirement import PREVIOUS, retire, set_aside_if_retired
 from coord.errors import StorageError
-from coord.storage.directory import DataDirectory, StoredIdentity, open_directory
-from coord.storage.retirement import PREVIOUS, retire, set_aside_if_retired
 from coord.testing.memory_disk import MemoryDisk
 
 PATH, FINGERPRINT = "/data", 7

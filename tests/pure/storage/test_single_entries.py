@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from coord.raft.batch import BATCH_BYTES_MAX, COMMANDS, MEMBERSHIP, NOOP, encode_entry, make_batch
-from coord.storage import recovery
-from coord.storage.records import CHECKPOINT, MARK, NUMBER_LIMIT, PERSIST, SegmentHeader, encode_record
-from coord.storage.recovery import LogReading, read_log, segment_name
+from coord._consensus.raft.batch import BATCH_BYTES_MAX, COMMANDS, MEMBERSHIP, NOOP, encode_entry, make_batch
+from coord._consensus.storage import recovery
+from coord._consensus.storage.records import CHECKPOINT, MARK, NUMBER_LIMIT, PERSIST, SegmentHeader, encode_record
+from coord._consensus.storage.recovery import LogReading, read_log, segment_name
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH, appended, fresh_storage, put, take_snapshot
 from support.sample_sizes import seeds

@@ -10,18 +10,18 @@ from dataclasses import replace
 
 import pytest
 
-from coord.engine.counters import Counters
+from coord._client.counters import Counters
+from coord._consensus.machine import commands
+from coord._consensus.machine.history import Difference
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.state_snapshot import read_state
+from coord._consensus.raft.messages import HardState, Persist
+from coord._consensus.storage.disk import DiskStorage
+from coord._consensus.storage.snapshots import decode_meta, encode_meta
+from coord._consensus.storage.volatile import VolatileStorage
+from coord._member.snapshots import Snapshots, _PulledSnapshot
 from coord.errors import StorageError
-from coord.machine import commands
-from coord.machine.history import Difference
-from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import read_state
-from coord.member.snapshots import Snapshots, _PulledSnapshot
 from coord.options import Options
-from coord.raft.messages import HardState, Persist
-from coord.storage.disk import DiskStorage
-from coord.storage.snapshots import decode_meta, encode_meta
-from coord.storage.volatile import VolatileStorage
 from coord.testing.memory_disk import MemoryDisk
 from coord.testing.realtime import Disk
 from storage.builders import PATH, appended, batch, content_of, fresh_storage, meta_of, open_storage, put, take_snapshot

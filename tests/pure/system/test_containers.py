@@ -2,7 +2,7 @@
 
 import pytest
 
-from coord.system import containers
+from coord._platform import containers
 
 MOUNTS = r"""
 20 1 0:50 / / rw,relatime - {root} none rw

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.etcd.address import parse
-from coord.security.keys import generate
-from coord.system.paths import expand_path
+from coord._backends.etcd.address import parse
+from coord._consensus.security.keys import generate
+from coord._platform.paths import expand_path
 
 
 @pytest.fixture(autouse=True)

@@ -9,8 +9,8 @@ from concurrent.futures import FIRST_EXCEPTION, Future, TimeoutError, as_complet
 
 import pytest
 
+from coord._platform.threads import Dispatcher, LoopFuture
 from coord.errors import ForkedError
-from coord.system.threads import Dispatcher, LoopFuture
 from support.waiting import MAX_WAIT
 
 

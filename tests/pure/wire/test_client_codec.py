@@ -12,11 +12,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.raft.messages import Heartbeat
-from coord.wire import client_codec, client_messages, peer_codec
-from coord.wire import frame as frames
-from coord.wire.client_codec import decode_from_client, decode_from_member, encode
-from coord.wire.client_messages import (
+from coord._consensus.raft.messages import Heartbeat
+from coord._consensus.wire import client_codec, client_messages, peer_codec
+from coord._consensus.wire import frame as frames
+from coord._consensus.wire.client_codec import decode_from_client, decode_from_member, encode
+from coord._consensus.wire.client_messages import (
     Attach,
     AttachResponse,
     Busy,
@@ -47,7 +47,7 @@ from coord.wire.client_messages import (
     WatchUpdate,
     Welcome,
 )
-from coord.wire.frame import BadFrame, Identity
+from coord._consensus.wire.frame import BadFrame, Identity
 from support.raw_client import summed_again
 
 HOME = Identity("a", 0x1111, 77, 5)

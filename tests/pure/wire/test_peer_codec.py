@@ -13,9 +13,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coord.raft.batch import COMMANDS, KINDS, NOOP, Batch, encode_entry, make_batch
-from coord.raft.bootstrap import BootstrapRecord
-from coord.raft.membership import (
+from coord._consensus.raft.batch import COMMANDS, KINDS, NOOP, Batch, encode_entry, make_batch
+from coord._consensus.raft.bootstrap import BootstrapRecord
+from coord._consensus.raft.membership import (
     ADD,
     CHANGES,
     MemberChange,
@@ -25,7 +25,7 @@ from coord.raft.membership import (
     membership_of,
     placeholder_of,
 )
-from coord.raft.messages import (
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     Heartbeat,
@@ -46,12 +46,12 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.wire import frame as frames
-from coord.wire import peer_codec
-from coord.wire.frame import BadFrame, Identity, fingerprint, names_incarnation, read_header, same_cluster
-from coord.wire.frame_templates import header_key
-from coord.wire.peer_codec import PeerEnvelope, decode, encode
-from coord.wire.peer_messages import (
+from coord._consensus.wire import frame as frames
+from coord._consensus.wire import peer_codec
+from coord._consensus.wire.frame import BadFrame, Identity, fingerprint, names_incarnation, read_header, same_cluster
+from coord._consensus.wire.frame_templates import header_key
+from coord._consensus.wire.peer_codec import PeerEnvelope, decode, encode
+from coord._consensus.wire.peer_messages import (
     AnyMessage,
     BootstrapMessage,
     ChangeRequest,
@@ -70,7 +70,7 @@ from coord.wire.peer_messages import (
     Seek,
     SeekResponse,
 )
-from coord.wire.version import NEWEST, OLDEST
+from coord._consensus.wire.version import NEWEST, OLDEST
 from support.work import events
 
 FOUNDING = fingerprint("orders", ["a", "b", "c"])

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord.raft.membership import FIRST_PROTOCOL
-from coord.wire import version as protocol
+from coord._consensus.raft.membership import FIRST_PROTOCOL
+from coord._consensus.wire import version as protocol
 
 
 def test_the_table_fits_the_versions() -> None:

@@ -9,8 +9,8 @@ from typing import Any
 
 import coord
 import coord.aio
-from coord.machine import commands
-from coord.raft.batch import encode_entry
+from coord._consensus.machine import commands
+from coord._consensus.raft.batch import encode_entry
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

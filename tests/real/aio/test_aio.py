@@ -15,7 +15,7 @@ import coord
 import coord.aio
 from aio import support
 from aio.support import run, soon
-from coord.etcd import kv
+from coord._backends.etcd import kv
 from support import etcd_servers
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -453,6 +453,6 @@ def test_reads_of_an_empty_member_never_wait_on_the_event_loop(monkeypatch: pyte
                 await node.config.get("k", timeout=0.1)
 
     loading = False
-    monkeypatch.setattr("coord.member.status.ReplicaStatus.is_loading", is_loading)
+    monkeypatch.setattr("coord._member.status.ReplicaStatus.is_loading", is_loading)
     run(main())
     assert waited_on and threading.current_thread() not in waited_on

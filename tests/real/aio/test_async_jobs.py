@@ -14,8 +14,8 @@ import pytest
 
 import coord
 import coord.aio
-from coord.jobs.invocation import JobInvocation
-from coord.jobs.store import CoordinatorStore
+from coord._features.jobs.invocation import JobInvocation
+from coord._features.jobs.store import CoordinatorStore
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

@@ -12,10 +12,19 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from coord.control.client import control_address
-from coord.control.listener import target_of
-from coord.control.protocol import DONE, HELD, ITEM, LEASE, ConnectionClosed, FrameReader, receive_frame, send_frame
-from coord.system.clock import clock
+from coord._backends.control.client import control_address
+from coord._backends.control.listener import target_of
+from coord._backends.control.protocol import (
+    DONE,
+    HELD,
+    ITEM,
+    LEASE,
+    ConnectionClosed,
+    FrameReader,
+    receive_frame,
+    send_frame,
+)
+from coord._platform.clock import clock
 from coord.transports.address import Address
 from support.waiting import MAX_WAIT, until
 

@@ -10,8 +10,8 @@ import pytest
 import coord
 from cli.harness import error_line, output, parsed, run
 from cli.terminal import CTRL_C, StartTerminal
+from coord._backends.control.errors import FAILED, USAGE
 from coord.cli.output import INTERRUPTED
-from coord.control.errors import FAILED, USAGE
 from support.ports import free_port
 from support.waiting import until
 

@@ -16,13 +16,13 @@ import msgpack
 import pytest
 
 import coord
-from coord.control import client as asking
-from coord.control import protocol
-from coord.control.client import ControlClient, control_address
-from coord.control.errors import FAILED, NO_QUORUM, TIMEOUT, USAGE, CommandError
-from coord.control.listener import Listener, target_of
-from coord.control.protocol import receive_frame
-from coord.control.server import CONNECTIONS_MAX, ControlServer
+from coord._backends.control import client as asking
+from coord._backends.control import protocol
+from coord._backends.control.client import ControlClient, control_address
+from coord._backends.control.errors import FAILED, NO_QUORUM, TIMEOUT, USAGE, CommandError
+from coord._backends.control.listener import Listener, target_of
+from coord._backends.control.protocol import receive_frame
+from coord._backends.control.server import CONNECTIONS_MAX, ControlServer
 from coord.errors import ConfigurationError
 from coord.transports.address import Address
 from support.ports import free_port

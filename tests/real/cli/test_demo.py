@@ -15,9 +15,9 @@ import pytest
 from cli.examples import matches_page
 from cli.harness import Process
 from cli.terminal import CTRL_C, StartTerminal
+from coord._backends.control.errors import CommandError
 from coord.cli.demo.command import LIMIT_SECONDS, Demo, missing_writes
 from coord.cli.demo.member import SLOTS, key_of
-from coord.control.errors import CommandError
 from support.waiting import until
 
 #: So short are the pauses in which one can watch; what happens is the same.

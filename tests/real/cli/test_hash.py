@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from cli.harness import NAMES, STEADY, StartNode, Trio, error_line, output, parsed, run
+from coord._backends.control.errors import FAILED, OK, USAGE
 from coord.cli import hash as command
 from coord.cli.hash import DIVERGED, NOT_COMPARABLE, diverged_members, not_compared
-from coord.control.errors import FAILED, OK, USAGE
 from coord.node import Node
 from support.waiting import until
 

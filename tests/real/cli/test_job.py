@@ -9,8 +9,8 @@ from prometheus_client import CollectorRegistry
 
 import coord
 from cli.harness import Process, error_line, output, parsed, run
-from coord.calls.local_view import LocalView
-from coord.control import held_locks
+from coord._backends.control import held_locks
+from coord._features.calls.local_view import LocalView
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -14,9 +14,9 @@ import pytest
 
 import coord
 from cli.harness import Process, environment, error_line, output, run, run_process
+from coord._backends.control.errors import exit_code
 from coord.cli.commands import build_parser
 from coord.cli.completion import places
-from coord.control.errors import exit_code
 from coord.errors import ERRORS, CoordError
 from support.waiting import MAX_WAIT
 

@@ -15,7 +15,7 @@ import pytest
 
 from cli import harness
 from cli.harness import StartNode, error_line, output, run
-from coord.control.errors import CommandError
+from coord._backends.control.errors import CommandError
 from coord.node import Node
 from support.ports import free_port
 from support.waiting import MAX_WAIT

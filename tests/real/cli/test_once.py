@@ -13,7 +13,7 @@ import pytest
 
 import coord
 from cli.harness import error_line, output, parsed, run, run_forked
-from coord.api.config_map import Transaction
+from coord._features.config_map import Transaction
 from coord.cli import once as once_commands
 from support.waiting import until
 

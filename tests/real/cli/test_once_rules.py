@@ -12,13 +12,13 @@ import pytest
 
 import coord
 from cli.harness import parsed, run
-from coord.api.config_map import Transaction
-from coord.calls.caller import caller_of
+from coord._backends.control import operations
+from coord._consensus.machine import commands
+from coord._consensus.raft.batch import encode_entry
+from coord._features.calls.caller import caller_of
+from coord._features.config_map import Transaction
+from coord._member.replica import member_of
 from coord.cli import once as once_commands
-from coord.control import operations
-from coord.machine import commands
-from coord.member.replica import member_of
-from coord.raft.batch import encode_entry
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

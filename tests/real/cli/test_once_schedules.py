@@ -6,9 +6,9 @@ import pytest
 
 import coord
 from cli.harness import output, parsed, run
-from coord.security.keys import generate
-from coord.wire.job_summary import record_path
-from coord.wire.timetable import Timetable, period_key
+from coord._consensus.security.keys import generate
+from coord._consensus.wire.job_summary import record_path
+from coord._consensus.wire.timetable import Timetable, period_key
 from support.ports import free_addresses
 from support.waiting import until
 

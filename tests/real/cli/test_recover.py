@@ -29,21 +29,21 @@ from cli.harness import (
     run,
 )
 from cli.holding import HoldClient
-from coord.backup.new_group import INDEX_GAP
+from coord._backends.backup.new_group import INDEX_GAP
+from coord._backends.control.client import control_address
+from coord._backends.control.errors import FAILED, NO_QUORUM, USAGE
+from coord._backends.control.protocol import send_frame
+from coord._consensus.machine.lock_table import EPOCH_SHIFT
+from coord._consensus.raft.membership import membership_of
+from coord._consensus.raft.messages import HardState, Persist, SnapshotMeta
+from coord._consensus.storage.base import Recovered
+from coord._consensus.storage.directory import IDENTITY, StoredIdentity, open_directory
+from coord._consensus.storage.disk import DiskStorage
+from coord._consensus.storage.offline import MARKER, make_directory, open_stopped
+from coord._features.fencing.guard import FenceGuard
 from coord.cli.snapshot import HISTORY_SUFFIX
-from coord.control.client import control_address
-from coord.control.errors import FAILED, NO_QUORUM, USAGE
-from coord.control.protocol import send_frame
 from coord.errors import CoordError, StaleToken, StorageError
-from coord.fencing.guard import FenceGuard
-from coord.machine.lock_table import EPOCH_SHIFT
 from coord.node import Node
-from coord.raft.membership import membership_of
-from coord.raft.messages import HardState, Persist, SnapshotMeta
-from coord.storage.base import Recovered
-from coord.storage.directory import IDENTITY, StoredIdentity, open_directory
-from coord.storage.disk import DiskStorage
-from coord.storage.offline import MARKER, make_directory, open_stopped
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH, appended, batch, counter_mint, fresh_storage, put, take_snapshot, voted
 from storage.crash_workload import CHANGING
@@ -268,7 +268,7 @@ class Load:
 
 _WRITER = """
 import sys
-from coord.control.client import ControlClient, control_address
+from coord._backends.control.client import ControlClient, control_address
 with ControlClient(control_address(None, sys.argv[1])) as client:
     for number in range(1_000_000):
         revision = client.call("put", 10.0, key=f"k{number}", value=number, revision=None, ttl=None)

@@ -4,7 +4,7 @@ import threading
 
 import coord
 from cli.harness import error_line, output, parsed, run
-from coord.security.keys import generate
+from coord._consensus.security.keys import generate
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -16,20 +16,20 @@ import pytest
 import coord
 from cli.harness import QUICK, Process, StartNode, Trio, error_line, output, parsed, run
 from cli.test_recover import token_of, wait_for_leader
-from coord.backup.new_group import INDEX_GAP, derive_initial_state, next_epoch
-from coord.backup.restore import plan_restore
+from coord._backends.backup.new_group import INDEX_GAP, derive_initial_state, next_epoch
+from coord._backends.backup.restore import plan_restore
+from coord._backends.control.errors import FAILED, NO_QUORUM, USAGE, CommandError
+from coord._backends.control.state_export import BackupMetadata
+from coord._consensus.machine import command_checks, commands
+from coord._consensus.machine.lock_table import EPOCH_SHIFT
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.state_snapshot import read_state
+from coord._consensus.raft.membership import membership_of
+from coord._consensus.storage.offline import open_stopped
+from coord._member.epoch import initial_epoch
 from coord.cli import snapshot
 from coord.cli.snapshot import HISTORY_SUFFIX, RestoreHistory, open_file, write_file
-from coord.control.errors import FAILED, NO_QUORUM, USAGE, CommandError
-from coord.control.state_export import BackupMetadata
-from coord.machine import command_checks, commands
-from coord.machine.lock_table import EPOCH_SHIFT
-from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import read_state
-from coord.member.epoch import initial_epoch
 from coord.node import Node
-from coord.raft.membership import membership_of
-from coord.storage.offline import open_stopped
 from support.waiting import until
 
 PEERS = {"a": "ipc:///tmp/a", "b": "ipc:///tmp/b", "c": "ipc:///tmp/c"}
@@ -101,7 +101,7 @@ def test_every_later_token_is_higher(delay: int) -> None:
     # A write of the old group that comes late finds its session over.
     answer = new.apply(index + 4, 9, later, commands.put(Old.A, 9, 0, "ours", b"\xc2"))
     assert answer is not None
-    assert answer[2][0] == coord.machine.replies.SESSION_ENDED
+    assert answer[2][0] == coord._consensus.machine.replies.SESSION_ENDED
 
 
 def test_a_new_group_is_the_same_wherever_it_is_made() -> None:
@@ -127,7 +127,7 @@ def test_a_new_group_is_the_same_wherever_it_is_made() -> None:
 
 
 def test_the_next_epoch_is_above_the_last_whatever_the_clock_says(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.backup.new_group.initial_epoch", lambda: 100)
+    monkeypatch.setattr("coord._backends.backup.new_group.initial_epoch", lambda: 100)
     assert [next_epoch(epoch) for epoch in (0, 99, 100, 101, 5000)] == [101, 101, 101, 102, 5001]
     with pytest.raises(CommandError, match="Check this machine's clock"):
         next_epoch(commands.EPOCH_MAX)
@@ -393,7 +393,7 @@ def test_members_restored_at_different_times_get_different_terms(workdir: Path) 
     terms, epochs = {}, {}
     for minute, name in enumerate(PEERS):
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr("coord.backup.new_group.initial_epoch", lambda minute=minute: 1_000_000 + minute)
+            patched.setattr("coord._backends.backup.new_group.initial_epoch", lambda minute=minute: 1_000_000 + minute)
             output("snapshot", "restore", saved, "-d", str(workdir / name), "--name", name, "--peers", peers)
         stopped = open_stopped(str(workdir / name), mint=lambda: 77)
         [batch] = stopped.batches

@@ -24,7 +24,7 @@ def test_sigterm_ends_a_command_that_is_connecting(arguments):
 WAITS_FOR_DNS = """
 import sys, time
 from coord.cli.main import main
-from coord.runtime import member
+from coord._backends import member
 member.locate = lambda config, timeout: (print("waiting", flush=True), time.sleep(3600))
 sys.exit(main(["node", "--data-dir", sys.argv[1]]))
 """

@@ -14,8 +14,8 @@ import pytest
 
 import coord
 from cli.harness import error_line, run
-from coord.member.inbox import Inbox
-from coord.storage import offline
+from coord._consensus.storage import offline
+from coord._member.inbox import Inbox
 from support.waiting import until
 
 

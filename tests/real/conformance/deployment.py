@@ -13,13 +13,13 @@ from pathlib import Path
 import coord
 from conformance.blocking import Blocking
 from conformance.entry_points import EntryPoint
-from coord.calls.caller import caller_of
+from coord._backends.control.client import ControlClient, control_address
+from coord._backends.etcd import kv
+from coord._consensus.machine import commands
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.security.keys import generate
+from coord._features.calls.caller import caller_of
 from coord.cli.session import sessions
-from coord.control.client import ControlClient, control_address
-from coord.etcd import kv
-from coord.machine import commands
-from coord.raft.batch import encode_entry
-from coord.security.keys import generate
 from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY, campaign_now
 from support.ports import free_port

@@ -6,7 +6,7 @@ import threading
 from concurrent.futures import Future
 
 from conformance.blocking import Blocking
-from coord.calls.caller import caller_of
+from coord._features.calls.caller import caller_of
 from support.waiting import MAX_WAIT, until
 
 

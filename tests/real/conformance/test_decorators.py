@@ -11,7 +11,7 @@ import pytest
 
 import coord
 from conformance.holds import election_lock, idle, in_thread, in_threads, sync, take
-from coord.jobs.once import records
+from coord._features.jobs.once import records
 from support.waiting import MAX_WAIT, until
 
 

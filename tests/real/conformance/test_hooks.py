@@ -12,10 +12,10 @@ import pytest
 
 import coord
 from conformance.holds import election_lock, in_thread, sync
-from coord.api.hold import request_of
-from coord.calls.caller import caller_of
-from coord.engine.lease import JEOPARDY
-from coord.system import logs
+from coord._client.lease import JEOPARDY
+from coord._features.calls.caller import caller_of
+from coord._features.hold import request_of
+from coord._platform import logs
 from support.node_group import await_renewal
 from support.waiting import MAX_WAIT, until
 

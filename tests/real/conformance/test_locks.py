@@ -13,7 +13,7 @@ import pytest
 import coord
 import coord.aio
 from conformance.holds import catch_up, enqueue, idle, in_thread, in_threads, take
-from coord.api import blocks
+from coord._features import blocks
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Lock, coord.Hold)
@@ -405,7 +405,7 @@ def test_renew_gives_a_ttl_to_a_hold_without_one(here, name):
 
 
 def test_a_hold_with_a_ttl_is_renewed_after_a_long_wait(here, name, monkeypatch):
-    monkeypatch.setattr("coord.engine.lease.HoldLease.is_fresh", lambda lease, now: False)
+    monkeypatch.setattr("coord._client.lease.HoldLease.is_fresh", lambda lease, now: False)
     with take(here, name, ttl=1000) as hold:
         assert hold.held()
 

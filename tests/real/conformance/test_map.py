@@ -12,8 +12,8 @@ import pytest
 
 import coord
 from conformance.deployment import OPTIONS, is_newest, loop_of
-from coord.calls.caller import caller_of
-from coord.machine.commands import WINDOW
+from coord._consensus.machine.commands import WINDOW
+from coord._features.calls.caller import caller_of
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.ConfigMap,)

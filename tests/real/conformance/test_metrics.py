@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from conformance.deployment import OPTIONS
 from conformance.holds import enqueue, in_thread, sync, take
 from conformance.memory_database import Connection, Store
-from coord.jobs.once import records
+from coord._features.jobs.once import records
 from monitoring.exposition import WRITES, Page, await_values
 from support.waiting import MAX_WAIT
 

@@ -10,8 +10,8 @@ import pytest
 
 import coord
 from conformance.holds import catch_up, idle, in_thread, in_threads, sync
-from coord.jobs.once import records
-from coord.jobs.records import record_path
+from coord._features.jobs.once import records
+from coord._features.jobs.records import record_path
 from support.waiting import MAX_WAIT, until
 
 

@@ -10,9 +10,9 @@ import pytest
 
 import coord
 from commits.databases import Database
-from coord.security.permissions import TRANSACTIONS
+from coord._consensus.security.permissions import TRANSACTIONS
+from coord._consensus.wire.timetable import Timetable
 from coord.testing import Group
-from coord.wire.timetable import Timetable
 from support.public_parameters import parameters
 from support.shard_workers import Worker, short_delays  # noqa: F401
 from support.waiting import MAX_WAIT, until

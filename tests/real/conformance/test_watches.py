@@ -14,8 +14,8 @@ import pytest
 
 import coord
 from conformance.deployment import OPTIONS, is_newest, loop_of
-from coord.calls import local_view
-from coord.engine.watches import BACKLOG
+from coord._client.watches import BACKLOG
+from coord._features.calls import local_view
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.ConfigMap, coord.Watch)
@@ -153,7 +153,7 @@ def test_a_revision_that_is_no_longer_kept_raises_compacted(entry, deployment, c
 @pytest.fixture
 def backlog(size, monkeypatch):
     """The number of events that a watch keeps for its reader."""
-    monkeypatch.setattr("coord.engine.watches.BACKLOG", size(BACKLOG))
+    monkeypatch.setattr("coord._client.watches.BACKLOG", size(BACKLOG))
     return size(BACKLOG)
 
 
@@ -387,7 +387,7 @@ def test_on_end_is_called_for_an_unreferenced_watch(here):
 
 
 def test_a_watch_that_falls_behind_ends_after_its_last_event(here, monkeypatch):
-    monkeypatch.setattr("coord.engine.watches.BACKLOG", 0)
+    monkeypatch.setattr("coord._client.watches.BACKLOG", 0)
     here.config["k"] = 1
     told = SimpleQueue()
     here.config.watch(conflate=False, callback=told.put, on_end=told.put)

@@ -12,7 +12,7 @@ from bisect import bisect_left
 from collections import Counter
 from dataclasses import dataclass
 
-from coord.engine.counters import BOUNDS, LONG_BOUNDS
+from coord._client.counters import BOUNDS, LONG_BOUNDS
 from dashboard import scenario
 from dashboard.ledger import ONE, ZERO, Ledger, Range, exactly
 from dashboard.samples import Samples

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from itertools import pairwise
 
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from dashboard.ledger import Ledger, Range
 from monitoring.prometheus import Prometheus
 from support.safety import never

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from coord.storage.directory import LOCK, is_locked
+from coord._consensus.storage.directory import LOCK, is_locked
 from dashboard import worker
 from frameworks.machines import Machines, unit_command, unit_variables
 from frameworks.server import Server

@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from elastic import pod_history, pod_main
 from elastic.fleet import DEADLINE, Pod
 from elastic.loopback import LoopbackFleet

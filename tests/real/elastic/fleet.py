@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import coord
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from support.checkout import search_path
 
 T = TypeVar("T")

@@ -19,7 +19,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from elastic import pod_history, pod_main, pod_system
 from elastic.fleet import GROUP, Fleet, Pod
 from elastic.pod_history import History, Hold, Write

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from coord.system import spawn
-from coord.system.clock import clock
+from coord._platform import spawn
+from coord._platform.clock import clock
 from elastic import pod_system
 
 PREFIX = "writes/"

@@ -18,15 +18,15 @@ import pytest
 
 import coord
 from cli.harness import QUICK, Process, run
+from coord._backends import discovery, dns_seeds
+from coord._backends.discovery import NAME_FILE, locate, with_name
+from coord._backends.dns_seeds import DnsResolver, DnsSeeds, look_up_seeds
+from coord._backends.member_config import MemberConfig
+from coord._consensus.security.keys import generate
+from coord._consensus.storage.directory import open_directory
+from coord._member.seeds import DnsAnswer
 from coord.cli.checks import ERROR, PASSED, WARNING, MemberSetup, check_file_system
 from coord.cli.dns_check import check_dns
-from coord.member.seeds import DnsAnswer
-from coord.runtime import discovery, dns_seeds
-from coord.runtime.discovery import NAME_FILE, locate, with_name
-from coord.runtime.dns_seeds import DnsResolver, DnsSeeds, look_up_seeds
-from coord.runtime.member_config import MemberConfig
-from coord.security.keys import generate
-from coord.storage.directory import open_directory
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 

@@ -10,10 +10,10 @@ import pytest
 
 import coord
 import coord.aio
-from coord.member.seeds import Seeds
-from coord.raft.membership import is_long, is_name
-from coord.runtime.dns_seeds import DnsSeeds, parse_dns
-from coord.runtime.member_config import MemberConfig, check_member_keys, check_seeding, generate_name
+from coord._backends.dns_seeds import DnsSeeds, parse_dns
+from coord._backends.member_config import MemberConfig, check_member_keys, check_seeding, generate_name
+from coord._consensus.raft.membership import is_long, is_name
+from coord._member.seeds import Seeds
 
 DNS = "dns+tcp://orders:7400"
 STATIC = {"seeds": ["tcp://127.0.0.1:1", "tcp://127.0.0.1:2"], "name": "a", "bind": "tcp://127.0.0.1:1"}

@@ -11,11 +11,11 @@ import pytest
 
 import coord
 from cli.harness import error_line, run, run_process
-from coord.calls.caller import Caller, caller_of
+from coord._consensus.machine import commands
+from coord._features.calls.caller import Caller, caller_of
+from coord._member import leader_tasks
+from coord._platform import logs
 from coord.cli.remote import InProcessConnection, attach
-from coord.machine import commands
-from coord.member import leader_tasks
-from coord.system import logs
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 import coord
-from coord.calls.caller import caller_of
+from coord._consensus.wire.client_codec import encode
+from coord._consensus.wire.client_messages import HELLO, Busy
+from coord._features.calls.caller import caller_of
 from coord.cli.main import main
-from coord.wire.client_codec import encode
-from coord.wire.client_messages import HELLO, Busy
 from support.ports import free_port
 from support.waiting import until
 

@@ -17,12 +17,12 @@ import pytest
 
 import coord
 from cli.harness import error_line, run
-from coord.runtime import elastic_host, presence
-from coord.runtime.host import attach_address
-from coord.storage.directory import read_identity
-from coord.storage.files import OsFiles
-from coord.storage.retirement import PREVIOUS
-from coord.storage.seen_group import has_seen_group
+from coord._backends import elastic_host, presence
+from coord._backends.host import attach_address
+from coord._consensus.storage.directory import read_identity
+from coord._consensus.storage.files import OsFiles
+from coord._consensus.storage.retirement import PREVIOUS
+from coord._consensus.storage.seen_group import has_seen_group
 from elastic.fleet import python_environment
 from support.ports import free_port
 from support.waiting import until
@@ -198,9 +198,9 @@ def test_a_node_follows_a_group_whose_other_members_are_all_replaced(hosts: Host
 
 
 SCRIPT = """
-import sys, coord, coord.system.shutdown
-coord.system.shutdown._EXIT_SECONDS = 0.0
-coord.system.shutdown.LEAVE_SECONDS = 60.0
+import sys, coord, coord._platform.shutdown
+coord._platform.shutdown._EXIT_SECONDS = 0.0
+coord._platform.shutdown.LEAVE_SECONDS = 60.0
 here = coord.open("c", **{arguments!r}, options=coord.{options!r}, mode="thread", stop_on_sigterm=True, timeout=60)
 sys.stdin.read()
 """

@@ -17,11 +17,11 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 import coord
 import coord.aio
+from coord._backends.control.errors import NO_QUORUM
+from coord._platform import logs
 from coord.cli.main import main
-from coord.control.errors import NO_QUORUM
 from coord.metrics import dashboard
 from coord.metrics.alerts import render
-from coord.system import logs
 from support.ports import free_addresses
 from support.waiting import until
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.storage.files import OsFiles
+from coord._consensus.storage.files import OsFiles
 from support.checkout import search_path
 
 
@@ -38,7 +38,7 @@ def test_a_command_runs_without_waitid() -> None:
 
 def test_the_clock_includes_sleep() -> None:
     """On macOS, `time.monotonic` stops during sleep, and there is no CLOCK_BOOTTIME."""
-    script = "import time; del time.CLOCK_BOOTTIME; time.monotonic = None; from coord.system.clock import clock; "
+    script = "import time; del time.CLOCK_BOOTTIME; time.monotonic = None; from coord._platform.clock import clock; "
     assert run(script + "print(abs(clock() - time.clock_gettime(time.CLOCK_MONOTONIC)) < 60)") == "True\n"
 
 

@@ -12,7 +12,7 @@ import pytest
 
 import coord
 from cli.harness import output
-from coord.system.ownership import keep_owner
+from coord._platform.ownership import keep_owner
 from environment.other_users import OTHER_UID, as_other_user
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")

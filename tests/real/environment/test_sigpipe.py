@@ -21,7 +21,7 @@ def until(condition):
 #: In each program, a write on a connection that was shut down causes the signal every time.
 PROGRAMS = {
     "a command": """
-from coord.control.client import ControlClient, control_address
+from coord._backends.control.client import ControlClient, control_address
 with coord.Node("a", data_dir=directory, registry=None) as node:
     with ControlClient(control_address(None, directory)) as command:
         command.call("status")
@@ -42,8 +42,8 @@ with coord.Node("a", metrics=f"127.0.0.1:{port}"), socket.create_connection(("12
     handled.wait()
 """,
     "a request to etcd": """
-from coord.etcd.address import parse
-from coord.etcd.gateway import Gateway
+from coord._backends.etcd.address import parse
+from coord._backends.etcd.gateway import Gateway
 with socket.create_server(("127.0.0.1", port)):
     gateway = Gateway(parse(f"etcd://127.0.0.1:{port}"))
     request = gateway._request

@@ -15,13 +15,13 @@ from urllib3.connection import HTTPConnection
 
 import coord
 from api.holds import take
-from coord.etcd import feeds, kv
-from coord.etcd.epoch import raise_epoch
-from coord.etcd.layout import Layout
-from coord.jobs.once import records
-from coord.jobs.records import NEWEST
-from coord.machine.lock_table import EPOCH_SHIFT
-from coord.system.clock import clock
+from coord._backends.etcd import feeds, kv
+from coord._backends.etcd.epoch import raise_epoch
+from coord._backends.etcd.layout import Layout
+from coord._consensus.machine.lock_table import EPOCH_SHIFT
+from coord._features.jobs.once import records
+from coord._features.jobs.records import NEWEST
+from coord._platform.clock import clock
 from support.etcd_servers import Etcd, Server, program, soon
 from support.node_group import QUICK, STEADY
 from support.safety import never

@@ -10,8 +10,8 @@ import pytest
 
 import coord
 from api.holds import take
-from coord.etcd import kv
-from coord.etcd.layout import Layout
+from coord._backends.etcd import kv
+from coord._backends.etcd.layout import Layout
 from frameworks.test_greenlets import available
 from support.etcd_servers import soon
 from support.node_group import QUICK
@@ -128,7 +128,7 @@ def test_an_idle_client_replaces_a_revoked_session(shared_etcd, connect, group):
 
 
 def test_an_idle_client_notices_that_revisions_went_back(connect, monkeypatch):
-    monkeypatch.setattr("coord.etcd.renewal_schedule._VERIFY_SECONDS", 10 * MAX_WAIT)
+    monkeypatch.setattr("coord._backends.etcd.renewal_schedule._VERIFY_SECONDS", 10 * MAX_WAIT)
     client = connect("node", SHORT)
     until(lambda: is_idle(client))
     client._backend._gateway.revision += 10**6

@@ -12,9 +12,9 @@ import pytest
 
 import coord
 from api.holds import take
-from coord.etcd import kv
-from coord.etcd.layout import Layout
-from coord.system.clock import clock
+from coord._backends.etcd import kv
+from coord._backends.etcd.layout import Layout
+from coord._platform.clock import clock
 from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY
 from support.pages import blocks, forked_output, read

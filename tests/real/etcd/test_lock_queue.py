@@ -8,10 +8,10 @@ import pytest
 
 import coord
 from api.holds import take
-from coord.etcd import kv
-from coord.etcd.feed import WatchFeed
-from coord.etcd.layout import Layout, to_json
-from coord.etcd.lock_state import WAITING, LockClaim
+from coord._backends.etcd import kv
+from coord._backends.etcd.feed import WatchFeed
+from coord._backends.etcd.layout import Layout, to_json
+from coord._backends.etcd.lock_state import WAITING, LockClaim
 from support.etcd_servers import soon
 from support.safety import never
 from support.waiting import MAX_WAIT, until

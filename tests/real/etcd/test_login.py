@@ -11,10 +11,10 @@ import pytest
 
 import coord
 from api.holds import take
-from coord.etcd import kv
-from coord.etcd.address import parse
-from coord.etcd.gateway import Gateway
-from coord.system.clock import clock
+from coord._backends.etcd import kv
+from coord._backends.etcd.address import parse
+from coord._backends.etcd.gateway import Gateway
+from coord._platform.clock import clock
 from support.etcd_servers import Etcd, Server, program, soon
 from support.pages import output
 from support.waiting import MAX_WAIT, until
@@ -176,7 +176,7 @@ def test_threads_share_one_slow_login_and_the_lease_is_renewed_meanwhile(authent
             client._backend._gateway.send("lease/keepalive", {"ID": "1"}, clock() + 1)
         return count(b'{"ID": "1"}')
 
-    monkeypatch.setattr("coord.etcd.gateway._LOGIN_SECONDS", 2 * MAX_WAIT)
+    monkeypatch.setattr("coord._backends.etcd.gateway._LOGIN_SECONDS", 2 * MAX_WAIT)
     relay, requests, proceed = authenticated_etcd.relay(), [], threading.Event()
     client = authenticated_etcd.connect(login(relay.address, "app:secret"))
     watches = [client.config.watch(timeout=MAX_WAIT) for _ in range(3)]

@@ -15,13 +15,13 @@ import pytest
 
 import coord
 from cli.harness import error_line, run, run_forked
+from coord._backends.control.client import ControlClient
+from coord._backends.etcd import kv
+from coord._backends.etcd.gateway import Gateway
+from coord._backends.etcd.layout import Layout
+from coord._consensus.wire.job_summary import record_path
+from coord._consensus.wire.timetable import period_key
 from coord.cli import move_target
-from coord.control.client import ControlClient
-from coord.etcd import kv
-from coord.etcd.gateway import Gateway
-from coord.etcd.layout import Layout
-from coord.wire.job_summary import record_path
-from coord.wire.timetable import period_key
 from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -50,7 +50,7 @@ class SourceGroup(ExitStack):
     def start(self):
         place = {"bind": self.address, "peers": {"a": self.address}, "data_dir": self.at[1]}
         # Far ahead of the clock, which alone would give etcd a lower epoch.
-        with mock.patch("coord.member.epoch._EPOCH_ORIGIN", 1_600_000_000):
+        with mock.patch("coord._member.epoch._EPOCH_ORIGIN", 1_600_000_000):
             self.node = self.enter_context(coord.Node("a", group=self.group, options=STEADY, registry=None, **place))
             with suppress(coord.Moved), self.node.lock("l") as hold:
                 self.token = hold.token

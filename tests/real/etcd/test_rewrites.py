@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord.etcd import kv, retry
+from coord._backends.etcd import kv, retry
 from support.waiting import MAX_WAIT
 
 

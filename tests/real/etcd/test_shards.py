@@ -5,9 +5,9 @@ from __future__ import annotations
 import threading
 
 from conformance.holds import in_thread
-from coord.calls.caller import caller_of
-from coord.engine.lock_request import NEW, SUBMITTED
-from coord.engine.lock_requests import LockRequests
+from coord._client.lock_request import NEW, SUBMITTED
+from coord._client.lock_requests import LockRequests
+from coord._features.calls.caller import caller_of
 from support.shard_workers import Worker, short_delays  # noqa: F401
 from support.waiting import MAX_WAIT, until
 

@@ -8,9 +8,9 @@ from queue import SimpleQueue
 
 import pytest
 
-from coord.etcd import feed, feeds, kv
-from coord.etcd.feed import WatchFeed
-from coord.etcd.layout import Layout
+from coord._backends.etcd import feed, feeds, kv
+from coord._backends.etcd.feed import WatchFeed
+from coord._backends.etcd.layout import Layout
 from support.etcd_servers import Etcd, program
 from support.safety import never
 from support.waiting import MAX_WAIT, until

@@ -25,8 +25,8 @@ from typing import Any
 import pytest
 
 import coord
+from coord._features.fencing.guard import TOKEN_MAX, FenceGuard
 from coord.errors import StaleToken
-from coord.fencing.guard import TOKEN_MAX, FenceGuard
 from support.pages import blocks, read
 from support.safety import never
 from support.waiting import MAX_WAIT
@@ -803,7 +803,7 @@ for token in [max(2, 4 * step + chance.randint(-20, 20)) for step in range(20)] 
 #: Writes twice for each of its rising tokens, until it is killed.
 VICTIM = """
 import itertools, sys
-from coord.fencing.guard import FenceGuard
+from coord._features.fencing.guard import FenceGuard
 
 guard = FenceGuard.sqlite(sys.argv[1], timeout=60)
 print("ready", flush=True)

@@ -12,7 +12,7 @@ from dataclasses import replace
 import gevent
 
 import coord
-from coord.runtime.shared import SharedBackend
+from coord._backends.shared import SharedBackend
 from support.node_group import QUICK
 from support.waiting import until
 

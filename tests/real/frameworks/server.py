@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import Any
 
 import coord
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from support.checkout import search_path
 from support.waiting import MAX_WAIT
 

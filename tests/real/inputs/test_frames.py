@@ -10,12 +10,12 @@ import pytest
 import zmq
 
 import coord
-from coord.raft.batch import COMMANDS, encode_entry, make_batch
-from coord.raft.messages import Append, Heartbeat, Propose, VoteRequest
+from coord._consensus.raft.batch import COMMANDS, encode_entry, make_batch
+from coord._consensus.raft.messages import Append, Heartbeat, Propose, VoteRequest
+from coord._consensus.wire import frame as frames
+from coord._consensus.wire import peer_codec
+from coord._consensus.wire.version import NEWEST
 from coord.transports.address import parse_peer
-from coord.wire import frame as frames
-from coord.wire import peer_codec
-from coord.wire.version import NEWEST
 from inputs.conftest import STEADY, Nodes
 from support.node_group import campaign_now
 from support.waiting import MAX_WAIT, until

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord.system import threads
+from coord._platform import threads
 from inputs.conftest import Nodes
 from support.waiting import MAX_WAIT, until
 

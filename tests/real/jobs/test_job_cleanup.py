@@ -12,8 +12,8 @@ import pytest
 import coord
 import coord.aio
 from cli.harness import run
-from coord.jobs import cleanup as job_cleanup
-from coord.jobs.once import records
+from coord._features.jobs import cleanup as job_cleanup
+from coord._features.jobs.once import records
 
 SMALL = coord.Options(max_keys=32)
 PERIODS = [f"{number:02}" for number in range(35)]

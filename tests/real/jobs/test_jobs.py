@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.jobs.once import records
+from coord._features.jobs.once import records
 from support.fork_server import ForkedProcess
 from support.safety import never
 from support.waiting import until

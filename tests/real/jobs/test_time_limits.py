@@ -11,11 +11,11 @@ import pytest
 
 import coord
 import coord.aio
-from coord.calls.caller import caller_of
-from coord.jobs.batching import Batcher
-from coord.jobs.check import STUCK_MAX
-from coord.jobs.listing import find_job
-from coord.jobs.store import CoordinatorStore
+from coord._features.calls.caller import caller_of
+from coord._features.jobs.batching import Batcher
+from coord._features.jobs.check import STUCK_MAX
+from coord._features.jobs.listing import find_job
+from coord._features.jobs.store import CoordinatorStore
 from support.waiting import MAX_WAIT, until
 
 

@@ -15,7 +15,7 @@ import traceback
 from functools import partial
 from pathlib import Path
 
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from elastic.fleet import python_environment
 from k8s import images, isolation, programs, scenarios
 from k8s.application import Application

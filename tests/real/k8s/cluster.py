@@ -18,7 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from k8s.images import PAUSE_IMAGE
 
 T = TypeVar("T")

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from elastic import pod_history
 from elastic.fleet import request
 from elastic.pod_history import Write

@@ -9,7 +9,7 @@ import subprocess
 import time
 from collections.abc import Callable
 
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from k8s import guide
 from k8s.application import Application
 from k8s.cluster import Cluster, wait

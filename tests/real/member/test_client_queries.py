@@ -7,10 +7,9 @@ from typing import Any
 
 import pytest
 
-from coord.machine import commands
-from coord.machine.values import encode_value
-from coord.transports.zeromq import ZeroMQTransport
-from coord.wire.client_messages import (
+from coord._consensus.machine import commands
+from coord._consensus.machine.values import encode_value
+from coord._consensus.wire.client_messages import (
     COMPACTED,
     LATE,
     NOT_LEADER,
@@ -23,6 +22,7 @@ from coord.wire.client_messages import (
     QueryRequest,
     QueryResponse,
 )
+from coord.transports.zeromq import ZeroMQTransport
 from support.node_group import QUICK, Group
 from support.raw_client import RawClient
 from support.waiting import MAX_WAIT, until

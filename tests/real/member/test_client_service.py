@@ -7,9 +7,9 @@ from itertools import pairwise
 
 import pytest
 
-from coord.machine import commands, replies
-from coord.security.permissions import NO_PERMISSIONS
-from coord.wire.client_messages import (
+from coord._consensus.machine import commands, replies
+from coord._consensus.security.permissions import NO_PERMISSIONS
+from coord._consensus.wire.client_messages import (
     ATTACHED,
     GONE,
     HELD,
@@ -33,8 +33,8 @@ from coord.wire.client_messages import (
     Taken,
     Welcome,
 )
-from coord.wire.peer_messages import Keepalive, Keepalives
-from coord.wire.version import NEWEST
+from coord._consensus.wire.peer_messages import Keepalive, Keepalives
+from coord._consensus.wire.version import NEWEST
 from support.node_group import QUICK, Group
 from support.raw_client import RawClient
 from support.safety import never

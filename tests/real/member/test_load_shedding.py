@@ -13,16 +13,13 @@ from typing import Any
 import pytest
 import zmq
 
-from coord.machine import commands, replies
-from coord.machine.limits import Limits
-from coord.member.clients import rate_limit
-from coord.member.clients.service import Service
-from coord.options import KIB, MIB
-from coord.raft.batch import encode_entry
-from coord.raft.messages import Append
-from coord.wire import peer_codec
-from coord.wire.client_codec import encode
-from coord.wire.client_messages import (
+from coord._consensus.machine import commands, replies
+from coord._consensus.machine.limits import Limits
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.raft.messages import Append
+from coord._consensus.wire import peer_codec
+from coord._consensus.wire.client_codec import encode
+from coord._consensus.wire.client_messages import (
     ATTACHED,
     BYTES,
     FORBIDDEN,
@@ -39,7 +36,10 @@ from coord.wire.client_messages import (
     Taken,
     WatchRequest,
 )
-from coord.wire.peer_messages import Keepalives
+from coord._consensus.wire.peer_messages import Keepalives
+from coord._member.clients import rate_limit
+from coord._member.clients.service import Service
+from coord.options import KIB, MIB
 from support.node_group import QUICK, Group
 from support.raw_client import RawClient
 from support.transport_harness import READY_DEALER, handshake

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from coord.machine import commands
-from coord.wire.client_messages import (
+from coord._consensus.machine import commands
+from coord._consensus.wire.client_messages import (
     PAGE_BYTES,
     WATCHES,
     WATCHES_MAX,

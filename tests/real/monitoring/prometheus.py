@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from processes.harness import Group
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT

@@ -6,7 +6,7 @@ import prometheus_client
 import pytest
 
 import coord
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from support.waiting import until
 
 

@@ -14,7 +14,7 @@ import pytest
 import coord
 from campaigns.faults.disk import FaultyDisk
 from campaigns.faults.member import FaultyNode
-from coord.member.metric_values import metric_values_of
+from coord._member.metric_values import metric_values_of
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -7,8 +7,8 @@ import textwrap
 import prometheus_client
 
 import coord
-from coord.calls.caller import caller_of
-from coord.runtime.metric_readers import WorkerReader
+from coord._backends.metric_readers import WorkerReader
+from coord._features.calls.caller import caller_of
 from support.waiting import MAX_WAIT, until
 
 IN_CHILD = """
@@ -28,7 +28,7 @@ def output_of_child(directory, source):
 
 def test_a_multiprocessing_child_frees_its_stopped_members(tmp_path):
     source = """
-        from coord.member.replica import Replica
+        from coord._member.replica import Replica
 
         def main():
             for _ in range(4):

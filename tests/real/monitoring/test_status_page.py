@@ -25,9 +25,9 @@ from selenium.webdriver.common.keys import Keys
 import coord
 from commits.databases import Database
 from coord import health
-from coord.calls.caller import caller_of
+from coord._consensus.wire.timetable import Timetable
+from coord._features.calls.caller import caller_of
 from coord.testing.participants import HookedParticipant
-from coord.wire.timetable import Timetable
 from processes.harness import Group
 from support.ports import free_addresses, free_port
 from support.waiting import until

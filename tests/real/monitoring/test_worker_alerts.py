@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from coord._consensus.security.keys import generate
 from coord.metrics.alerts import render
-from coord.security.keys import generate
 from monitoring.prometheus import FASTER, PROGRAM, Prometheus, unexpected
 from opening.harness import SMALL, HostProcess
 from schedules.outage import LONG_PERIOD, key_after_outage

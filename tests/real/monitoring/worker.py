@@ -14,8 +14,8 @@ from contextlib import suppress
 import prometheus_client
 
 import coord
+from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
-from coord.transactions.participants.adapt import adapt
 from opening.worker import Worker
 from processes.member import say, serve
 

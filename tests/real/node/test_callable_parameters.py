@@ -20,10 +20,10 @@ import coord
 import coord.aio
 import coord.testing
 from commits.databases import Database
-from coord.calls.caller import caller_of
-from coord.engine.lease import JEOPARDY
-from coord.machine import commands
-from coord.raft.batch import encode_entry
+from coord._client.lease import JEOPARDY
+from coord._consensus.machine import commands
+from coord._consensus.raft.batch import encode_entry
+from coord._features.calls.caller import caller_of
 from support.node_group import QUICK, STEADY
 from support.public_parameters import parameters
 from support.shard_workers import short_delays  # noqa: F401

@@ -15,13 +15,13 @@ import pytest
 import coord
 from cli.harness import error_line, output
 from cli.holding import HoldClient
-from coord.control import operations
-from coord.control.client import ControlClient
-from coord.control.errors import CommandError
-from coord.control.listener import SOCKET, address_in, target_of
-from coord.control.protocol import receive_frame, send_frame
-from coord.member.lease_file import read_leases
-from coord.system.clock import clock
+from coord._backends.control import operations
+from coord._backends.control.client import ControlClient
+from coord._backends.control.errors import CommandError
+from coord._backends.control.listener import SOCKET, address_in, target_of
+from coord._backends.control.protocol import receive_frame, send_frame
+from coord._member.lease_file import read_leases
+from coord._platform.clock import clock
 from node.test_lifecycle import coord_threads, needs_proc, open_files, run
 from support.waiting import MAX_WAIT, until
 

@@ -11,13 +11,13 @@ from types import SimpleNamespace
 import pytest
 
 import coord
-from coord.engine import loop as loops
-from coord.engine.counters import Counters
-from coord.engine.loop import Loop
-from coord.member.replica import Replica
-from coord.remote.engine import Remote
-from coord.system import gil
-from coord.system.gil import FEW_WAITERS
+from coord._client import loop as loops
+from coord._client.counters import Counters
+from coord._client.loop import Loop
+from coord._client.remote.engine import Remote
+from coord._member.replica import Replica
+from coord._platform import gil
+from coord._platform.gil import FEW_WAITERS
 
 USUAL = 0.005
 

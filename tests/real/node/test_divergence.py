@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 import coord
-from coord.machine.records import make_row
+from coord._consensus.machine.records import make_row
 from support.node_group import Group
 from support.waiting import MAX_WAIT, until
 

@@ -18,7 +18,7 @@ def test_tokens_rise_from_the_next_minute_on_or_after_a_recovery(
     data_dir = tmp_path / "data"
 
     def token(second: int, writes: int = 0) -> int:
-        monkeypatch.setattr("coord.member.epoch.time", SimpleNamespace(time=lambda: 1_800_000_000 + second))
+        monkeypatch.setattr("coord._member.epoch.time", SimpleNamespace(time=lambda: 1_800_000_000 + second))
         with coord.Node(data_dir=data_dir, registry=None) as node:
             for number in range(writes):
                 node.config["key"] = number

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from support.node_group import QUICK, Group, PartitionableNode, converged
 from support.waiting import MAX_WAIT, until
 

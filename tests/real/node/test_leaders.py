@@ -9,8 +9,8 @@ from collections.abc import Callable
 import pytest
 
 import coord
-from coord.raft.batch import NOOP, encode_entry, make_batch
-from coord.system import logs
+from coord._consensus.raft.batch import NOOP, encode_entry, make_batch
+from coord._platform import logs
 from support.node_group import QUICK, STEADY, Group, PartitionableNode
 from support.waiting import MAX_WAIT, until
 

@@ -13,11 +13,11 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
-from coord.machine.commands import WINDOW
-from coord.member import snapshots
-from coord.member.replica import member_of
-from coord.system.clock import clock
-from coord.system.threads import Waiter
+from coord._consensus.machine.commands import WINDOW
+from coord._member import snapshots
+from coord._member.replica import member_of
+from coord._platform.clock import clock
+from coord._platform.threads import Waiter
 from support.node_group import QUICK, Group, converged
 from support.waiting import MAX_WAIT, until
 

@@ -9,7 +9,7 @@ import pytest
 
 import coord
 import coord.aio
-from coord.calls.caller import caller_of
+from coord._features.calls.caller import caller_of
 from coord.testing import Group
 
 NOW = datetime(2026, 6, 10, 14, tzinfo=timezone.utc)

@@ -6,7 +6,7 @@ import threading
 import pytest
 
 import coord
-from coord.calls.caller import caller_of
+from coord._features.calls.caller import caller_of
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

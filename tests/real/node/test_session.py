@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord.api.session import Session
+from coord._features.session import Session
 from support.waiting import until
 
 

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import coord
-from coord.engine.watches import Watch, Watches
-from coord.system.threads import Waitable
+from coord._client.watches import Watch, Watches
+from coord._platform.threads import Waitable
 from support.node_group import Group
 from support.waiting import MAX_WAIT, until
 

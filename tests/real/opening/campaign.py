@@ -15,7 +15,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from opening.harness import HostProcess, ManyProcesses
 from support.safety import never
 from support.waiting import until

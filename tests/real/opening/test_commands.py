@@ -12,7 +12,7 @@ import pytest
 
 from cli.harness import Process, output, parsed, run
 from cli.holding import Journal, LeaseProxy, is_gone
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from opening.harness import SMALL, ManyProcesses
 from support.waiting import MAX_WAIT, until
 

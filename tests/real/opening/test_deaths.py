@@ -15,12 +15,12 @@ from statistics import median
 import pytest
 
 import coord
-from coord.member.clients.connections import AttachedClient
-from coord.system import processes
-from coord.system.clock import clock
-from coord.system.processes import ExitWatcher, ProcessIdentity, ProcessRegistry, this_process
+from coord._consensus.wire.client_messages import Alive
+from coord._member.clients.connections import AttachedClient
+from coord._platform import processes
+from coord._platform.clock import clock
+from coord._platform.processes import ExitWatcher, ProcessIdentity, ProcessRegistry, this_process
 from coord.transports.poller import wait_readable
-from coord.wire.client_messages import Alive
 from opening.harness import ManyProcesses
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
@@ -109,8 +109,8 @@ def test_the_lock_is_released_if_its_holder_disconnected_before_exiting(tmp_path
 
 
 FAR = """
-import sys, coord, coord.runtime.client
-coord.runtime.client.this_process = lambda: None
+import sys, coord, coord._backends.client
+coord._backends.client.this_process = lambda: None
 client = coord.connect(sys.argv[1], options=coord.Options(session_ttl=0.8))
 client.lock("far", fenced=True).acquire()
 print("ready", flush=True)

@@ -12,8 +12,8 @@ import pytest
 
 import coord
 import coord.aio
-from coord.calls import caller
-from coord.runtime.shared import SharedBackend
+from coord._backends.shared import SharedBackend
+from coord._features.calls import caller
 from opening.conftest import SMALL
 from support.public_parameters import parameters
 from support.waiting import MAX_WAIT, until

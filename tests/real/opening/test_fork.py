@@ -57,7 +57,7 @@ def test_objects_created_before_the_fork_work_in_the_child(tmp_path: Path) -> No
 
 CACHED = """
 import os, sys, coord
-from coord.engine import lock_cache
+from coord._client import lock_cache
 lock_cache.IDLE_SECONDS = 300
 with coord.open(data_dir=sys.argv[1], on_fork="attach") as here:
     token = here.locked("l", cached=True)(lambda hold: hold.token)

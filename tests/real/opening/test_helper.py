@@ -18,13 +18,13 @@ from prometheus_client import CollectorRegistry
 
 import coord
 from cli.harness import Process
-from coord.runtime import host as host_member
-from coord.runtime.helper import Helper, from_row, to_row
-from coord.runtime.host import HostMember
-from coord.runtime.member_config import MemberConfig
-from coord.security.keys import Keys
-from coord.system import gil, spawn
-from coord.system.processes import open_process, this_process
+from coord._backends import host as host_member
+from coord._backends.helper import Helper, from_row, to_row
+from coord._backends.host import HostMember
+from coord._backends.member_config import MemberConfig
+from coord._consensus.security.keys import Keys
+from coord._platform import gil, spawn
+from coord._platform.processes import open_process, this_process
 from opening.conftest import Opener
 from opening.harness import SMALL, ManyProcesses
 from support.waiting import until

@@ -24,7 +24,7 @@ import logging, os, signal, socket, sys, threading, time
 from pathlib import Path
 signal.alarm(100)
 import coord
-from coord.runtime import host
+from coord._backends import host
 place, log = Path(sys.argv[1]), []
 class Collect(logging.Handler):
     def emit(self, record):

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from coord.remote.member_selector import BACKOFF_MAX
-from coord.runtime.host import Host, HostSelector
+from coord._backends.host import Host, HostSelector
+from coord._client.remote.member_selector import BACKOFF_MAX
 from support.waiting import MAX_WAIT
 
 HERE, OTHER, THIRD = "ipc:///a/attach.sock", "tcp://127.0.0.1:1", "tcp://127.0.0.1:2"

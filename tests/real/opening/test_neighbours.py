@@ -17,17 +17,17 @@ import pytest
 
 import coord
 from cli.holding import HoldClient
-from coord.control.listener import address_in
-from coord.machine import command_checks, commands
-from coord.member.clients.dead_owners import CLIENTS, DeadOwners
-from coord.member.lease_file import LeaseFile
-from coord.member.replica import member_of
-from coord.raft.batch import ENTRY_OVERHEAD_BYTES
-from coord.storage.directory import open_directory
-from coord.system.clock import clock
-from coord.system.processes import ProcessRegistry, this_process
-from coord.wire.frame import Identity
-from coord.wire.peer_messages import MemberAlive
+from coord._backends.control.listener import address_in
+from coord._consensus.machine import command_checks, commands
+from coord._consensus.raft.batch import ENTRY_OVERHEAD_BYTES
+from coord._consensus.storage.directory import open_directory
+from coord._consensus.wire.frame import Identity
+from coord._consensus.wire.peer_messages import MemberAlive
+from coord._member.clients.dead_owners import CLIENTS, DeadOwners
+from coord._member.lease_file import LeaseFile
+from coord._member.replica import member_of
+from coord._platform.clock import clock
+from coord._platform.processes import ProcessRegistry, this_process
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

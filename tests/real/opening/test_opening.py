@@ -20,12 +20,12 @@ import pytest
 
 import coord
 from cli.harness import output
-from coord.engine.loop import Loop
+from coord._backends import host as host_member
+from coord._backends.helper import Helper
+from coord._backends.host import ATTACH, HostMember, attach_address
+from coord._client.loop import Loop
+from coord._platform.clock import clock
 from coord.opening import Opened
-from coord.runtime import host as host_member
-from coord.runtime.helper import Helper
-from coord.runtime.host import ATTACH, HostMember, attach_address
-from coord.system.clock import clock
 from coord.transports import socket_paths
 from opening.conftest import SMALL, Opener
 from support.waiting import MAX_WAIT, until

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from opening.campaign import run, table
 from opening.harness import SMALL, HostProcess, ManyProcesses
 from processes.harness import MemberGone

@@ -12,10 +12,10 @@ from queue import Queue
 import pytest
 
 import coord
-from coord.api.lock import ELECTION
-from coord.calls import lifecycle
-from coord.runtime.client import ClientBackend
-from coord.runtime.shared import SharedBackend
+from coord._backends.client import ClientBackend
+from coord._backends.shared import SharedBackend
+from coord._features.calls import lifecycle
+from coord._features.lock import ELECTION
 from opening.conftest import SMALL, Opener
 from support.waiting import MAX_WAIT, until
 

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 
-from coord.paxos import commit_protocol
+from coord._consensus.paxos import commit_protocol
 from processes import member
 
 VALUE = b"x" * 256

@@ -12,8 +12,8 @@ from prometheus_client import CollectorRegistry
 import coord
 import coord.aio
 from cli.harness import error_line, output, parsed
-from coord.member.clients import register_calls
-from coord.paxos.operations import INCREMENT, SET
+from coord._consensus.paxos.operations import INCREMENT, SET
+from coord._member.clients import register_calls
 from support.ports import free_addresses
 from support.safety import never
 from support.waiting import until

@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 import coord
-from coord.paxos import commit_protocol
+from coord._consensus.paxos import commit_protocol
 from registers.harness import group_in
 from support.checkout import ROOT
 from support.safety import never

@@ -6,8 +6,8 @@ import threading
 from typing import Any
 
 import coord
-from coord.runtime.client import ClientBackend, check_addresses
-from coord.system.clock import clock
+from coord._backends.client import ClientBackend, check_addresses
+from coord._platform.clock import clock
 from coord.transports.base import Arrival
 from coord.transports.dialer import Dialer
 from coord.transports.inline_connection import InlineConnection

@@ -15,8 +15,8 @@ import pytest
 import coord
 import coord.aio
 from cli.harness import output
-from coord.member.clients import subscriptions
-from coord.wire.client_messages import WATCHES_MAX
+from coord._consensus.wire.client_messages import WATCHES_MAX
+from coord._member.clients import subscriptions
 from remote.entry_points import address_in, start
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -192,7 +192,7 @@ def handles(here: coord.Coordinator) -> dict[str, Action]:
 
 @pytest.mark.parametrize("entry_point", ["connect", "open"])
 def test_at_max_sessions(entry_point: str, directory: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.engine.session._RETRY_SECONDS", 0.02)
+    monkeypatch.setattr("coord._client.session._RETRY_SECONDS", 0.02)
     options, address = replace(STEADY, max_sessions=16), address_in(directory)
     with ExitStack() as stack:
         first = start("open", directory, options, stack)

@@ -7,9 +7,9 @@ import threading
 import pytest
 
 import coord
-from coord.machine import state_machine
-from coord.remote import engine
-from coord.wire.client_messages import LockUpdate
+from coord._client.remote import engine
+from coord._consensus.machine import state_machine
+from coord._consensus.wire.client_messages import LockUpdate
 from support.waiting import MAX_WAIT, until
 
 # A home tells a cache by itself how far nothing has changed only once in a `session_ttl`.

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from remote.group import ClientGroup, PartitionableClient
 from support.node_group import QUICK, await_renewal
 from support.safety import never

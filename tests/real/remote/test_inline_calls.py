@@ -11,17 +11,17 @@ from functools import partial
 import pytest
 
 import coord
-from coord.api.hold import give_up
-from coord.calls import inline_caller
-from coord.engine import lock_cache
-from coord.engine.lock_requests import LockRequests
-from coord.machine import commands, lock_table
-from coord.machine.commands import WINDOW
-from coord.remote import engine as remote
-from coord.system import gil
+from coord._client import lock_cache
+from coord._client.lock_requests import LockRequests
+from coord._client.remote import engine as remote
+from coord._consensus.machine import commands, lock_table
+from coord._consensus.machine.commands import WINDOW
+from coord._consensus.wire.client_messages import LockUpdate
+from coord._consensus.wire.version import NEWEST
+from coord._features.calls import inline_caller
+from coord._features.hold import give_up
+from coord._platform import gil
 from coord.transports import inline_connection
-from coord.wire.client_messages import LockUpdate
-from coord.wire.version import NEWEST
 from support import interruptions
 from support.waiting import MAX_WAIT, until
 

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import coord
-from coord.engine import shared_thread
+from coord._client import shared_thread
 from support.node_group import await_renewal
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until

@@ -15,7 +15,7 @@ import coord
 import coord.aio
 from cli.harness import error_line, output, run_forked
 from conformance.blocking import EventLoop
-from coord.api.cluster import Cluster
+from coord._features.cluster import Cluster
 from coord.testing import Group
 from remote.entry_points import address_in, start
 from support.etcd_servers import Etcd

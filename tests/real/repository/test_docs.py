@@ -17,25 +17,25 @@ from typing import Any
 import pytest
 
 import coord
+from coord._backends.control.listener import SOCKET
+from coord._backends.host import _RESTART_BACKOFF_MAX, ATTACH
+from coord._client.watches import BACKLOG
+from coord._consensus.machine.commands import COMPARES_MAX, KEY_BYTES_MAX, OPERATIONS_MAX
+from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES
+from coord._consensus.machine.values import DEPTH_MAX
+from coord._consensus.security.permissions import DEFAULT_PERMISSIONS, Permissions
+from coord._consensus.wire import frame as frames
+from coord._consensus.wire.client_codec import MESSAGE_BYTES_MAX
+from coord._consensus.wire.client_messages import WATCHES_MAX
+from coord._member.clients.rate_limit import BAD_FRAME, BURST_FRAMES, FRAME_BYTES, FRAMES_PER_SECOND, WAITING_MAX
+from coord._member.clients.service import SHED
 from coord.cli.commands import build_parser
 from coord.cli.main import main
 from coord.cli.settings import add_arguments, settings_of
-from coord.control.listener import SOCKET
-from coord.engine.watches import BACKLOG
-from coord.machine.commands import COMPARES_MAX, KEY_BYTES_MAX, OPERATIONS_MAX
-from coord.machine.limits import RECORD_OVERHEAD_BYTES
-from coord.machine.values import DEPTH_MAX
-from coord.member.clients.rate_limit import BAD_FRAME, BURST_FRAMES, FRAME_BYTES, FRAMES_PER_SECOND, WAITING_MAX
-from coord.member.clients.service import SHED
 from coord.options import _RANGES
-from coord.runtime.host import _RESTART_BACKOFF_MAX, ATTACH
-from coord.security.permissions import DEFAULT_PERMISSIONS, Permissions
 from coord.transports.address import IPC_PATH_BYTES_MAX
 from coord.transports.router import REPLIES_QUEUED
 from coord.transports.zeromq import HANDSHAKE_TIMEOUT_MS, REASONS
-from coord.wire import frame as frames
-from coord.wire.client_codec import MESSAGE_BYTES_MAX
-from coord.wire.client_messages import WATCHES_MAX
 from frameworks.server import environment, run
 from support.pages import DOCS, PAGES, ROOT, blocks, forked_output, read
 from support.waiting import until

@@ -54,7 +54,7 @@ import sys
 opened = []
 sys.addaudithook(lambda event, arguments: event == "open" and opened.append(str(arguments[0])))
 import coord, zoneinfo
-from coord.wire.timetable import Timetable
+from coord._consensus.wire.timetable import Timetable
 def loaded():
     return "tzdata" in sys.modules or any(path.startswith(zoneinfo.TZPATH) for path in opened)
 Timetable("0 2 * * *", "UTC")
@@ -124,12 +124,12 @@ def test_the_etcd_backend_is_not_loaded_from_another_release(tmp_path: Path) -> 
 
 FORK = """
 import os, signal, sys, threading, coord
-from coord.system import forks
+from coord._platform import forks
 forks._LOCK_WAIT_SECONDS = 60.0
 under_way, forking = threading.Event(), threading.Event()
 class Slow:
     def find_spec(name, path=None, target=None):
-        if name == "coord.etcd.engine":
+        if name == "coord._backends.etcd.engine":
             under_way.set()
             forking.wait(60)
 sys.meta_path.insert(0, Slow)
@@ -183,7 +183,7 @@ def test_a_command_loads_the_member_only_if_it_may_run_one(command, loads_member
     line = [sys.executable, "-X", "importtime", *(["-m"] * as_module), "coord", command, "--help"]
     environment = {**os.environ, "PYTHONPATH": search_path()}
     imports = subprocess.run(line, cwd=tmp_path, env=environment, capture_output=True, text=True, check=True).stderr
-    assert ("coord.member.replica" in imports) == loads_member
+    assert ("coord._member.replica" in imports) == loads_member
 
 
 def test_an_application_that_is_named_like_the_command_gets_the_public_names():

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 import coord
-from coord.jobs.once import records
-from coord.security.keys import generate
+from coord._consensus.security.keys import generate
+from coord._features.jobs.once import records
 from frameworks.server import Server
 from support.etcd_servers import Etcd
 from support.ports import free_port

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import coord
-from coord.system import processes
+from coord._platform import processes
 from schedules.outage import LONG_PERIOD, key_after_outage
 
 SETTINGS = json.loads(os.environ["SCHEDULING"])

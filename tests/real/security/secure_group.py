@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import coord
-from coord.security.keys import generate
+from coord._consensus.security.keys import generate
 from support.node_group import QUICK
 from support.ports import free_port
 from support.waiting import until

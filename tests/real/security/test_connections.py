@@ -15,10 +15,10 @@ import pytest
 import zmq
 
 import coord
-from coord.control.errors import FAILED, exit_code
-from coord.raft.messages import TimeoutNow
-from coord.security.keys import generate
-from coord.wire.peer_codec import encode
+from coord._backends.control.errors import FAILED, exit_code
+from coord._consensus.raft.messages import TimeoutNow
+from coord._consensus.security.keys import generate
+from coord._consensus.wire.peer_codec import encode
 from security.secure_group import SecureGroup
 from support.node_group import QUICK
 from support.ports import free_port

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord.calls.caller import caller_of
-from coord.jobs import cleanup as job_cleanup
-from coord.jobs import operations
-from coord.jobs.once import records
-from coord.jobs.store import CoordinatorStore
-from coord.wire.version import NEWEST
+from coord._consensus.wire.version import NEWEST
+from coord._features.calls.caller import caller_of
+from coord._features.jobs import cleanup as job_cleanup
+from coord._features.jobs import operations
+from coord._features.jobs.once import records
+from coord._features.jobs.store import CoordinatorStore
 from security.test_permissions import restricted_client  # noqa: F401
 from support.waiting import MAX_WAIT, until
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import coord
+from coord._consensus.security.keys import generate
 from coord.cli.main import main
-from coord.security.keys import generate
 
 A_KEY = "ab" * 32
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.security.permissions import DEFAULT_PERMISSIONS, Permissions, parse_permissions
-from coord.wire.version import NEWEST
+from coord._consensus.security.permissions import DEFAULT_PERMISSIONS, Permissions, parse_permissions
+from coord._consensus.wire.version import NEWEST
 from security.secure_group import SecureGroup
 from support.waiting import MAX_WAIT, until
 

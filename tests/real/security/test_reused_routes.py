@@ -9,9 +9,9 @@ import pytest
 import zmq
 
 import coord
-from coord.security.keys import new_secret, public_of
-from coord.wire.client_codec import decode_from_member, encode
-from coord.wire.client_messages import (
+from coord._consensus.security.keys import new_secret, public_of
+from coord._consensus.wire.client_codec import decode_from_member, encode
+from coord._consensus.wire.client_messages import (
     ATTACHED,
     CLIENT,
     DENIED,
@@ -25,7 +25,7 @@ from coord.wire.client_messages import (
     WatchUpdate,
     Welcome,
 )
-from coord.wire.frame import Identity, group_hash
+from coord._consensus.wire.frame import Identity, group_hash
 from support.ports import free_port
 from support.raw_client import RawClient
 from support.waiting import MAX_WAIT, until

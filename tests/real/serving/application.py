@@ -5,7 +5,7 @@ import time
 from pathlib import Path
 
 import coord
-from coord.calls import serving
+from coord._features.calls import serving
 
 # On a busy machine, the workers may take longer to start than a master normally waits for them.
 serving.UNSERVED_SECONDS = float(os.environ.get("UNSERVED_SECONDS", 300))

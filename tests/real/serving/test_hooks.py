@@ -10,8 +10,8 @@ import pytest
 
 import coord
 import coord.aio
-from coord.api import candidate
-from coord.calls.caller import caller_of
+from coord._features import candidate
+from coord._features.calls.caller import caller_of
 from coord.contrib.asgi import with_lifespan
 from coord.testing import Group
 from support.waiting import MAX_WAIT, until

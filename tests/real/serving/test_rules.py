@@ -9,8 +9,8 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
-from coord.calls import serving
-from coord.calls.caller import caller_of
+from coord._features.calls import serving
+from coord._features.calls.caller import caller_of
 from frameworks.server import Server, run
 from support.waiting import until
 

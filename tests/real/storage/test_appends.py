@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from coord.storage import files
-from coord.storage.files import OsFiles
+from coord._consensus.storage import files
+from coord._consensus.storage.files import OsFiles
 
 CHUNK = files._CHUNK_BYTES
 

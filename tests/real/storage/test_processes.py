@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from coord._consensus.storage.files import OsFiles
 from coord.errors import IdentityError
-from coord.storage.files import OsFiles
 from storage.builders import appended, batch, open_data, open_storage, put
 from support.fork_server import ForkedProcess
 
@@ -21,7 +21,7 @@ MAY_FORK = pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 
 HOLDER = """
 import sys
-from coord.storage.files import OsFiles
+from coord._consensus.storage.files import OsFiles
 from storage.builders import open_data
 directory = open_data(OsFiles(), sys.argv[1])
 print("held", flush=True)
@@ -30,7 +30,7 @@ sys.stdin.read()
 
 WRITER = """
 import sys, threading
-from coord.storage.files import OsFiles
+from coord._consensus.storage.files import OsFiles
 from storage.builders import appended, open_storage, put, voted
 storage = open_storage(OsFiles(), sys.argv[1], segment_bytes=20_000, fsync=sys.argv[2])
 recovered = storage.recover()

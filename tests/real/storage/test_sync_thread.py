@@ -10,14 +10,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from coord._consensus.raft.messages import Persist
+from coord._consensus.storage import disk as disk_module
+from coord._consensus.storage.disk import DiskStorage
+from coord._consensus.storage.files import OsFiles
+from coord._consensus.storage.records import MARK
+from coord._consensus.storage.recovery import read_log
+from coord._consensus.storage.wal import WriteAheadLog
 from coord.errors import IdentityError
-from coord.raft.messages import Persist
-from coord.storage import disk as disk_module
-from coord.storage.disk import DiskStorage
-from coord.storage.files import OsFiles
-from coord.storage.records import MARK
-from coord.storage.recovery import read_log
-from coord.storage.wal import WriteAheadLog
 from storage.builders import appended, batch, open_storage, put, take_snapshot
 from support.waiting import MAX_WAIT
 

@@ -5,7 +5,7 @@ import sys
 
 PROGRAM = """
 import logging, os, threading
-from coord.system import forks, logs
+from coord._platform import forks, logs
 
 stream_lock, writing, forking = threading.Lock(), threading.Event(), threading.Event()
 

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from coord.system import forks
+from coord._platform import forks
 
 
 def test_a_fork_releases_only_the_locks_that_it_acquired(monkeypatch: pytest.MonkeyPatch) -> None:

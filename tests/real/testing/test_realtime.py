@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from coord.testing import QUICK, Group
 from support.waiting import MAX_WAIT, until
 

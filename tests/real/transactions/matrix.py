@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import coord
-from coord.security.keys import generate
+from coord._consensus.security.keys import generate
 from processes.harness import Group, MemberProcess
 from support.safety import never
 from support.waiting import MAX_WAIT, until

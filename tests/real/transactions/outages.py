@@ -10,8 +10,8 @@ import psycopg2
 import pytest
 
 import coord
+from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
-from coord.transactions.participants.adapt import adapt
 from transactions.databases import connect
 
 #: The steps that reach the server in both modes. "block" is the application's code.

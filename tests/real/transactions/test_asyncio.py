@@ -19,10 +19,10 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_ses
 
 import coord
 import coord.aio
+from coord._features.transactions.participants.adapt import adapt
 from coord.aio.resources import wait_on
 from coord.testing import check_participant
 from coord.testing.participants import HookedParticipant
-from coord.transactions.participants.adapt import adapt
 from support.waiting import MAX_WAIT, until
 from transactions import databases
 from transactions.async_drivers import asyncpg_dsn, engine_of, read, write

@@ -16,8 +16,8 @@ from sqlalchemy import orm
 import coord
 import coord.aio
 from commits.databases import Database
-from coord.calls.remote_view import RemoteView
-from coord.system import logs
+from coord._features.calls.remote_view import RemoteView
+from coord._platform import logs
 from support.fork_server import run_forked
 from support.waiting import MAX_WAIT
 from transactions.databases import connect, make_sqlite, run, write

@@ -20,8 +20,8 @@ from sqlalchemy import orm
 import coord
 import coord.aio
 from cli.harness import error_line, output, parsed
+from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
-from coord.transactions.participants.adapt import adapt
 from support.waiting import MAX_WAIT, until
 from transactions.databases import dsn, write
 

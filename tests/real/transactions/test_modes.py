@@ -19,7 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_ses
 import coord
 import coord.aio
 from commits.databases import Database
-from coord.transactions.participants.base import BestEffort
+from coord._features.transactions.participants.base import BestEffort
 from transactions.async_drivers import asyncpg_dsn, engine_of
 from transactions.databases import connect
 

@@ -11,10 +11,10 @@ import pytest
 
 import coord
 from commits.databases import Database
+from coord._features.transactions.participants.adapt import adapt
+from coord._features.transactions.participants.postgresql_prepare import Prepared
+from coord._features.transactions.participants.sqlite import SQLite
 from coord.testing import check_participant
-from coord.transactions.participants.adapt import adapt
-from coord.transactions.participants.postgresql_prepare import Prepared
-from coord.transactions.participants.sqlite import SQLite
 from transactions.conftest import POSTGRESQL_CASES
 from transactions.databases import Postgres, connect, dsn, make_sqlite, read, run, write
 

@@ -9,9 +9,9 @@ import psycopg
 import pytest
 
 import coord
-from coord.system import logs
-from coord.transactions.participants.adapt import adapt
-from coord.transactions.participants.base import FORMAT_ID
+from coord._features.transactions.participants.adapt import adapt
+from coord._features.transactions.participants.base import FORMAT_ID
+from coord._platform import logs
 from support.waiting import MAX_WAIT, until
 from transactions.databases import dsn, run, write
 from transactions.test_participants import on, transact

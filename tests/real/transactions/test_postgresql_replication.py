@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 import coord
-from coord.transactions.participants.adapt import adapt
+from coord._features.transactions.participants.adapt import adapt
 from support.waiting import until
 from transactions.databases import DRIVERS, connect, read, run
 from transactions.standby import Standby

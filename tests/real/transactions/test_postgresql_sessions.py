@@ -10,8 +10,8 @@ import pytest
 
 import coord
 import coord.aio
-from coord.transactions.participants.adapt import adapt
-from coord.transactions.participants.base import FORMAT_ID
+from coord._features.transactions.participants.adapt import adapt
+from coord._features.transactions.participants.base import FORMAT_ID
 from support.waiting import until
 from transactions.databases import Postgres, connect, dsn, read, run, write
 from transactions.pgbouncer import PgBouncer

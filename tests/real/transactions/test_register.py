@@ -12,9 +12,9 @@ import pytest
 import sqlalchemy
 
 import coord
+from coord._features.transactions.participants.adapt import adapt
+from coord._features.transactions.resource import Resource
 from coord.testing.participants import HookedParticipant
-from coord.transactions.participants.adapt import adapt
-from coord.transactions.resource import Resource
 from support.waiting import MAX_WAIT, until
 from transactions.databases import connect, dsn, read, write
 from transactions.standby import Standby

@@ -14,12 +14,12 @@ from cli.harness import error_line, output, parsed
 from cli.harness import run as command
 from cli.test_snapshot import saved_file
 from commits.databases import Database
-from coord.calls.caller import caller_of
-from coord.machine import commands
+from coord._consensus.machine import commands
+from coord._features.calls.caller import caller_of
+from coord._features.transactions.participants.adapt import adapt
+from coord._features.transactions.participants.base import FORMAT_ID
+from coord._features.transactions.records import TransactionRecords
 from coord.testing.participants import HookedParticipant
-from coord.transactions.participants.adapt import adapt
-from coord.transactions.participants.base import FORMAT_ID
-from coord.transactions.records import TransactionRecords
 from support.waiting import MAX_WAIT, until
 from transactions.databases import run, write
 from transactions.test_hosts import leave_in_doubt

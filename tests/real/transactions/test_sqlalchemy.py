@@ -9,8 +9,8 @@ import sqlalchemy
 from sqlalchemy import event, orm, text
 
 import coord
+from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
-from coord.transactions.participants.adapt import adapt
 from transactions.conftest import Database
 from transactions.databases import make_sqlite
 from transactions.outages import at_every_step, disconnect, transact_with_outage

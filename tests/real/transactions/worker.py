@@ -11,10 +11,10 @@ from contextlib import ExitStack, closing
 from functools import partial
 
 import coord
-from coord.machine import commands
+from coord._consensus.machine import commands
+from coord._features.transactions.commit import Commit
+from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
-from coord.transactions.commit import Commit
-from coord.transactions.participants.adapt import adapt
 from processes import member
 from support.waiting import MAX_WAIT
 from transactions.databases import connect, write

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 import zmq
 
+from coord._platform import logs
 from coord.errors import ConfigurationError
-from coord.system import logs
 from coord.transports import link, poller
 from coord.transports.zeromq import ZeroMQTransport
 from support.fork_server import run_forked

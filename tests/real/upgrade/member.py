@@ -11,9 +11,9 @@ from contextlib import contextmanager
 from typing import Any
 
 import coord
-from coord.machine import commands
-from coord.machine.values import encode_value
-from coord.wire import version
+from coord._consensus.machine import commands
+from coord._consensus.machine.values import encode_value
+from coord._consensus.wire import version
 from processes import member
 
 

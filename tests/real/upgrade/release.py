@@ -10,7 +10,7 @@ import shutil
 from pathlib import Path
 
 import coord
-from coord.wire.version import NEWEST
+from coord._consensus.wire.version import NEWEST
 
 NEXT = NEWEST + 1
 #: No operation of the present release has it.
@@ -48,12 +48,16 @@ _APPLY = """        elif operation == commands.PUT_REVERSED:
 def make_next(directory: Path) -> Path:
     """Write the next release to `directory`, and return what to put on the path of modules."""
     shutil.copytree(Path(coord.__file__).parent, directory / "coord")
-    _edit(directory / "coord/wire/version.py", f"\nNEWEST = {NEWEST}\n", f"\nNEWEST = {NEXT}\n")
-    _edit(directory / "coord/wire/version.py", "dict[str, int] = {", f'dict[str, int] = {{"put_reversed": {NEXT}, ')
-    _edit(directory / "coord/machine/state_machine.py", _APPLY_BEFORE, _APPLY)
-    with (directory / "coord/machine/commands.py").open("a", encoding="utf-8") as file:
+    _edit(directory / "coord/_consensus/wire/version.py", f"\nNEWEST = {NEWEST}\n", f"\nNEWEST = {NEXT}\n")
+    _edit(
+        directory / "coord/_consensus/wire/version.py",
+        "dict[str, int] = {",
+        f'dict[str, int] = {{"put_reversed": {NEXT}, ',
+    )
+    _edit(directory / "coord/_consensus/machine/state_machine.py", _APPLY_BEFORE, _APPLY)
+    with (directory / "coord/_consensus/machine/commands.py").open("a", encoding="utf-8") as file:
         file.write(_COMMAND)
-    with (directory / "coord/machine/command_checks.py").open("a", encoding="utf-8") as file:
+    with (directory / "coord/_consensus/machine/command_checks.py").open("a", encoding="utf-8") as file:
         file.write(_CHECK)
     return directory
 

@@ -11,10 +11,10 @@ import msgpack
 import pytest
 
 import coord
+from coord._consensus.machine import state_snapshot as state
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.storage import directory, records, snapshots
 from coord.cli.main import main
-from coord.machine import state_snapshot as state
-from coord.machine.state_machine import Machine
-from coord.storage import directory, records, snapshots
 from coord.testing.memory_disk import MemoryDisk
 from golden import samples
 from golden.samples import PATH

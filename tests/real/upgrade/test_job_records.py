@@ -11,7 +11,7 @@ import pytest
 
 import coord
 from cli.harness import environment
-from coord.jobs.once import records
+from coord._features.jobs.once import records
 from support.waiting import MAX_WAIT
 
 #: Calls the job for each key, and prints the outcomes. Keys that start with "order" are explicit.

@@ -11,7 +11,7 @@ import coord
 from cli.harness import Process, environment, parsed, run, run_process
 from cli.test_once_rules import by_command, check_agreement
 from cli.test_once_schedules import DECADE, declare
-from coord.control.client import ControlClient, control_address
+from coord._backends.control.client import ControlClient, control_address
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT
 

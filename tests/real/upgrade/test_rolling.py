@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.machine.replies import BAD_COMMAND, OK
-from coord.wire.version import NEWEST
+from coord._consensus.machine.replies import BAD_COMMAND, OK
+from coord._consensus.wire.version import NEWEST
 from processes.harness import Group, MemberProcess
 from processes.history import History
 from processes.workload import Workload

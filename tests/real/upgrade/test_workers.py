@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 
 import coord
-from coord.member import worker_versions
-from coord.storage.liveness import LivenessLock
-from coord.wire.version import NEWEST
+from coord._consensus.storage.liveness import LivenessLock
+from coord._consensus.wire.version import NEWEST
+from coord._member import worker_versions
 from support.ports import free_addresses
 from support.waiting import until
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import threading
 
-from coord.api.election import Election
-from coord.api.leadership import Leadership
+from coord._features.election import Election
+from coord._features.leadership import Leadership
 
 
 class HookLog:

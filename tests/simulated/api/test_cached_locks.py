@@ -3,14 +3,14 @@
 import pytest
 
 import coord
-from coord.calls.caller import caller_of
+from coord._backends.control.lock_listing import list_locks
+from coord._client import lock_cache
+from coord._consensus.machine import commands
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.wire import version
+from coord._features.calls.caller import caller_of
 from coord.cli.lock import _rows
-from coord.control.lock_listing import list_locks
-from coord.engine import lock_cache
-from coord.machine import commands
-from coord.machine.state_machine import Machine
 from coord.testing import Group
-from coord.wire import version
 from support.waiting import until
 
 

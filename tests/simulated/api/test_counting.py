@@ -3,7 +3,7 @@
 import pytest
 
 from commits.databases import Database
-from coord.calls.caller import caller_of
+from coord._features.calls.caller import caller_of
 from coord.testing import Group
 
 

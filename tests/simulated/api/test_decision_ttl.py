@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord.member.clients.register_calls import readable_by
-from coord.member.replica import member_of
-from coord.paxos import expiring
-from coord.paxos.operations import OK, UNSENT
-from coord.paxos.proposer import Proposer
+from coord._consensus.paxos import expiring
+from coord._consensus.paxos.operations import OK, UNSENT
+from coord._consensus.paxos.proposer import Proposer
+from coord._consensus.wire import version
+from coord._member.clients.register_calls import readable_by
+from coord._member.replica import member_of
 from coord.testing import Group
-from coord.wire import version
 
 
 @pytest.fixture

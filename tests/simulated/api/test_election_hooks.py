@@ -13,8 +13,8 @@ import pytest
 
 import coord
 from api.hook_log import HookLog
-from coord.api.election import Election
-from coord.api.leadership import Leadership
+from coord._features.election import Election
+from coord._features.leadership import Leadership
 from coord.testing import Group
 from support.slow import seed_parameters
 
@@ -160,7 +160,7 @@ def test_a_candidate_whose_hook_raises_resigns_and_campaigns_again_later(
     assert group.now - after[0] >= TTL
     group.run(1.0)
     assert after[2] == -1.0
-    coord.system.logs.flush(5.0)
+    coord._platform.logs.flush(5.0)
     assert "ZeroDivisionError: the first time" in caplog.text
 
 

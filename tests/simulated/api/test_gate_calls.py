@@ -7,11 +7,11 @@ from collections.abc import Iterator
 import pytest
 
 import coord
-from coord.calls.caller import caller_of
-from coord.machine import commands
-from coord.machine.cluster_clock import NANOSECONDS
-from coord.raft.batch import encode_entry
-from coord.system import logs
+from coord._consensus.machine import commands
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.raft.batch import encode_entry
+from coord._features.calls.caller import caller_of
+from coord._platform import logs
 from coord.testing import Group
 
 WAIT = 60

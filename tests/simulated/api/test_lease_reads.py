@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from coord import Node, Options, Unavailable
-from coord.member.replica import Replica
+from coord._member.replica import Replica
 from coord.testing import Group
 
 LEASES = Options(lease_reads=True)

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 import coord
-from coord.machine import replies
-from coord.storage.directory import open_directory
+from coord._consensus.machine import replies
+from coord._consensus.storage.directory import open_directory
+from coord._consensus.wire.peer_messages import KeepaliveResponse
 from coord.testing import Group
-from coord.wire.peer_messages import KeepaliveResponse
 
 
 @pytest.fixture

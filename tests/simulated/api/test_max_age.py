@@ -3,8 +3,8 @@
 import pytest
 
 from coord import Options, TooStale
+from coord._consensus.wire import version
 from coord.testing import Group
-from coord.wire import version
 from support.slow import seed_parameters
 
 HEARTBEAT = Options().heartbeat

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord.jobs.once import records
+from coord._features.jobs.once import records
 from coord.testing import Group
 
 

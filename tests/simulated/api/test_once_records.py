@@ -10,11 +10,11 @@ from contextlib import ExitStack
 import pytest
 
 import coord
-from coord.calls.caller import caller_of
-from coord.jobs import cleanup as job_cleanup
-from coord.jobs.once import JobSettings, records
-from coord.jobs.records import NEWEST, RETRY_DELAYS, record_path
-from coord.system import logs
+from coord._features.calls.caller import caller_of
+from coord._features.jobs import cleanup as job_cleanup
+from coord._features.jobs.once import JobSettings, records
+from coord._features.jobs.records import NEWEST, RETRY_DELAYS, record_path
+from coord._platform import logs
 from coord.testing import Group
 from support.slow import slow
 

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 import coord
-from coord.api.checks import NAME_BYTES_MAX
-from coord.api.recipes.barrier import COUNT_MAX, Barrier, DoubleBarrier
-from coord.api.recipes.counter import Counter
-from coord.api.recipes.party import Party
-from coord.api.recipes.reconciler import Reconciler
-from coord.system import logs
+from coord._features.checks import NAME_BYTES_MAX
+from coord._features.recipes.barrier import COUNT_MAX, Barrier, DoubleBarrier
+from coord._features.recipes.counter import Counter
+from coord._features.recipes.party import Party
+from coord._features.recipes.reconciler import Reconciler
+from coord._platform import logs
 from coord.testing import Group
 from support.slow import slow
 
@@ -1037,8 +1037,8 @@ def test_nothing_remains_of_double_barriers_that_were_left(group: Group) -> None
 
 @pytest.fixture
 def gate_ttl(monkeypatch: pytest.MonkeyPatch) -> int:
-    monkeypatch.setattr("coord.api.recipes.barrier._GATE_TTL", 30 * 10**9)
-    monkeypatch.setattr("coord.api.recipes.barrier._RENEWAL_SECONDS", 10)
+    monkeypatch.setattr("coord._features.recipes.barrier._GATE_TTL", 30 * 10**9)
+    monkeypatch.setattr("coord._features.recipes.barrier._RENEWAL_SECONDS", 10)
     return 30
 
 

@@ -8,10 +8,10 @@ import pytest
 
 import coord
 from commits.databases import Database
-from coord.api.register import CACHE_SECONDS
-from coord.machine.roster import Roster, Seat
-from coord.member.report import report_of
-from coord.paxos.operations import INCREMENT, RegisterCall
+from coord._consensus.machine.roster import Roster, Seat
+from coord._consensus.paxos.operations import INCREMENT, RegisterCall
+from coord._features.register import CACHE_SECONDS
+from coord._member.report import report_of
 from coord.testing import Group
 
 

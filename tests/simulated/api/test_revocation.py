@@ -2,11 +2,11 @@
 
 import pytest
 
-from coord.api.hold import request_of
-from coord.calls.caller import caller_of
-from coord.calls.revocation import revoke
-from coord.engine.lock_requests import LockRequests
-from coord.machine.state_machine import Machine
+from coord._client.lock_requests import LockRequests
+from coord._consensus.machine.state_machine import Machine
+from coord._features.calls.caller import caller_of
+from coord._features.calls.revocation import revoke
+from coord._features.hold import request_of
 from coord.testing import Group
 
 

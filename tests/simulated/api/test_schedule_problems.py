@@ -3,8 +3,8 @@
 import pytest
 
 import coord
-from coord.calls.caller import caller_of
-from coord.system import logs
+from coord._features.calls.caller import caller_of
+from coord._platform import logs
 from coord.testing import Group
 
 HOUR = 3600

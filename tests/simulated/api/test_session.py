@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord.system import logs
+from coord._platform import logs
 from coord.testing import Group
 
 OPTIONS = coord.Options()

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 import coord
-from coord.api.recipes.shards.worker import Worker
-from coord.calls.caller import caller_of
-from coord.system import logs
+from coord._consensus.wire import shard_layout
+from coord._features.calls.caller import caller_of
+from coord._features.recipes.shards.worker import Worker
+from coord._platform import logs
 from coord.testing import Group
-from coord.wire import shard_layout
 
 
 @pytest.fixture

@@ -9,13 +9,13 @@ from unittest.mock import patch
 import pytest
 
 import coord
-from coord.engine.lease import HoldLease
-from coord.engine.lock_requests import LockRequests
-from coord.machine import key_commands
-from coord.machine.config_store import ConfigStore
-from coord.machine.hold_ttls import HoldTtls
-from coord.machine.lock_table import LockTable
-from coord.raft import leader
+from coord._client.lease import HoldLease
+from coord._client.lock_requests import LockRequests
+from coord._consensus.machine import key_commands
+from coord._consensus.machine.config_store import ConfigStore
+from coord._consensus.machine.hold_ttls import HoldTtls
+from coord._consensus.machine.lock_table import LockTable
+from coord._consensus.raft import leader
 from coord.testing import Group
 from simulation.rewrite import Edit, rewritten
 from support.slow import seed_parameters

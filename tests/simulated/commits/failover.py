@@ -10,8 +10,8 @@ from functools import partial
 from unittest.mock import patch
 
 from commits.simulation import CommitSimulation, require
-from coord.machine import outcomes
-from coord.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine import outcomes
+from coord._consensus.machine.cluster_clock import NANOSECONDS
 
 SECOND_NAME = "post"
 

@@ -7,15 +7,15 @@ from pathlib import Path
 
 from commits.failover import FailoverSimulation
 from commits.simulation import CommitSimulation, Violation, protocol_2
-from coord.machine import state_snapshot
-from coord.machine import transaction_commands as rules
-from coord.machine.outcomes import CommitHistory
-from coord.machine.state_machine import Machine
-from coord.machine.transaction_table import TransactionTable
-from coord.transactions.commit import Commit
-from coord.transactions.ledger import TransactionLedger
-from coord.transactions.participants.decision_table import DecisionTable
-from coord.transactions.recovery import Branch, RecoveryRunner
+from coord._consensus.machine import state_snapshot
+from coord._consensus.machine import transaction_commands as rules
+from coord._consensus.machine.outcomes import CommitHistory
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.transaction_table import TransactionTable
+from coord._features.transactions.commit import Commit
+from coord._features.transactions.ledger import TransactionLedger
+from coord._features.transactions.participants.decision_table import DecisionTable
+from coord._features.transactions.recovery import Branch, RecoveryRunner
 from simulation.rewrite import Edit, rewritten
 
 _SEEDS_FILE = Path(__file__).with_name("mutant_seeds.json")

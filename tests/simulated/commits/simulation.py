@@ -14,12 +14,12 @@ from unittest.mock import patch
 
 import coord
 from commits.databases import Database
-from coord.api.hold import give_up
-from coord.calls.caller import caller_of
-from coord.machine import transaction_commands
-from coord.machine.state_snapshot import read_state
+from coord._consensus.machine import transaction_commands
+from coord._consensus.machine.state_snapshot import read_state
+from coord._consensus.wire import version
+from coord._features.calls.caller import caller_of
+from coord._features.hold import give_up
 from coord.testing import Group
-from coord.wire import version
 from support.actors import Scheduler
 from support.production import with_follower_commit
 

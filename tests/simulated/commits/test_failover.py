@@ -7,14 +7,14 @@ import pytest
 import coord
 from commits.databases import Database
 from commits.simulation import protocol_2
-from coord.calls.caller import caller_of
-from coord.machine import outcomes
-from coord.machine.cluster_clock import NANOSECONDS
-from coord.member.report import report_of
-from coord.system import logs
+from coord._consensus.machine import outcomes
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._features.calls.caller import caller_of
+from coord._features.transactions.participants.base import FORMAT_ID
+from coord._member.report import report_of
+from coord._platform import logs
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant
-from coord.transactions.participants.base import FORMAT_ID
 
 RETENTION = 10
 
@@ -164,7 +164,7 @@ def test_a_branch_of_a_three_phase_commit_that_reappears_is_committed(group):
 
 
 def test_a_branch_of_a_forgotten_three_phase_commit_is_logged_and_an_orphan_is_rolled_back(group, monkeypatch, caplog):
-    monkeypatch.setattr("coord.paxos.commit_protocol._OUTCOMES_KEPT", 1)
+    monkeypatch.setattr("coord._consensus.paxos.commit_protocol._OUTCOMES_KEPT", 1)
     database = database_of(group)
     first, _ = (three_phase_commit(group, database, row) for row in ("first", "second"))
     database.fail_over(2)

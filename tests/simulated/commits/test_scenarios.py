@@ -11,11 +11,11 @@ import pytest
 
 import coord
 from commits.databases import Database
-from coord.calls.caller import caller_of
-from coord.system import logs
+from coord._features.calls.caller import caller_of
+from coord._features.transactions.participants.base import FORMAT_ID
+from coord._platform import logs
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant
-from coord.transactions.participants.base import FORMAT_ID
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from coord.engine.lock_request import HELD, LockRequest
-from coord.raft.batch import MEMBERSHIP, Batch
-from coord.raft.membership import Membership, read_membership
+from coord._client.lock_request import HELD, LockRequest
+from coord._consensus.raft.batch import MEMBERSHIP, Batch
+from coord._consensus.raft.membership import Membership, read_membership
 from coord.testing.process import SimProcess, Watcher
 
 if TYPE_CHECKING:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from coord.engine.lock_request import GRANTED, LockRequest
+from coord._client.lock_request import GRANTED, LockRequest
+from coord._client.remote.engine import Remote
+from coord._client.remote.member_selector import MemberSelector
+from coord._consensus.wire.frame import Identity
 from coord.options import Options
-from coord.remote.engine import Remote
-from coord.remote.member_selector import MemberSelector
 from coord.testing.random_streams import stream
 from coord.transports.base import UP, PeerEvent
-from coord.wire.frame import Identity
 from elastic.workload import LOCK
 
 if TYPE_CHECKING:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection
 
-from coord.member.seeds import DnsAnswer
-from coord.runtime.dns_seeds import IDLE_SECONDS, URGENT_SECONDS
+from coord._backends.dns_seeds import IDLE_SECONDS, URGENT_SECONDS
+from coord._member.seeds import DnsAnswer
 from coord.testing.timeline import Timeline
 
 _LOOKUP_SECONDS = 0.004

@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from coord.machine import gate_commands
-from coord.member import epoch
-from coord.member.bootstrap import Bootstrap
-from coord.member.elastic import roles
-from coord.member.elastic.discovery import ElasticDiscovery
-from coord.member.elastic.dns_bootstrap import DnsBootstrap
-from coord.member.elastic.role_driver import RoleDriver
-from coord.member.elastic.spares import Spares
-from coord.member.leader_tasks import LeaderTasks
-from coord.member.seed_list import DnsSeedList
-from coord.raft import bootstrap
+from coord._consensus.machine import gate_commands
+from coord._consensus.raft import bootstrap
+from coord._member import epoch
+from coord._member.bootstrap import Bootstrap
+from coord._member.elastic import roles
+from coord._member.elastic.discovery import ElasticDiscovery
+from coord._member.elastic.dns_bootstrap import DnsBootstrap
+from coord._member.elastic.role_driver import RoleDriver
+from coord._member.elastic.spares import Spares
+from coord._member.leader_tasks import LeaderTasks
+from coord._member.seed_list import DnsSeedList
 from elastic.checkers import Violation
 from elastic.scenarios import SCENARIOS, Run
 from elastic.simulation import EPOCH_START, Stuck

@@ -20,19 +20,19 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import count
 
+from coord._consensus.storage.directory import open_directory
+from coord._consensus.storage.seen_group import record_seen_group
+from coord._consensus.wire.frame import fingerprint
+from coord._member.replica import Replica
+from coord._member.seeds import Seeds
 from coord.errors import ClosedError, Unavailable
-from coord.member.replica import Replica
-from coord.member.seeds import Seeds
 from coord.options import Options
-from coord.storage.directory import open_directory
-from coord.storage.seen_group import record_seen_group
 from coord.testing.disk import DATA, SimDisk
 from coord.testing.hardware import Hardware, StartArguments
 from coord.testing.network import NetworkConditions, between
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
 from coord.testing.simulation import Simulation
-from coord.wire.frame import fingerprint
 from elastic.checkers import LEARNERS, Checkers
 from elastic.client import Client
 from elastic.dns import Resolver, Zone

@@ -4,13 +4,13 @@ import math
 
 import pytest
 
+from coord._consensus.wire.peer_messages import BootstrapMessage
+from coord._consensus.wire.version import NEWEST
+from coord._member.discovery import Discovery
+from coord._member.seeds import DnsAnswer
 from coord.errors import IdentityError, StorageError
-from coord.member.discovery import Discovery
-from coord.member.seeds import DnsAnswer
 from coord.testing.network import NetworkConditions
 from coord.transports.base import UNNAMED_PREFIX
-from coord.wire.peer_messages import BootstrapMessage
-from coord.wire.version import NEWEST
 from elastic.simulation import ElasticSimulation
 from support.slow import seed_parameters, slow
 
@@ -356,7 +356,7 @@ def test_a_process_stops_if_it_cannot_record_that_it_has_seen_a_group(monkeypatc
         raise OSError("No space left on device")
 
     sim, _ = settled(3)
-    monkeypatch.setattr("coord.member.seeds.record_seen_group", fail)
+    monkeypatch.setattr("coord._member.seeds.record_seen_group", fail)
     sim.stopped = lambda process: sim.process_ended(process, power=False)
     pod = sim.add_pod()
     sim.wait_for(lambda: pod.process is None, "it to stop")

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.machine.cluster_clock import NANOSECONDS
-from coord.machine.lock_table import EPOCH_SHIFT
-from coord.member.metric_values import metric_values_of
-from coord.member.report import report_of
-from coord.system import logs
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.lock_table import EPOCH_SHIFT
+from coord._member.metric_values import metric_values_of
+from coord._member.report import report_of
+from coord._platform import logs
 from elastic.simulation import ElasticSimulation, Pod
 
 #: The start of epoch 1,000,000 as Unix time.

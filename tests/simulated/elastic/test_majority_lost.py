@@ -9,15 +9,15 @@ from functools import partial
 
 import pytest
 
-from coord.backup import automatic
-from coord.machine import commands
-from coord.machine.roster import Roster, Seat
-from coord.member.elastic.listed_members import ListedMembers
-from coord.member.elastic.recovery import Recovery
-from coord.member.elastic.survivor_scan import SurvivorScan
-from coord.raft.batch import encode_entry
-from coord.raft.core import Core
-from coord.storage.promise import PROMISE, load_promise
+from coord._backends.backup import automatic
+from coord._consensus.machine import commands
+from coord._consensus.machine.roster import Roster, Seat
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.raft.core import Core
+from coord._consensus.storage.promise import PROMISE, load_promise
+from coord._member.elastic.listed_members import ListedMembers
+from coord._member.elastic.recovery import Recovery
+from coord._member.elastic.survivor_scan import SurvivorScan
 from coord.testing.disk import DATA
 from elastic.simulation import ElasticSimulation, Pod
 from simulation.rewrite import Edit, rewritten
@@ -245,7 +245,7 @@ def test_a_reachable_member_with_a_leader_prevents_recovery_even_if_dns_omits_it
 
 def test_no_recovery_while_a_majority_runs(monkeypatch):
     sim = serving()
-    monkeypatch.setattr("coord.raft.election.may_campaign", lambda core: False)  # as with stalled disks
+    monkeypatch.setattr("coord._consensus.raft.election.may_campaign", lambda core: False)  # as with stalled disks
     sim.kill_pod(sim.leader())
     sim.run(1)
     assert_waits(sim, newest_first(sim.running())[0], "a majority of the voters is running")

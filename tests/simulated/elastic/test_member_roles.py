@@ -4,11 +4,11 @@ import math
 
 import pytest
 
-from coord.member.elastic.roles import Leaving
-from coord.paxos.operations import INCREMENT, OK, RegisterCall
+from coord._consensus.paxos.operations import INCREMENT, OK, RegisterCall
+from coord._consensus.wire.peer_messages import Leave
+from coord._member.elastic.roles import Leaving
 from coord.testing.disk import SimDisk
 from coord.testing.hardware import StartArguments
-from coord.wire.peer_messages import Leave
 from elastic.simulation import ElasticSimulation
 from support.slow import seed_parameters
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord.engine.lock_request import GRANTED, HELD, OVER, LockRequest
-from coord.machine import commands, replies
-from coord.machine.values import encode_value
+from coord._client.lock_request import GRANTED, HELD, OVER, LockRequest
+from coord._consensus.machine import commands, replies
+from coord._consensus.machine.values import encode_value
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
 

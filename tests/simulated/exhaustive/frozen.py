@@ -22,14 +22,14 @@ from collections import deque
 from functools import cache
 from typing import Any, NamedTuple
 
-from coord.raft.batch import MEMBERSHIP as MEMBERSHIP_KIND
-from coord.raft.batch import Batch, encode_entry, make_batch
-from coord.raft.commit_notices import Notices
-from coord.raft.core import Core, InitialState
-from coord.raft.election_state import ElectionState
-from coord.raft.leader_state import LeaderState
-from coord.raft.membership import MemberRecord, Membership, read_membership
-from coord.raft.messages import (
+from coord._consensus.raft.batch import MEMBERSHIP as MEMBERSHIP_KIND
+from coord._consensus.raft.batch import Batch, encode_entry, make_batch
+from coord._consensus.raft.commit_notices import Notices
+from coord._consensus.raft.core import Core, InitialState
+from coord._consensus.raft.election_state import ElectionState
+from coord._consensus.raft.leader_state import LeaderState
+from coord._consensus.raft.membership import MemberRecord, Membership, read_membership
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     HardState,
@@ -47,14 +47,14 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.pending_writes import PendingWrites
-from coord.raft.progress import Progress
-from coord.raft.read_index import Reader
-from coord.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
-from coord.raft.settings import RaftSettings
-from coord.raft.state import on_membership_committed
-from coord.raft.transfers import Transfer
-from coord.wire.version import NEWEST
+from coord._consensus.raft.pending_writes import PendingWrites
+from coord._consensus.raft.progress import Progress
+from coord._consensus.raft.read_index import Reader
+from coord._consensus.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
+from coord._consensus.raft.settings import RaftSettings
+from coord._consensus.raft.state import on_membership_committed
+from coord._consensus.raft.transfers import Transfer
+from coord._consensus.wire.version import NEWEST
 
 NAMES = ("a", "b", "c")
 #: What every thawed core takes for the present.

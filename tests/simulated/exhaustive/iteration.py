@@ -14,11 +14,11 @@ from dataclasses import dataclass, field
 from typing import Any
 from unittest import mock
 
-from coord.raft import membership_changes
-from coord.raft.batch import Batch, encode_entry
-from coord.raft.core import Core
-from coord.raft.membership import DEMOTE, MemberChange, placeholder_of
-from coord.raft.messages import (
+from coord._consensus.raft import membership_changes
+from coord._consensus.raft.batch import Batch, encode_entry
+from coord._consensus.raft.core import Core
+from coord._consensus.raft.membership import DEMOTE, MemberChange, placeholder_of
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     Apply,
@@ -34,7 +34,7 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
+from coord._consensus.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
 from exhaustive.frozen import (
     INCARNATIONS,
     LATE,

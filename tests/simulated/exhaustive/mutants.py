@@ -9,8 +9,8 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from typing import Any
 
-from coord.raft import election, follower, follower_commit, leader, membership_changes, quorum
-from coord.raft.core import Core
+from coord._consensus.raft import election, follower, follower_commit, leader, membership_changes, quorum
+from coord._consensus.raft.core import Core
 from exhaustive.scope import INSTANT, REAL, SLOW, Scope, disk_of
 from simulation.rewrite import Edit, rewritten
 

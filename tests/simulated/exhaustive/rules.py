@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from functools import cache
 from typing import NamedTuple
 
-from coord.raft.roles import LEADER
+from coord._consensus.raft.roles import LEADER
 from exhaustive.frozen import FrozenLog, Local, membership_at
 from exhaustive.iteration import Iteration, log_end, log_term, require
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from coord.raft.batch import COMMANDS, NOOP
-from coord.raft.settings import RaftSettings
+from coord._consensus.raft.batch import COMMANDS, NOOP
+from coord._consensus.raft.settings import RaftSettings
 from exhaustive.frozen import NAMES, FrozenDisk, FrozenLog
 
 #: How pre-votes are treated; see `Scope.pre_votes`.

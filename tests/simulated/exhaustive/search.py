@@ -30,7 +30,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise, permutations
 from typing import NamedTuple
 
-from coord.raft.messages import (
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     Heartbeat,

@@ -12,16 +12,16 @@ from itertools import permutations
 
 import pytest
 
-from coord.raft import leader
-from coord.raft.core import Core
-from coord.raft.election_state import ElectionState
-from coord.raft.leader_state import LeaderState
-from coord.raft.log import RaftLog
-from coord.raft.messages import Persist, Send
-from coord.raft.pending_writes import PendingWrites
-from coord.raft.progress import Progress
-from coord.raft.read_index import ForwardedReads, PendingReads, Rounds
-from coord.raft.roles import LEADER
+from coord._consensus.raft import leader
+from coord._consensus.raft.core import Core
+from coord._consensus.raft.election_state import ElectionState
+from coord._consensus.raft.leader_state import LeaderState
+from coord._consensus.raft.log import RaftLog
+from coord._consensus.raft.messages import Persist, Send
+from coord._consensus.raft.pending_writes import PendingWrites
+from coord._consensus.raft.progress import Progress
+from coord._consensus.raft.read_index import ForwardedReads, PendingReads, Rounds
+from coord._consensus.raft.roles import LEADER
 from exhaustive.frozen import (
     INCARNATIONS,
     KNOWN_FIELDS,

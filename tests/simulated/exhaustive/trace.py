@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from coord.raft.membership import read_membership
-from coord.raft.messages import Append, Heartbeat
+from coord._consensus.raft.membership import read_membership
+from coord._consensus.raft.messages import Append, Heartbeat
 from exhaustive.frozen import NAMES, FrozenLog, FrozenMessage, Local, freeze, start
 from exhaustive.iteration import Input, Iteration, Process, Step, Violation, deliveries, require
 from exhaustive.rules import History, check_group

@@ -1,9 +1,9 @@
-"""Loop iterations that skip the timers (`coord.member.fast_path`) delay nothing that a caller can see."""
+"""Loop iterations that skip the timers (`coord._member.fast_path`) delay nothing that a caller can see."""
 
 import pytest
 
 from coord import Options
-from coord.member.replica import Replica
+from coord._member.replica import Replica
 from coord.testing import Group
 
 HEARTBEAT = Options().heartbeat

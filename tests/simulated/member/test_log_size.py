@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord.member.replica import Replica, member_of
+from coord._member.replica import Replica, member_of
 from coord.testing import Group
 
 KIB = 1 << 10

@@ -8,11 +8,11 @@ import tracemalloc
 import pytest
 
 import coord
-from coord.member import snapshots
-from coord.member.replica import member_of
-from coord.storage import recovery
-from coord.storage.extents import StoredBatch
-from coord.storage.wal import WriteAheadLog
+from coord._consensus.storage import recovery
+from coord._consensus.storage.extents import StoredBatch
+from coord._consensus.storage.wal import WriteAheadLog
+from coord._member import snapshots
+from coord._member.replica import member_of
 from coord.testing import Group
 
 KIB = 1 << 10

@@ -2,15 +2,15 @@
 
 import pytest
 
-from coord.backup.new_group import force_new_group, next_epoch
-from coord.backup.survey import survey
+from coord._backends.backup.new_group import force_new_group, next_epoch
+from coord._backends.backup.survey import survey
+from coord._backends.member_config import check_seeds
+from coord._consensus.machine.commands import set_epoch
+from coord._consensus.raft.membership import ADD, REMOVE
+from coord._consensus.storage.offline import open_stopped
+from coord._member.membership_requests import MembershipRequest
 from coord.errors import IdentityError
-from coord.machine.commands import set_epoch
-from coord.member.membership_requests import MembershipRequest
 from coord.options import Options
-from coord.raft.membership import ADD, REMOVE
-from coord.runtime.member_config import check_seeds
-from coord.storage.offline import open_stopped
 from coord.testing.disk import DATA, SimDisk
 from coord.testing.hardware import Hardware, StartArguments, address_of
 from coord.testing.network import between

@@ -3,7 +3,7 @@
 import pytest
 
 from coord import Options
-from coord.machine.overwrites import Overwrites
+from coord._consensus.machine.overwrites import Overwrites
 from coord.testing import Group
 from support.slow import seed_parameters
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord.api.hold import requirement
-from coord.machine import commands, replies
-from coord.member.leader_tasks import LeaderTasks
+from coord._consensus.machine import commands, replies
+from coord._features.hold import requirement
+from coord._member.leader_tasks import LeaderTasks
 from coord.testing import Group
 from other_systems.harness import SECOND, TTL, MachineHarness, acquire, followers, must, settle
 

@@ -7,7 +7,7 @@ import time
 import pytest
 
 import coord
-from coord.machine import commands, replies
+from coord._consensus.machine import commands, replies
 from coord.testing import Group
 from other_systems.harness import SECOND, TTL, MachineHarness, followers, must, settle
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord.machine import commands
-from coord.machine.state_machine import Machine
+from coord._consensus.machine import commands
+from coord._consensus.machine.state_machine import Machine
 from coord.testing import Group
 from other_systems.harness import followers
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord.machine import commands, replies
+from coord._consensus.machine import commands, replies
 from coord.testing import Group
 from other_systems.harness import TTL, MachineHarness, followers, must
 from support.slow import slow

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import msgpack
 
-from coord.paxos.operations import ANY, DIFFERS, INCREMENT, LOST, OK, UNSENT, WRITES
+from coord._consensus.paxos.operations import ANY, DIFFERS, INCREMENT, LOST, OK, UNSENT, WRITES
 
 
 class Violation(AssertionError):

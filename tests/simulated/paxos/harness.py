@@ -1,4 +1,4 @@
-"""Runs `coord.paxos` in isolation. Disks are lists, and the test controls the delivery of every frame."""
+"""Runs `coord._consensus.paxos` in isolation. Disks are lists, and the test controls the delivery of every frame."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import math
 import random
 from typing import NamedTuple
 
-from coord.machine.roster import Roster
-from coord.machine.values import pack
-from coord.paxos import messages
-from coord.paxos.engine import Paxos
-from coord.paxos.operations import ANY, GET, RegisterCall
+from coord._consensus.machine.roster import Roster
+from coord._consensus.machine.values import pack
+from coord._consensus.paxos import messages
+from coord._consensus.paxos.engine import Paxos
+from coord._consensus.paxos.operations import ANY, GET, RegisterCall
 from paxos.checker import RecordedCall, check, require
 
 

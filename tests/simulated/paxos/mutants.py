@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from coord.machine.roster import Roster
-from coord.paxos import synod
-from coord.paxos.acceptor import Acceptor
-from coord.paxos.commit_protocol import CommitProtocol
-from coord.paxos.context import PaxosContext
-from coord.paxos.engine import Paxos
-from coord.paxos.operations import RegisterState
-from coord.paxos.proposer import Proposer
-from coord.paxos.scans import Pages, Rescan
+from coord._consensus.machine.roster import Roster
+from coord._consensus.paxos import synod
+from coord._consensus.paxos.acceptor import Acceptor
+from coord._consensus.paxos.commit_protocol import CommitProtocol
+from coord._consensus.paxos.context import PaxosContext
+from coord._consensus.paxos.engine import Paxos
+from coord._consensus.paxos.operations import RegisterState
+from coord._consensus.paxos.proposer import Proposer
+from coord._consensus.paxos.scans import Pages, Rescan
 from paxos import scenarios
 from paxos.checker import Violation
 from paxos.schedules import registers, three_phase

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from coord.paxos.messages import ACCEPT, ACCEPTED, DROP, FORWARD
-from coord.paxos.operations import COLLECT, GET, INCREMENT, SET
+from coord._consensus.paxos.messages import ACCEPT, ACCEPTED, DROP, FORWARD
+from coord._consensus.paxos.operations import COLLECT, GET, INCREMENT, SET
 from paxos.checker import require
 from paxos.harness import Cluster
 from paxos.schedules import Worker

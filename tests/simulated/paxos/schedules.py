@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 from collections import Counter
 
-from coord.paxos.operations import ANY, COLLECT, GET, INCREMENT, LOST, SET
-from coord.paxos.three_phase import ABORT, COMMIT
+from coord._consensus.paxos.operations import ANY, COLLECT, GET, INCREMENT, LOST, SET
+from coord._consensus.paxos.three_phase import ABORT, COMMIT
 from paxos.checker import require
 from paxos.harness import Cluster, Member
 

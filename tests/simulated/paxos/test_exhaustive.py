@@ -10,10 +10,10 @@ from functools import cache
 
 import pytest
 
-from coord.machine import roster
-from coord.paxos import synod
-from coord.paxos import three_phase as rules
-from coord.paxos.three_phase import ABORT, COMMIT, FIRST, NO, YES, ParticipantState
+from coord._consensus.machine import roster
+from coord._consensus.paxos import synod
+from coord._consensus.paxos import three_phase as rules
+from coord._consensus.paxos.three_phase import ABORT, COMMIT, FIRST, NO, YES, ParticipantState
 from simulation.rewrite import Edit, rewritten
 
 SITES = (0, 1, 2)

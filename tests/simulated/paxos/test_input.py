@@ -6,9 +6,9 @@ from contextlib import suppress
 
 import msgpack
 
-from coord.paxos import messages
-from coord.paxos.operations import COLLECT, GET, INCREMENT, LIST, SET
-from coord.security.permissions import parse_permissions
+from coord._consensus.paxos import messages
+from coord._consensus.paxos.operations import COLLECT, GET, INCREMENT, LIST, SET
+from coord._consensus.security.permissions import parse_permissions
 from golden.test_golden import agrees, from_text, to_text
 from machine.test_transactions import spoiled
 from paxos.harness import Cluster

@@ -13,13 +13,13 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import coord
-from coord.calls.caller import Caller
-from coord.calls.config_writes import put_arguments
-from coord.calls.remote_view import RemoteView
-from coord.engine.loop import Loop
-from coord.machine import commands
-from coord.raft.batch import Batch
-from coord.system.threads import Waiter
+from coord._client.loop import Loop
+from coord._consensus.machine import commands
+from coord._consensus.raft.batch import Batch
+from coord._features.calls.caller import Caller
+from coord._features.calls.config_writes import put_arguments
+from coord._features.calls.remote_view import RemoteView
+from coord._platform.threads import Waiter
 from coord.testing.process import SimProcess
 from remote.simulation import NAMES, OPTIONS, ClientSimulation, SimClient
 

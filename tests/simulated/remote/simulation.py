@@ -13,24 +13,24 @@ from functools import partial
 from typing import Any
 
 import coord
-from coord.calls.inline_caller import MAX_WAIT_SECONDS
-from coord.engine.lock_request import BORROWED, GRANTED, HELD, OVER, LockRequest
-from coord.engine.proposals import Proposal
-from coord.machine import commands, replies
-from coord.machine.records import KeyChange
-from coord.machine.values import decode_value, encode_value
-from coord.remote import inline_calls
-from coord.remote.engine import Remote
-from coord.remote.member_selector import MemberSelector
-from coord.remote.queries import Query
-from coord.remote.subscriptions import BEGINNING, KeyMirror
+from coord._client.lock_request import BORROWED, GRANTED, HELD, OVER, LockRequest
+from coord._client.proposals import Proposal
+from coord._client.remote import inline_calls
+from coord._client.remote.engine import Remote
+from coord._client.remote.member_selector import MemberSelector
+from coord._client.remote.queries import Query
+from coord._client.remote.subscriptions import BEGINNING, KeyMirror
+from coord._consensus.machine import commands, replies
+from coord._consensus.machine.records import KeyChange
+from coord._consensus.machine.values import decode_value, encode_value
+from coord._consensus.wire.client_messages import OK, QueryResponse
+from coord._consensus.wire.frame import Identity
+from coord._features.calls.inline_caller import MAX_WAIT_SECONDS
 from coord.testing.hardware import Hardware, address_of
 from coord.testing.network import NetworkConditions, between
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import DiskWatcher
 from coord.transports.base import DOWN, UP, PeerEvent
-from coord.wire.client_messages import OK, QueryResponse
-from coord.wire.frame import Identity
 
 NAMES = ("a", "b", "c")
 OPTIONS = replace(

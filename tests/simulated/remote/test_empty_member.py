@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord.raft import follower
+from coord._consensus.raft import follower
 from coord.testing import Group
 from coord.testing.network import between
 from remote.reads import ReadSimulation

@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
-from coord.machine.values import decode_value
+from coord._consensus.machine.values import decode_value
 from remote.simulation import COUNTER, ClientSimulation, settled
 
 CLIENTS = 6
-#: Instead of `coord.remote.member_selector.FAILBACK_MIN` and `FAILBACK_MAX`, seconds.
+#: Instead of `coord._client.remote.member_selector.FAILBACK_MIN` and `FAILBACK_MAX`, seconds.
 SHORTEST, LONGEST = 2.0, 8.0
 
 

@@ -4,10 +4,10 @@ import math
 
 import pytest
 
-from coord.engine.lock_request import GRANTED, LockRequest
-from coord.machine import commands
-from coord.wire.client_messages import CommandResults, LockUpdate, Replies, Taken
-from coord.wire.version import NEWEST
+from coord._client.lock_request import GRANTED, LockRequest
+from coord._consensus.machine import commands
+from coord._consensus.wire.client_messages import CommandResults, LockUpdate, Replies, Taken
+from coord._consensus.wire.version import NEWEST
 from remote.simulation import OPTIONS, ClientSimulation
 
 

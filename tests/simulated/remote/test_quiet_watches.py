@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
-from coord.calls.config_writes import put_arguments
-from coord.engine.watches import Watch
-from coord.machine import commands
-from coord.remote import inline_calls
+from coord._client.remote import inline_calls
+from coord._client.watches import Watch
+from coord._consensus.machine import commands
+from coord._features.calls.config_writes import put_arguments
 from remote import simulation as simulation_module
 from remote.reads import ReadSimulation
 from remote.simulation import NAMES, OPTIONS

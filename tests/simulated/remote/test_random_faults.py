@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.machine.values import decode_value
+from coord._consensus.machine.values import decode_value
 from remote.simulation import COUNTER, ClientSimulation, SimClient, settled
 from support.slow import seed_parameters
 

@@ -6,15 +6,15 @@ from functools import partial
 
 import pytest
 
-from coord.calls.remote_view import RemoteReader, RemoteView
-from coord.machine import commands
-from coord.member.clients.renewals import Renewals
-from coord.member.freshness import Freshness
-from coord.remote.caches import Caches
-from coord.remote.connection import MemberConnection
+from coord._client.remote.caches import Caches
+from coord._client.remote.connection import MemberConnection
+from coord._consensus.machine import commands
+from coord._consensus.wire.client_messages import WatchUpdate
+from coord._features.calls.remote_view import RemoteReader, RemoteView
+from coord._member.clients.renewals import Renewals
+from coord._member.freshness import Freshness
 from coord.testing.hardware import address_of
 from coord.testing.network import between
-from coord.wire.client_messages import WatchUpdate
 from remote.reads import BEYOND_MAX_AGE, GOES_BACK, TOO_OLD, ReadSimulation, read_under_faults
 from remote.simulation import NAMES
 from simulation.rewrite import Edit, rewritten

@@ -8,9 +8,9 @@ from contextlib import suppress
 import pytest
 
 import coord
-from coord.calls.caller import caller_of
-from coord.member import report
-from coord.member.replica import member_of
+from coord._features.calls.caller import caller_of
+from coord._member import report
+from coord._member.replica import member_of
 from coord.testing import Group
 from coord.transports.base import DOWN, UP, PeerEvent
 

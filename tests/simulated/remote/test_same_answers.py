@@ -9,13 +9,13 @@ from functools import partial
 import pytest
 
 import coord
-from coord.calls.caller import caller_of
-from coord.control.lock_listing import describe, list_locks, list_sessions
-from coord.engine.lock_request import LockRequest
-from coord.member.clients import queries as client_queries
-from coord.member.replica import Replica, member_of
-from coord.member.report import report_of
-from coord.raft.roles import PRE_CANDIDATE
+from coord._backends.control.lock_listing import describe, list_locks, list_sessions
+from coord._client.lock_request import LockRequest
+from coord._consensus.raft.roles import PRE_CANDIDATE
+from coord._features.calls.caller import caller_of
+from coord._member.clients import queries as client_queries
+from coord._member.replica import Replica, member_of
+from coord._member.report import report_of
 from coord.testing import Group
 from remote.reads import ReadSimulation
 from remote.simulation import NAMES

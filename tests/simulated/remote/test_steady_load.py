@@ -6,9 +6,9 @@ import math
 
 import pytest
 
-from coord.engine.proposals import Outbox
-from coord.machine import commands
-from coord.remote.engine import Remote
+from coord._client.proposals import Outbox
+from coord._client.remote.engine import Remote
+from coord._consensus.machine import commands
 from coord.testing.network import between
 from remote.simulation import NAMES, ClientSimulation, SimClient
 from simulation.rewrite import Edit, rewritten

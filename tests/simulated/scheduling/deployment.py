@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from datetime import datetime
 
 import coord
-from coord.machine import commands
-from coord.machine.cluster_clock import NANOSECONDS
-from coord.member.jobs import job_summaries
-from coord.raft.batch import encode_entry
+from coord._consensus.machine import commands
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.raft.batch import encode_entry
+from coord._member.jobs import job_summaries
 from coord.testing import Group
 from support.production import with_follower_commit
 

@@ -8,13 +8,13 @@ from itertools import pairwise
 import pytest
 
 import coord
-from coord.calls.caller import caller_of
-from coord.jobs import operations
-from coord.jobs.listing import find_job
-from coord.jobs.store import CoordinatorStore
-from coord.system import logs
+from coord._consensus.wire import version
+from coord._features.calls.caller import caller_of
+from coord._features.jobs import operations
+from coord._features.jobs.listing import find_job
+from coord._features.jobs.store import CoordinatorStore
+from coord._platform import logs
 from coord.testing import Group
-from coord.wire import version
 from scheduling.deployment import DAY, HOUR, MINUTE, Deployment
 from scheduling.test_rules import NOON, fail, seconds
 

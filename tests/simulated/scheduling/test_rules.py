@@ -7,8 +7,8 @@ import logging
 
 import pytest
 
-from coord.jobs.records import record_path
-from coord.system import logs
+from coord._features.jobs.records import record_path
+from coord._platform import logs
 from scheduling.deployment import DAY, HOUR, MINUTE, Deployment, utc
 
 #: A whole number of every interval below.

@@ -15,23 +15,23 @@ from unittest import mock
 from greenlet import getcurrent, greenlet
 
 import coord
-from coord.api.coordinator import set_backend
-from coord.remote.engine import Remote
-from coord.remote.member_selector import MemberSelector
-from coord.runtime.client import ClientBackend
+from coord._backends.client import ClientBackend
+from coord._client.remote.engine import Remote
+from coord._client.remote.member_selector import MemberSelector
+from coord._consensus.wire.frame import Identity
+from coord._features.coordinator import set_backend
 from coord.testing.hardware import StartArguments, address_of
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
 from coord.testing.virtual import VirtualLoop
 from coord.transports.base import DOWN, UP, PeerEvent
-from coord.wire.frame import Identity
 
 
 def identify_greenlets_as_threads(stack):
     """Give each greenlet its own `get_ident()` in the handles, which never wait for the calling thread."""
     replacement = SimpleNamespace(**{**vars(threading), "get_ident": lambda: id(getcurrent())})
     for name, module in list(sys.modules.items()):
-        if name.startswith(("coord.api.", "coord.calls.")) and vars(module).get("threading") is threading:
+        if name.startswith("coord._features.") and vars(module).get("threading") is threading:
             stack.enter_context(mock.patch.object(module, "threading", replacement))
 
 

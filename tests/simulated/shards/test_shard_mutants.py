@@ -6,8 +6,8 @@ import itertools
 
 import pytest
 
-from coord.api.recipes.shards import ownership, planner
-from coord.wire import shard_layout
+from coord._consensus.wire import shard_layout
+from coord._features.recipes.shards import ownership, planner
 from shards.deployment import Deployment
 
 

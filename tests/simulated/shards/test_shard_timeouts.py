@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord.system import logs
+from coord._platform import logs
 from shards.deployment import Deployment
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from coord.raft.membership import MemberRecord, Membership, membership_of
+from coord._consensus.raft.membership import MemberRecord, Membership, membership_of
 from simulation.configs import every_half, halves
 
 if TYPE_CHECKING:

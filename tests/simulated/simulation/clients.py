@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from coord.calls.local_view import begin_watch
-from coord.engine.proposals import EXPIRED, WITHDRAWN, Proposal
-from coord.engine.watches import Watch
+from coord._client.proposals import EXPIRED, WITHDRAWN, Proposal
+from coord._client.watches import Watch
+from coord._consensus.machine import commands
+from coord._consensus.machine.records import PUT, KeyChange
+from coord._consensus.raft.roles import LEADER
+from coord._features.calls.local_view import begin_watch
 from coord.errors import Compacted, CoordError, OutcomeUnknown, QuotaExceeded
-from coord.machine import commands
-from coord.machine.records import PUT, KeyChange
-from coord.raft.roles import LEADER
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
 from simulation.history import ClientOperation, Histories

@@ -9,11 +9,11 @@ from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterator
 from typing import TYPE_CHECKING
 
-from coord.raft.batch import MEMBERSHIP, Batch
-from coord.raft.membership import MemberRecord, Membership, membership_in
+from coord._consensus.raft.batch import MEMBERSHIP, Batch
+from coord._consensus.raft.membership import MemberRecord, Membership, membership_in
 
 if TYPE_CHECKING:
-    from coord.raft.log import RaftLog
+    from coord._consensus.raft.log import RaftLog
     from coord.testing.process import SimProcess
     from simulation.simulator import GroupSimulation
 

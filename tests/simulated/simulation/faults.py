@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from coord.raft.roles import LEADER
+from coord._consensus.raft.roles import LEADER
 from coord.testing.network import Link, between
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream

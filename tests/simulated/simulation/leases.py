@@ -10,10 +10,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord.engine.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
-from coord.engine.lock_cache import IDLE_SECONDS
-from coord.engine.lock_request import GRANTED, LockRequest
-from coord.machine import replies
+from coord._client.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
+from coord._client.lock_cache import IDLE_SECONDS
+from coord._client.lock_request import GRANTED, LockRequest
+from coord._consensus.machine import replies
 from coord.testing.process import SimProcess
 from simulation.truth import Truth
 

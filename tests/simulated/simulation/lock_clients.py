@@ -9,11 +9,11 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord.engine.lock_request import GRANTED
+from coord._client.lock_request import GRANTED
+from coord._consensus.machine import commands
+from coord._consensus.machine.replies import GRANTED as GRANTED_REPLY
+from coord._consensus.raft.roles import LEADER
 from coord.errors import QuotaExceeded
-from coord.machine import commands
-from coord.machine.replies import GRANTED as GRANTED_REPLY
-from coord.raft.roles import LEADER
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
 from simulation.leases import Asked

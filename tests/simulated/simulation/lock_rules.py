@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgpack
 
-from coord.machine.lock_table import HoldRecord
-from coord.raft.batch import Batch
+from coord._consensus.machine.lock_table import HoldRecord
+from coord._consensus.raft.batch import Batch
 from simulation.truth import Truth
 
 if TYPE_CHECKING:

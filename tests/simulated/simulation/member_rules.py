@@ -9,12 +9,21 @@ from collections import deque
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from coord.raft.batch import Batch
-from coord.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, MemberChange, MemberRecord, Membership
-from coord.raft.messages import SnapshotMeta, SnapshotOffer
-from coord.raft.roles import LEADER
+from coord._consensus.raft.batch import Batch
+from coord._consensus.raft.membership import (
+    ADD,
+    DEMOTE,
+    PROMOTE,
+    REMOVE,
+    REPLACE,
+    MemberChange,
+    MemberRecord,
+    Membership,
+)
+from coord._consensus.raft.messages import SnapshotMeta, SnapshotOffer
+from coord._consensus.raft.roles import LEADER
+from coord._consensus.wire.peer_messages import AnyMessage, ChangeRequest
 from coord.testing.process import SimProcess
-from coord.wire.peer_messages import AnyMessage, ChangeRequest
 from simulation.configs import can_miss_each_other, halves
 from simulation.truth import Truth
 

@@ -12,9 +12,18 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from coord._consensus.raft.membership import (
+    ADD,
+    DEMOTE,
+    PROMOTE,
+    REMOVE,
+    REPLACE,
+    MemberChange,
+    MemberRecord,
+    Membership,
+)
+from coord._member.membership_requests import MembershipRequest
 from coord.errors import CoordError, MembershipError
-from coord.member.membership_requests import MembershipRequest
-from coord.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, MemberChange, MemberRecord, Membership
 from coord.testing.hardware import StartArguments, address_of
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream

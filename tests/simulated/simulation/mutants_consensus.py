@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from coord.member.replica import Replica
-from coord.raft import election, follower, leader, leadership_transfer, quorum, snapshot_transfer
-from coord.raft.core import Core
-from coord.raft.progress import Progress
-from coord.raft.read_index import ForwardedReads, PendingReads
+from coord._consensus.raft import election, follower, leader, leadership_transfer, quorum, snapshot_transfer
+from coord._consensus.raft.core import Core
+from coord._consensus.raft.progress import Progress
+from coord._consensus.raft.read_index import ForwardedReads, PendingReads
+from coord._member.replica import Replica
 from simulation.mutation import (
     cut_off_leaders,
     late_answers,
@@ -66,7 +66,8 @@ TERMS_AND_VOTES = [
             Core,
             "__init__",
             "self.leading: LeaderState | None = None",
-            "from coord.raft.commit_notices import Notices; self.leading = None if self.role != LEADER else LeaderState"
+            "from coord._consensus.raft.commit_notices import Notices; "
+            "self.leading = None if self.role != LEADER else LeaderState"
             "(term_start=0, heartbeat_due=math.inf, progress={}, notices=Notices(0.0), lease_not_before=0.0)",
         ),
         (Core, "schedule_first_election", "if self.term == 0", "if self.leading is None and self.term == 0"),

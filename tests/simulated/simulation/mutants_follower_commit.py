@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from coord.member.freshness import Freshness
-from coord.raft import follower_commit, leader
-from coord.raft.core import Core
+from coord._consensus.raft import follower_commit, leader
+from coord._consensus.raft.core import Core
+from coord._member.freshness import Freshness
 from simulation.mutation import mutant
 from simulation.scenarios_follower_commit import (
     a_follower_commits_only_what_it_shares_with_the_leader,

@@ -5,16 +5,16 @@ The origin names a system that has or had the bug. It is "rule" if no such syste
 
 from __future__ import annotations
 
-from coord.engine.lease import Lease
-from coord.engine.lock_cache import LockCache
-from coord.engine.lock_requests import LockRequests
-from coord.engine.session import OwnSession
-from coord.machine import lock_commands
-from coord.machine.lock_table import LockRecord, LockTable
-from coord.machine.state_machine import Machine
-from coord.member.applier import Applier
-from coord.member.leader_tasks import LeaderTasks
-from coord.member.replica import Replica
+from coord._client.lease import Lease
+from coord._client.lock_cache import LockCache
+from coord._client.lock_requests import LockRequests
+from coord._client.session import OwnSession
+from coord._consensus.machine import lock_commands
+from coord._consensus.machine.lock_table import LockRecord, LockTable
+from coord._consensus.machine.state_machine import Machine
+from coord._member.applier import Applier
+from coord._member.leader_tasks import LeaderTasks
+from coord._member.replica import Replica
 from coord.options import Options
 from simulation.mutation import (
     cached_locks,

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from coord.member import joining
-from coord.member.joining import Joining
-from coord.member.membership_requests import MembershipRequests
-from coord.member.refusals import Refusals
-from coord.raft import election, follower, leader, membership_changes, quorum, sender_check, state
-from coord.raft.core import Core
-from coord.raft.membership import Membership
-from coord.wire import peer_codec
+from coord._consensus.raft import election, follower, leader, membership_changes, quorum, sender_check, state
+from coord._consensus.raft.core import Core
+from coord._consensus.raft.membership import Membership
+from coord._consensus.wire import peer_codec
+from coord._member import joining
+from coord._member.joining import Joining
+from coord._member.membership_requests import MembershipRequests
+from coord._member.refusals import Refusals
 from simulation.mutation import (
     bootstrap_expects_all,
     changing_members,

@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-from coord.engine.proposals import Numbering, Outbox, Proposal
-from coord.engine.reads import Reads
-from coord.engine.session import OwnSession
-from coord.engine.watches import Watch
-from coord.machine.config_store import ConfigStore
-from coord.machine.expiry import Expiry
-from coord.machine.history import ChangeHistory, Difference
-from coord.machine.sessions import SessionRecord
-from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import StateCapture
-from coord.member.applier import Applier
-from coord.member.freshness import Freshness
-from coord.member.leader_tasks import LeaderTasks
-from coord.member.replica import Replica
-from coord.member.snapshots import Snapshots
-from coord.raft import batch, leader, sender_check, snapshot_transfer
-from coord.raft.core import Core
-from coord.wire import peer_codec
-from coord.wire.frame_templates import FrameTemplate
+from coord._client.proposals import Numbering, Outbox, Proposal
+from coord._client.reads import Reads
+from coord._client.session import OwnSession
+from coord._client.watches import Watch
+from coord._consensus.machine.config_store import ConfigStore
+from coord._consensus.machine.expiry import Expiry
+from coord._consensus.machine.history import ChangeHistory, Difference
+from coord._consensus.machine.sessions import SessionRecord
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.state_snapshot import StateCapture
+from coord._consensus.raft import batch, leader, sender_check, snapshot_transfer
+from coord._consensus.raft.core import Core
+from coord._consensus.wire import peer_codec
+from coord._consensus.wire.frame_templates import FrameTemplate
+from coord._member.applier import Applier
+from coord._member.freshness import Freshness
+from coord._member.leader_tasks import LeaderTasks
+from coord._member.replica import Replica
+from coord._member.snapshots import Snapshots
 from simulation.mutation import (
     damaged_frames,
     fickle_leaders,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord.member.peer_monitor import PeerMonitor
+from coord._member.peer_monitor import PeerMonitor
 from simulation.mutation import mutant
 from simulation.scenarios_silence import (
     a_busy_leader_is_waited_for,

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from coord.machine import state_snapshot as machine_snapshot
-from coord.member.replica import Replica
-from coord.member.snapshots import Snapshots
-from coord.raft import initial_state
-from coord.storage import directory, records, recovery
-from coord.storage.disk import DiskStorage
-from coord.storage.snapshots import SnapshotFile, SnapshotStore
-from coord.storage.wal import WriteAheadLog
+from coord._consensus.machine import state_snapshot as machine_snapshot
+from coord._consensus.raft import initial_state
+from coord._consensus.storage import directory, records, recovery
+from coord._consensus.storage.disk import DiskStorage
+from coord._consensus.storage.snapshots import SnapshotFile, SnapshotStore
+from coord._consensus.storage.wal import WriteAheadLog
+from coord._member.replica import Replica
+from coord._member.snapshots import Snapshots
 from simulation.mutation import (
     failing_disks,
     mutant,

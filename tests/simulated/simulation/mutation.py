@@ -8,9 +8,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
+from coord._consensus.wire import peer_codec
 from coord.testing.hardware import Hardware
 from coord.testing.network import NetworkConditions
-from coord.wire import peer_codec
 from simulation.knobs import NEVER, Knobs, draw
 from simulation.rewrite import Edit, rewritten
 from simulation.simulator import RECOVERY_TIMEOUTS, GroupSimulation

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from coord.member.membership_requests import MembershipRequest
-from coord.raft.membership import MemberChange
+from coord._consensus.raft.membership import MemberChange
+from coord._member.membership_requests import MembershipRequest
 from coord.testing.process import SimProcess
 
 

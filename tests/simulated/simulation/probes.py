@@ -10,25 +10,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from coord.calls import local_view
-from coord.engine.lock_requests import LockRequests
-from coord.engine.proposals import Numbering, Outbox, Proposal
-from coord.engine.session import OwnSession
-from coord.engine.watches import Watch
-from coord.machine import lock_commands
-from coord.machine.config_store import ConfigStore
-from coord.machine.lock_table import LockTable
-from coord.machine.overwrites import Overwrites
-from coord.machine.state_machine import Machine
-from coord.member.applier import Applier
-from coord.member.inbox import Inbox
-from coord.member.joining import Joining
-from coord.member.leader_tasks import LeaderTasks
-from coord.member.membership_requests import MembershipRequests
-from coord.member.peer_monitor import PeerMonitor
-from coord.member.replica import Replica
-from coord.member.snapshots import Snapshots
-from coord.raft import (
+from coord._client.lock_requests import LockRequests
+from coord._client.proposals import Numbering, Outbox, Proposal
+from coord._client.session import OwnSession
+from coord._client.watches import Watch
+from coord._consensus.machine import lock_commands
+from coord._consensus.machine.config_store import ConfigStore
+from coord._consensus.machine.lock_table import LockTable
+from coord._consensus.machine.overwrites import Overwrites
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.raft import (
     election,
     follower,
     initial_state,
@@ -39,14 +30,23 @@ from coord.raft import (
     snapshot_transfer,
     state,
 )
-from coord.raft.core import Core
-from coord.raft.log import RaftLog
-from coord.raft.progress import Progress
-from coord.raft.read_index import ForwardedReads, PendingReads
-from coord.storage import directory, recovery
-from coord.storage.disk import DiskStorage
-from coord.storage.snapshots import SnapshotStore
-from coord.storage.wal import Reserve, WriteAheadLog
+from coord._consensus.raft.core import Core
+from coord._consensus.raft.log import RaftLog
+from coord._consensus.raft.progress import Progress
+from coord._consensus.raft.read_index import ForwardedReads, PendingReads
+from coord._consensus.storage import directory, recovery
+from coord._consensus.storage.disk import DiskStorage
+from coord._consensus.storage.snapshots import SnapshotStore
+from coord._consensus.storage.wal import Reserve, WriteAheadLog
+from coord._features.calls import local_view
+from coord._member.applier import Applier
+from coord._member.inbox import Inbox
+from coord._member.joining import Joining
+from coord._member.leader_tasks import LeaderTasks
+from coord._member.membership_requests import MembershipRequests
+from coord._member.peer_monitor import PeerMonitor
+from coord._member.replica import Replica
+from coord._member.snapshots import Snapshots
 from simulation.rewrite import Edit, rewritten
 
 #: (name, where, function, the statement it stands before).

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from coord.raft.messages import (
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     Heartbeat,
@@ -22,9 +22,8 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.roles import CANDIDATE
-from coord.testing.process import SimProcess
-from coord.wire.peer_messages import (
+from coord._consensus.raft.roles import CANDIDATE
+from coord._consensus.wire.peer_messages import (
     AnyMessage,
     ChangeRequest,
     ChangeResponse,
@@ -32,6 +31,7 @@ from coord.wire.peer_messages import (
     Keepalive,
     KeepaliveResponse,
 )
+from coord.testing.process import SimProcess
 from simulation.truth import Truth
 
 if TYPE_CHECKING:

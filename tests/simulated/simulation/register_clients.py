@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from itertools import count
 
-from coord.machine.roster import Roster, is_majority
-from coord.machine.values import pack
-from coord.paxos.operations import ANY, COLLECT, GET, INCREMENT, OK, SET, RegisterCall
+from coord._consensus.machine.roster import Roster, is_majority
+from coord._consensus.machine.values import pack
+from coord._consensus.paxos.operations import ANY, COLLECT, GET, INCREMENT, OK, SET, RegisterCall
 from coord.testing.random_streams import stream
 from paxos.checker import RecordedCall, check
 

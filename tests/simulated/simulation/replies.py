@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from coord.machine.limits import Limits
-from coord.machine.lock_table import LockTable
-from coord.raft.batch import Batch
+from coord._consensus.machine.limits import Limits
+from coord._consensus.machine.lock_table import LockTable
+from coord._consensus.raft.batch import Batch
 from coord.testing.process import SimProcess
 from machine.reference import Reference
 from simulation.truth import Truth

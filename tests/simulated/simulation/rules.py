@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from coord.engine.reads import Read
-from coord.raft.batch import COMMANDS, MEMBERSHIP, Batch
-from coord.raft.core import Core
-from coord.raft.membership import MemberRecord
-from coord.raft.messages import (
+from coord._client.reads import Read
+from coord._consensus.raft.batch import COMMANDS, MEMBERSHIP, Batch
+from coord._consensus.raft.core import Core
+from coord._consensus.raft.membership import MemberRecord
+from coord._consensus.raft.messages import (
     Append,
     Apply,
     Command,
@@ -25,10 +25,10 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.progress import REPLICATE
-from coord.raft.roles import CANDIDATE, LEADER
+from coord._consensus.raft.progress import REPLICATE
+from coord._consensus.raft.roles import CANDIDATE, LEADER
+from coord._consensus.wire.peer_messages import AnyMessage, Keepalive, KeepaliveResponse
 from coord.testing.process import SimProcess
-from coord.wire.peer_messages import AnyMessage, Keepalive, KeepaliveResponse
 from simulation.configs import every_half
 from simulation.member_rules import MemberRules
 from simulation.promises import snapshot_of

@@ -10,14 +10,12 @@ import random
 from collections.abc import Callable
 from typing import Any
 
-from coord.calls.local_view import begin_watch
-from coord.engine.watches import Watch
-from coord.errors import Compacted, OutcomeUnknown
-from coord.machine import commands
-from coord.raft.batch import NOOP, Batch, encode_entry, make_batch
-from coord.raft.core import Core, InitialState
-from coord.raft.membership import membership_of
-from coord.raft.messages import (
+from coord._client.watches import Watch
+from coord._consensus.machine import commands
+from coord._consensus.raft.batch import NOOP, Batch, encode_entry, make_batch
+from coord._consensus.raft.core import Core, InitialState
+from coord._consensus.raft.membership import membership_of
+from coord._consensus.raft.messages import (
     Append,
     AppendResponse,
     Command,
@@ -30,13 +28,15 @@ from coord.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord.raft.roles import LEADER
-from coord.raft.settings import RaftSettings
+from coord._consensus.raft.roles import LEADER
+from coord._consensus.raft.settings import RaftSettings
+from coord._consensus.wire.peer_codec import encode
+from coord._features.calls.local_view import begin_watch
+from coord.errors import Compacted, OutcomeUnknown
 from coord.testing.disk import DurableState
 from coord.testing.hardware import Hardware
 from coord.testing.network import NetworkConditions, between
 from coord.testing.process import SimProcess
-from coord.wire.peer_codec import encode
 from simulation.knobs import Knobs
 from simulation.rules import FlooredRead
 from simulation.simulator import GroupSimulation

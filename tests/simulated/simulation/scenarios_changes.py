@@ -6,19 +6,19 @@ import math
 import random
 from typing import Any
 
-from coord.machine import commands
-from coord.raft.core import Core, InitialState
-from coord.raft.membership import ADD, PROMOTE, REMOVE, REPLACE, membership_of
-from coord.raft.messages import Append, AppendResponse, Send, VoteRequest, VoteResponse
-from coord.raft.roles import FOLLOWER, LEADER
-from coord.raft.sender_check import join
-from coord.raft.settings import RaftSettings
+from coord._consensus.machine import commands
+from coord._consensus.raft.core import Core, InitialState
+from coord._consensus.raft.membership import ADD, PROMOTE, REMOVE, REPLACE, membership_of
+from coord._consensus.raft.messages import Append, AppendResponse, Send, VoteRequest, VoteResponse
+from coord._consensus.raft.roles import FOLLOWER, LEADER
+from coord._consensus.raft.sender_check import join
+from coord._consensus.raft.settings import RaftSettings
+from coord._consensus.wire.frame import group_hash
+from coord._consensus.wire.peer_codec import encode
+from coord._consensus.wire.peer_messages import Introduction
 from coord.testing.hardware import StartArguments, address_of
 from coord.testing.network import between
 from coord.testing.process import SimProcess
-from coord.wire.frame import group_hash
-from coord.wire.peer_codec import encode
-from coord.wire.peer_messages import Introduction
 from simulation.orders import Order
 from simulation.scenarios import NAMES, batch, leader_of, let_pass, quiet, until
 from simulation.simulator import GroupSimulation

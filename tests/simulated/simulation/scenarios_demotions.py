@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord.raft.membership import DEMOTE, PROMOTE
+from coord._consensus.raft.membership import DEMOTE, PROMOTE
 from coord.testing.network import between
 from simulation.scenarios import leader_of, let_pass, quiet, until
 from simulation.scenarios_changes import add_voter, ask, back, carried_out, has_all, others, out, votes

@@ -5,10 +5,10 @@ from __future__ import annotations
 import errno
 from functools import partial
 
-from coord.machine import commands
-from coord.raft.membership import membership_of
-from coord.raft.messages import Append, SnapshotMeta
-from coord.storage.snapshots import snapshot_name
+from coord._consensus.machine import commands
+from coord._consensus.raft.membership import membership_of
+from coord._consensus.raft.messages import Append, SnapshotMeta
+from coord._consensus.storage.snapshots import snapshot_name
 from coord.testing.disk import DATA, DurableState
 from coord.testing.process import Crash, SimProcess
 from simulation.scenarios import NAMES, batch, follower, leader_of, let_pass, persists, quiet, until

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from coord.raft.batch import encode_entry
-from coord.raft.membership import ADD
-from coord.raft.messages import Append, AppendResponse, LeaderPersisted, Propose
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.raft.membership import ADD
+from coord._consensus.raft.messages import Append, AppendResponse, LeaderPersisted, Propose
 from simulation.scenarios import leader_of, let_pass, quiet, read, until
 from simulation.scenarios_changes import add_voter, ask, carried_out, furnish, others, out
 from simulation.simulator import GroupSimulation

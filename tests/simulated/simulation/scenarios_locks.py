@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from coord.engine.lease import LAPSED, SUSPENDED, VALID
-from coord.engine.lock_request import GRANTED
-from coord.machine import commands, replies
-from coord.raft.batch import encode_entry
+from coord._client.lease import LAPSED, SUSPENDED, VALID
+from coord._client.lock_request import GRANTED
+from coord._consensus.machine import commands, replies
+from coord._consensus.raft.batch import encode_entry
 from coord.testing.network import between
 from coord.testing.process import SimProcess
 from simulation.knobs import Knobs

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from coord._consensus.machine import commands
+from coord._consensus.raft.messages import HeartbeatResponse
+from coord._consensus.raft.roles import LEADER
+from coord._consensus.wire.peer_codec import encode
 from coord.errors import OutcomeUnknown
-from coord.machine import commands
-from coord.raft.messages import HeartbeatResponse
-from coord.raft.roles import LEADER
 from coord.testing.network import between
 from coord.testing.random_streams import stream
-from coord.wire.peer_codec import encode
 from simulation.scenarios import leader_of, let_pass, quiet, until
 from simulation.simulator import GroupSimulation
 

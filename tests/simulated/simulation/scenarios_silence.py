@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from coord.raft.roles import LEADER
+from coord._consensus.raft.roles import LEADER
 from coord.testing.network import between
 from coord.testing.process import SimProcess
 from coord.transports.base import PAUSED, PROCESS_PAUSED

@@ -10,13 +10,15 @@ from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 
+from coord._consensus.machine import commands, key_index
+from coord._consensus.raft.batch import Batch
+from coord._consensus.raft.core import Core
+from coord._consensus.raft.membership import Membership, membership_of
+from coord._consensus.raft.messages import Command, InstallSnapshot, RoleChange, Unknown
+from coord._consensus.raft.roles import LEADER
+from coord._consensus.wire.frame import group_hash, same_cluster
+from coord._consensus.wire.peer_messages import AnyMessage, KeepaliveResponse
 from coord.errors import ClosedError, ConfigurationError, CoordError, IdentityError, StorageError
-from coord.machine import commands, key_index
-from coord.raft.batch import Batch
-from coord.raft.core import Core
-from coord.raft.membership import Membership, membership_of
-from coord.raft.messages import Command, InstallSnapshot, RoleChange, Unknown
-from coord.raft.roles import LEADER
 from coord.testing.describe import describe_core, describe_log, describe_progress
 from coord.testing.disk import SimDisk
 from coord.testing.hardware import StartArguments, address_of
@@ -24,8 +26,6 @@ from coord.testing.network import Link
 from coord.testing.process import SimProcess, Watcher
 from coord.testing.random_streams import stream
 from coord.testing.simulation import Simulation
-from coord.wire.frame import group_hash, same_cluster
-from coord.wire.peer_messages import AnyMessage, KeepaliveResponse
 from simulation.atlas import Atlas
 from simulation.clients import Clients
 from simulation.faults import Faults

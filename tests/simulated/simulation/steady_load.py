@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord.machine import commands, replies
+from coord._consensus.machine import commands, replies
 from coord.testing.process import SimProcess
 
 if TYPE_CHECKING:

@@ -8,15 +8,15 @@ import random
 
 import pytest
 
-from coord.calls.caller import caller_of
+from coord._backends.member_config import check_seeds
+from coord._consensus.machine import commands
+from coord._consensus.raft.membership import DEMOTE, REMOVE
+from coord._consensus.raft.roles import LEADER
+from coord._features.calls.caller import caller_of
+from coord._member.membership_requests import MembershipRequest
+from coord._member.replica import member_of
 from coord.errors import IdentityError, MembershipError, StorageError
-from coord.machine import commands
-from coord.member.membership_requests import MembershipRequest
-from coord.member.replica import member_of
 from coord.options import Options
-from coord.raft.membership import DEMOTE, REMOVE
-from coord.raft.roles import LEADER
-from coord.runtime.member_config import check_seeds
 from coord.testing import Group
 from coord.testing.disk import DATA, SimDisk
 from coord.testing.hardware import Hardware, StartArguments, address_of

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.raft import follower, quorum
+from coord._consensus.raft import follower, quorum
 from simulation import caught
 from simulation.caught import Catch
 from simulation.mutant_search import BROKEN, MISSED, SearchResult, checker_of, search, summary

@@ -8,14 +8,14 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from coord.machine.records import KeyChange
-from coord.machine.state_machine import Machine
-from coord.raft.batch import COMMANDS, MEMBERSHIP, Batch
-from coord.raft.membership import membership_in
+from coord._consensus.machine.records import KeyChange
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.raft.batch import COMMANDS, MEMBERSHIP, Batch
+from coord._consensus.raft.membership import membership_in
 from simulation.configs import Configs
 
 if TYPE_CHECKING:
-    from coord.raft.core import Core
+    from coord._consensus.raft.core import Core
     from coord.testing.process import SimProcess
     from simulation.simulator import GroupSimulation
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from coord._consensus.raft.batch import Batch
+from coord._consensus.raft.messages import HardState, Persist
+from coord._consensus.storage.base import Recovered
+from coord._consensus.storage.directory import DataDirectory, StoredIdentity, open_directory
+from coord._consensus.storage.disk import DiskStorage
+from coord._consensus.storage.files import Files
+from coord._consensus.storage.snapshots import snapshot_name
 from coord.errors import CoordError
-from coord.raft.batch import Batch
-from coord.raft.messages import HardState, Persist
-from coord.storage.base import Recovered
-from coord.storage.directory import DataDirectory, StoredIdentity, open_directory
-from coord.storage.disk import DiskStorage
-from coord.storage.files import Files
-from coord.storage.snapshots import snapshot_name
 from storage.builders import PATH, content_of, meta_of
 
 

@@ -12,9 +12,9 @@ import copy
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
-from coord.raft.messages import HardState, Persist
-from coord.storage.base import Recovered
-from coord.storage.disk import DiskStorage
+from coord._consensus.raft.messages import HardState, Persist
+from coord._consensus.storage.base import Recovered
+from coord._consensus.storage.disk import DiskStorage
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import batch, open_storage, take_snapshot
 from storage.crash_disk import CrashDisk, Seen

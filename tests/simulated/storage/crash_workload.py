@@ -12,10 +12,10 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 
-from coord.raft.batch import Batch
-from coord.raft.messages import HardState, Persist
-from coord.storage.directory import DataDirectory
-from coord.storage.disk import DiskStorage
+from coord._consensus.raft.batch import Batch
+from coord._consensus.raft.messages import HardState, Persist
+from coord._consensus.storage.directory import DataDirectory
+from coord._consensus.storage.disk import DiskStorage
 from storage.builders import batch, content_of, meta_of
 from storage.crash_disk import CrashDisk
 from storage.crash_model import ModelState, Promises, found, kept_on, open_with

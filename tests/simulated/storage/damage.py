@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from coord.raft.messages import HardState, Persist
-from coord.storage.records import (
+from coord._consensus.raft.messages import HardState, Persist
+from coord._consensus.storage.records import (
     PERSIST,
     SEGMENT_HEADER_BYTES,
     DamagedRecord,

@@ -10,10 +10,10 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any
 
-from coord.storage import directory, records, recovery
-from coord.storage.disk import DiskStorage
-from coord.storage.snapshots import SnapshotFile, SnapshotStore
-from coord.storage.wal import WriteAheadLog
+from coord._consensus.storage import directory, records, recovery
+from coord._consensus.storage.disk import DiskStorage
+from coord._consensus.storage.snapshots import SnapshotFile, SnapshotStore
+from coord._consensus.storage.wal import WriteAheadLog
 from simulation.rewrite import Edit, rewritten
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.storage.files import OsFiles
+from coord._consensus.storage.files import OsFiles
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH
 from storage.crash_model import Found, Lost, look

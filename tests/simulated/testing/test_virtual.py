@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from coord.testing import Group, virtual
 
 DEFAULTS = coord.Options()

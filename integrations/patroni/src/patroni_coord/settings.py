@@ -12,9 +12,9 @@ from typing import Any, Literal
 import yaml
 
 import coord
-from coord.runtime.member_config import VOTERS
-from coord.system.paths import expand_path
-from coord.system.strings import split_list
+from coord._backends.member_config import VOTERS
+from coord._platform.paths import expand_path
+from coord._platform.strings import split_list
 
 _PREFIX = "PATRONI_COORD_"
 #: Settings that Patroni copies into the section of every store.

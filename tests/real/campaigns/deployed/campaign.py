@@ -12,7 +12,7 @@ from campaigns.deployed import checks
 from campaigns.deployed.deployment import HOSTS, Deployment
 from campaigns.deployed.injection import FAULTS, Fault
 from campaigns.faults.record import read_records
-from coord.system.clock import clock
+from coord._platform.clock import clock
 
 #: Each check must have covered at least this many items for each fault. A quiet machine reaches many times that.
 CHECKED_PER_FAULT = 10

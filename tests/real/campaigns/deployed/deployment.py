@@ -23,8 +23,8 @@ from campaigns.deployed import progress, service
 from campaigns.deployed.progress import Statuses
 from campaigns.faults.clients import PREFIX
 from campaigns.faults.network import Namespaces
-from coord.storage.directory import LOCK
-from coord.system.clock import clock
+from coord._consensus.storage.directory import LOCK
+from coord._platform.clock import clock
 from support.checkout import search_path
 from support.safety import never
 from support.waiting import MAX_WAIT

@@ -18,7 +18,7 @@ from campaigns.deployed.deployment import CLIENTS, HELPER, HOSTS, MEMBERS, PRELO
 from campaigns.deployed.service import OPTIONS
 from campaigns.deployed.workload import STEADY_SECONDS
 from campaigns.faults.network import Way
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from support.waiting import MAX_WAIT
 
 

@@ -15,7 +15,7 @@ from typing import Any
 import coord
 from campaigns.faults.clients import KEY_SECONDS, KEYS, PREFIX, TIMEOUTS, Clients
 from campaigns.faults.record import OK, REFUSED, UNKNOWN, Recorder
-from coord.system.clock import clock
+from coord._platform.clock import clock
 
 STEADY = "steady writer"
 #: The clients that must succeed in every worker after a fault has healed.

@@ -14,7 +14,7 @@ from typing import Any
 
 import coord
 from campaigns.faults.record import CONFLICT, REFUSED, UNKNOWN, Recorder
-from coord.system.clock import clock
+from coord._platform.clock import clock
 
 PREFIX = "k/"
 #: Keys in use at a time, and for how long.

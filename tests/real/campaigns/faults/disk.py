@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from coord.storage.files import OsFiles
+from coord._consensus.storage.files import OsFiles
 
 #: What a disk may do. "full": no more bytes. "torn": half of a write happens, then it fails. "rotten": a sync fails.
 #: "slow": a sync takes longer. "hanging": a sync does not return until the disk does something else again.

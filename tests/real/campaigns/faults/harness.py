@@ -14,7 +14,7 @@ import coord
 from campaigns.faults.checker import Alone
 from campaigns.faults.network import Namespaces, Network, Plain, Proxies
 from campaigns.faults.record import Recorded, read_records
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from processes.harness import Group, MemberGone, MemberProcess
 from support.safety import check_states, never
 from support.waiting import MAX_WAIT

@@ -14,9 +14,9 @@ import coord
 from campaigns.faults.clients import Clients
 from campaigns.faults.disk import FaultyDisk
 from campaigns.faults.record import Recorder
-from coord.member.joining import Joining, others
-from coord.runtime.member import MemberBackend, _mint
-from coord.storage.directory import DataDirectory, open_directory
+from coord._backends.member import MemberBackend, _mint
+from coord._consensus.storage.directory import DataDirectory, open_directory
+from coord._member.joining import Joining, others
 from processes.member import Served, say, serve
 
 

@@ -8,7 +8,7 @@ from typing import Any
 from campaigns.faults.harness import DEFAULTS, QUICK, SMALL, Harness
 from campaigns.faults.network import Namespaces, Proxies
 from campaigns.faults.scenarios import scenario
-from coord.system.clock import clock
+from coord._platform.clock import clock
 
 FIVE: Any = {"members": "abcde", "pace": 0.02, "writers": 1, "readers": 1}
 #: Twice the longest election timeout of QUICK.

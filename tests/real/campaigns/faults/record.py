@@ -1,7 +1,7 @@
 """Writes and reads the history of one process's clients, as JSON lines that outlive the process.
 
 Each call has one line from before it starts and one from after it returns, so the file of a killed process shows which
-calls were in flight. Times come from `coord.system.clock`, which all processes of a machine share.
+calls were in flight. Times come from `coord._platform.clock`, which all processes of a machine share.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from coord.system.clock import clock
+from coord._platform.clock import clock
 
 #: How a call ended. REFUSED: it certainly had no effect. UNKNOWN: it may have happened; also if it never returned.
 OK, CONFLICT, REFUSED, UNKNOWN = "ok", "conflict", "refused", "unknown"

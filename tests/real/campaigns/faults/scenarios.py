@@ -17,7 +17,7 @@ from campaigns.faults.checker import Alone
 from campaigns.faults.harness import QUICK, Harness, Measured, measure
 from campaigns.faults.network import namespaces_allowed
 from campaigns.faults.record import CONFLICT, OK, REFUSED, UNKNOWN, Recorded
-from coord.system.clock import clock
+from coord._platform.clock import clock
 
 #: Checks of what need not come up in every run: watches that no snapshot interrupted, conflicts.
 MAY_BE_FEW = {"watched too", "conflicts"}

@@ -22,14 +22,14 @@ import msgpack
 import zmq
 
 import coord
-from coord.machine import commands
-from coord.raft.batch import encode_entry
-from coord.raft.messages import TimeoutNow
-from coord.system.clock import clock
+from coord._consensus.machine import commands
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.raft.messages import TimeoutNow
+from coord._consensus.wire.client_codec import encode
+from coord._consensus.wire.client_messages import QueryRequest
+from coord._consensus.wire.peer_codec import encode as encode_between_members
+from coord._platform.clock import clock
 from coord.transports.curve import new_secret, public_of
-from coord.wire.client_codec import encode
-from coord.wire.client_messages import QueryRequest
-from coord.wire.peer_codec import encode as encode_between_members
 from support.raw_client import RawClient, summed_again
 from support.transport_harness import GREETING
 

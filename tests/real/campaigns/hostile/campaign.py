@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from coord.security.keys import generate
+from coord._consensus.security.keys import generate
 from processes.harness import Group, MemberProcess
 from support.waiting import MAX_WAIT
 

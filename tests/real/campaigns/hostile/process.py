@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from processes.member import Served, say, serve
 
 #: What most systems allow a process.

@@ -17,7 +17,7 @@ from typing import Any
 
 import coord
 from campaigns.faults.record import Recorder
-from coord.system.clock import clock
+from coord._platform.clock import clock
 
 LOCK = "shared/file"
 RESOURCE = "counter"

@@ -10,8 +10,8 @@ from typing import Any
 import coord
 from campaigns.faults.harness import HANGS_SECONDS, Harness
 from campaigns.locks.contenders import LOCK, RESOURCE, create
-from coord.raft.batch import Batch, read_batch
-from coord.system.clock import clock
+from coord._consensus.raft.batch import Batch, read_batch
+from coord._platform.clock import clock
 from support.safety import check_states
 from support.waiting import MAX_WAIT
 

@@ -16,7 +16,7 @@ import coord
 from campaigns.faults.member import keep_to_proxies
 from campaigns.faults.record import Recorder
 from campaigns.locks.contenders import LOCK, Contenders
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from processes.member import Served, say, serve
 
 

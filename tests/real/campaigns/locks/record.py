@@ -1,6 +1,6 @@
 """Reads the JSON lines that the contenders of all processes recorded.
 
-Times come from `coord.system.clock`, which all processes of a machine share.
+Times come from `coord._platform.clock`, which all processes of a machine share.
 """
 
 from __future__ import annotations

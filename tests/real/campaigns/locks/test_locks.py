@@ -15,7 +15,7 @@ import pytest
 
 from campaigns.locks.campaign import UNGUARDED, Campaign, campaigns, run
 from campaigns.locks.measurements import ALL, group
-from coord.system.clock import clock
+from coord._platform.clock import clock
 
 FULL = os.environ.get("COORD_FAULTS") == "all"
 #: What a machine that others use too may add to a bound in seconds.

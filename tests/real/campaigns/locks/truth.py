@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from campaigns.locks.record import RequestId
-from coord.machine.lock_table import GONE, GRANTED
-from coord.machine.state_machine import Machine
-from coord.raft.batch import COMMANDS, Batch
+from coord._consensus.machine.lock_table import GONE, GRANTED
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.raft.batch import COMMANDS, Batch
 
 
 @dataclass(slots=True)

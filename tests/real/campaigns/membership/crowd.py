@@ -10,7 +10,7 @@ from typing import Any
 
 from campaigns.membership import checker, service
 from campaigns.membership.harness import Action, ClientProcess, MembershipHarness, usage
-from coord.system.clock import clock
+from coord._platform.clock import clock
 
 HEAD = [
     *("until, s", "leader", "members: % of a processor", "members: MiB", "clients: % of a processor", "clients: MiB"),

@@ -13,7 +13,7 @@ from typing import Any
 import coord
 from campaigns.faults.harness import HANGS_SECONDS, FaultMember, Harness
 from campaigns.faults.network import Plain
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from processes.harness import MemberGone, MemberProcess
 from support.ports import free_addresses
 from support.safety import check_states

@@ -13,7 +13,7 @@ from typing import Any
 import coord
 from campaigns.faults import clients
 from campaigns.faults.record import Recorder
-from coord.system.clock import clock
+from coord._platform.clock import clock
 
 #: Seconds a call may take. Nothing that a campaign does keeps a group from serving for so long.
 LONG_TIMEOUTS = (40.0, 40.0)

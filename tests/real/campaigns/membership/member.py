@@ -14,7 +14,7 @@ from campaigns.faults.disk import FaultyDisk
 from campaigns.faults.member import FaultyNode, FaultyServed
 from campaigns.faults.record import Recorder
 from campaigns.membership.load import Load
-from coord.member.leader_tasks import LeaderTasks
+from coord._member.leader_tasks import LeaderTasks
 from processes.member import say, serve
 
 

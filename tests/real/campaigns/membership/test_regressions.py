@@ -8,13 +8,13 @@ import threading
 import pytest
 
 import coord
-from coord.calls.local_view import _membership_timeout_error
-from coord.member.membership_requests import MembershipRequest
-from coord.raft.progress import REPLICATE
-from coord.raft.roles import LEADER
-from coord.system import logs
-from coord.system.clock import clock
-from coord.system.logs import Log
+from coord._consensus.raft.progress import REPLICATE
+from coord._consensus.raft.roles import LEADER
+from coord._features.calls.local_view import _membership_timeout_error
+from coord._member.membership_requests import MembershipRequest
+from coord._platform import logs
+from coord._platform.clock import clock
+from coord._platform.logs import Log
 from support.raft_cluster import Cluster
 from support.waiting import MAX_WAIT
 

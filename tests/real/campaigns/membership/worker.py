@@ -15,7 +15,7 @@ from typing import Any
 import coord
 from campaigns.faults.record import Recorder
 from campaigns.membership.load import ClientLoad
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from processes.member import say, serve
 
 #: What each client of a crowd watches: numbered values of one key.

@@ -19,8 +19,8 @@ from typing import Any, NamedTuple
 
 import coord
 from campaigns.scale.seed import KEYS_MAX, SESSION, STATE_BYTES_MAX, Past, filled, put_command
-from coord.machine.state_machine import Machine
-from coord.machine.state_snapshot import read_state
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.state_snapshot import read_state
 from support.checkout import ROOT, search_path
 
 HEAD = ["measured", "result"]

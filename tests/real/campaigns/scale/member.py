@@ -17,8 +17,8 @@ from typing import Any
 
 import coord
 from campaigns.scale.seed import key_of, make_node
-from coord.engine.loop import Loop
-from coord.member.replica import Replica
+from coord._client.loop import Loop
+from coord._member.replica import Replica
 
 
 class Member:

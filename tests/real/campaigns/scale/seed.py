@@ -11,14 +11,14 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 import coord
-from coord.machine import commands
-from coord.machine.limits import Limits
-from coord.machine.state_machine import Machine
-from coord.machine.values import encode_value
-from coord.raft.batch import COMMANDS, Batch, encode_entry, make_batch
-from coord.raft.membership import membership_of
-from coord.raft.messages import HardState, Persist, SnapshotMeta
-from coord.storage.disk import DiskStorage
+from coord._consensus.machine import commands
+from coord._consensus.machine.limits import Limits
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.values import encode_value
+from coord._consensus.raft.batch import COMMANDS, Batch, encode_entry, make_batch
+from coord._consensus.raft.membership import membership_of
+from coord._consensus.raft.messages import HardState, Persist, SnapshotMeta
+from coord._consensus.storage.disk import DiskStorage
 
 SESSION, TTL = 7, 10**18
 VALUE_BYTES = 128

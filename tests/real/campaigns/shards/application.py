@@ -10,8 +10,8 @@ import os
 from pathlib import Path
 
 import coord
-from coord.system import processes
-from coord.system.clock import clock
+from coord._platform import processes
+from coord._platform.clock import clock
 from elastic import pod_main, pod_system
 
 NAME = "mail"

@@ -12,9 +12,9 @@ from typing import Any
 
 from campaigns.shards import journal
 from campaigns.shards.application import JOURNAL, NAME
-from coord.system.clock import clock
-from coord.wire.owner_names import shown
-from coord.wire.shard_layout import worker_prefix
+from coord._consensus.wire.owner_names import shown
+from coord._consensus.wire.shard_layout import worker_prefix
+from coord._platform.clock import clock
 from elastic.fleet import DEADLINE, Pod
 from elastic.loopback import LoopbackFleet
 from support.safety import never

@@ -13,8 +13,8 @@ from collections.abc import Collection
 from campaigns.shards import journal
 from campaigns.shards.application import NAME
 from campaigns.shards.fleet import ShardedFleet, pid_of
-from coord.system.clock import clock
-from coord.wire.shard_layout import plan_key
+from coord._consensus.wire.shard_layout import plan_key
+from coord._platform.clock import clock
 from support.safety import never
 
 Results = dict[str, float]

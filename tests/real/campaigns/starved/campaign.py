@@ -9,7 +9,7 @@ from statistics import median
 from typing import NamedTuple
 
 import coord
-from coord.system.clock import clock
+from coord._platform.clock import clock
 from processes.harness import Group
 
 #: Seconds between the client's writes, if the last one is acknowledged by then.

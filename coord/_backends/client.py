@@ -1,0 +1,322 @@
+"""The backend of a client, which attaches to one member at a time."""
+
+from __future__ import annotations
+
+import os
+import random
+import socket
+import warnings
+import weakref
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Literal
+
+from coord._backends.dns_seeds import DnsResolver, parse_dns
+from coord._backends.member_config import check_group
+from coord._backends.metric_readers import ClientReader
+from coord._client.loop import Loop
+from coord._client.remote.engine import Remote
+from coord._client.remote.member_selector import MemberSelector
+from coord._consensus.raft.membership import is_name
+from coord._consensus.security.keys import Keys, check_keys
+from coord._consensus.wire.client_messages import CLIENT_NAME_BYTES_MAX, owner_of
+from coord._consensus.wire.frame import Identity, sender_name
+from coord._features import finishing
+from coord._features.calls.caller import caller_of
+from coord._features.calls.lifecycle import Lifecycle
+from coord._features.calls.remote_view import RemoteView
+from coord._features.calls.status import Member, Status
+from coord._features.coordinator import Coordinator
+from coord._platform import forks, shutdown
+from coord._platform.clock import clock
+from coord._platform.processes import this_process
+from coord.errors import ConfigurationError
+from coord.health import ClientHealth, Health
+from coord.metrics.default_registry import Registry
+from coord.metrics.export import expose, load, parse_metrics_address
+from coord.metrics.local import LocalSource
+from coord.options import KEY_BYTES_MAX
+from coord.transports.address import parse_peer
+from coord.transports.base import Transport
+from coord.transports.dialer import Dialer
+
+#: Seconds allowed for ending the session of a client that was garbage collected.
+_FORGOTTEN_SECONDS = 5.0
+#: Timeout of the stop after a start that failed, in seconds.
+GIVE_UP_SECONDS = 5.0
+
+
+class ClientBackend:
+    """Implements `coord._features.backend.Backend`."""
+
+    stop_seconds = shutdown.STOP_SECONDS
+    #: The address that this client dials without a CURVE key, if any: the socket of a member on the same machine.
+    _keyless_peer = ""
+    #: Name of the member that the processes of this host share, if they do: see `coord.open`.
+    _member_name = ""
+    #: Whether all work of elected leaders had ended when this client was stopped.
+    _work_over = True
+    #: None if the coordinator cannot be restarted.
+    _lifecycle: Lifecycle | None = None
+    #: Unregisters the metrics.
+    _unexpose: Callable[[], None] | None = None
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        addresses: Sequence[str],
+        *,
+        name: str | None,
+        cache: Sequence[str] = (),
+        keys: Keys | None = None,
+        home: Literal["any", "leader"] = "any",
+        registry: Registry | None = None,
+        metrics: int | str | None = None,
+    ) -> None:
+        """Create the backend. `addresses` comes from `check_addresses`. See `coord.Client` for the other arguments."""
+        self._caller = caller_of(coordinator)
+        self._take_name(name)
+        check_group(self._caller.group)
+        self._keys = check_keys(keys, None)
+        if home not in ("any", "leader"):
+            raise ConfigurationError(f'home={home!r}: expected "any" or "leader"')
+        self._addresses, self._cache, self._member_choice = tuple(addresses), _check_cache(cache), home
+        self._registry, self._site = registry, parse_metrics_address(metrics)
+
+    def _take_name(self, name: str | None) -> None:
+        """Name the client, with a new instance number that distinguishes it from other clients of the same name."""
+        own = check_name(name)
+        self._instance = random.SystemRandom().getrandbits(32)
+        self._caller.rename(own, owner_of(own, self._instance))
+
+    def make_restartable(self, *, lazy: bool, attach: bool, timeout: float = 30.0) -> None:
+        """Make the coordinator restartable, as `coord.open` requires. See `Lifecycle` for the arguments."""
+        self._lifecycle = Lifecycle(self._caller, self, lazy=lazy, attach=attach, timeout=timeout)
+
+    def start(self, timeout: float) -> None:
+        if self._lifecycle is not None:
+            self._lifecycle.start(timeout)
+        elif self._caller.loop is None:
+            self._caller.pid = os.getpid()  # the client may be created before a fork and started in the child
+            self.begin_run(timeout)
+        else:
+            self._caller.running_loop().check()
+            raise ConfigurationError(
+                f"{self._caller.name!r} is already started. Create a new client if you need a second one."
+            )
+
+    def stop(self, timeout: float | None = None) -> None:
+        if self._lifecycle is not None:
+            self._lifecycle.stop(timeout)
+        elif os.getpid() == self._caller.pid:
+            self.end_run(timeout)
+
+    def begin_run(self, timeout: float) -> None:
+        loop = self._make_loop()
+        self._caller.view = self._make_view(loop)
+        self._caller.loop = loop
+        forks.register(self._caller)
+        shutdown.register(self)
+        deadline = loop.clock() + timeout
+        try:
+            loop.start(timeout)
+            self._start_metrics(loop)
+            if not self._await_attached(loop, deadline):
+                raise self._caller.no_answer(True, timeout)
+            self._caller.started()
+        except BaseException:
+            self.end_run(GIVE_UP_SECONDS)
+            raise
+        weakref.finalize(self._caller, _stop_forgotten, weakref.ref(loop)).atexit = False
+
+    @property
+    def _has_work(self) -> bool:
+        # After a failed start there is no work yet, and the candidates keep waiting for the next attempt.
+        return self._caller.loop is not None and not self._caller.start_pending
+
+    def begin_finishing(self) -> None:
+        if self._has_work:
+            finishing.begin_finishing(self._caller)
+
+    def finish(self, timeout: float) -> None:
+        if self._has_work:
+            finishing.finish(self._caller, timeout)
+
+    def end_run(self, timeout: float | None) -> None:
+        self._work_over, left = True, self.stop_seconds if timeout is None else timeout
+        if self._has_work:
+            self._work_over, left = finishing.finish_for_stop(self._caller, timeout, self.stop_seconds)
+        self._close(left)
+
+    def _close(self, timeout: float) -> None:
+        if (loop := self._caller.loop) is None:
+            return
+        # Work that is still running keeps its lock until the session expires, so that no other process starts it.
+        loop.stop(timeout, end_session=self._work_over)
+        self._stop_metrics()
+        shutdown.unregister(self)
+
+    def _start_metrics(self, loop: Loop) -> None:
+        if load(self._registry, self._site):
+            reader = ClientReader(self._caller, loop)
+            source = LocalSource(self._caller.group, self._caller.name, reader)
+            loop.periodic_tasks += source.catch_up, reader.load_job_records
+            self._unexpose = expose(source, self._registry, self._site, self.health())
+            self._caller.keep_running()  # only `stop` takes it out of the registry
+
+    def _stop_metrics(self) -> None:
+        unexpose, self._unexpose = self._unexpose, None
+        if unexpose is not None:
+            unexpose()
+
+    def forget_run(self, forked: bool) -> None:
+        self._take_name(self._caller.name)
+
+    def status(self) -> Status:
+        loop = self._caller.running_loop()
+        home = self._view.query("status").value
+        _, _, term, leader, commit, applied, last, first, state_hash, quorum_ok = home[:10]
+        identity = self._view.remote.identity
+        return Status(
+            name=self._caller.name,
+            group=self._caller.group,
+            cluster_id=identity.cluster_id,
+            role="client",
+            term=term,
+            leader=leader or None,
+            commit_index=commit,
+            applied_index=applied,
+            last_index=last,
+            first_index=first,
+            state_hash=state_hash if isinstance(state_hash, str) else f"{state_hash:016x}",
+            members=tuple(_member(*row) for row in self._view.query("members").value),
+            quorum_ok=quorum_ok,
+            loop_lag=loop.lag,
+            started_at=loop.started_at,
+        )
+
+    @property
+    def home(self) -> str | None:
+        self._caller.running_loop().check()
+        connection = self._view.remote.connection
+        return connection.member_name if connection.selector.attached_address is not None else None
+
+    def _make_view(self, loop: Loop) -> Any:
+        return RemoteView(self._caller, loop, self._cache)
+
+    def _await_attached(self, loop: Loop, deadline: float) -> bool:
+        view = self._view
+        loop.post(view.begin)
+        return bool(loop.when(lambda: view.remote.connection.address or ("" if view.is_rejected else None), deadline))
+
+    @property
+    def _view(self) -> RemoteView:
+        view = self._caller.view
+        assert isinstance(view, RemoteView)
+        return view
+
+    def health(self) -> Health:
+        return ClientHealth(self._caller, self._caller.group, lambda: self._view, lambda: self._member_name)
+
+    def _make_loop(self) -> Loop:
+        # The loop drives a client's `Remote` as it drives a member's `Replica`.
+        # A process may have hundreds of clients, so none wakes more often than its session needs.
+        return Loop(self._caller.name, self._transport(), self._build, beat=self._caller.options.keepalive)
+
+    def _transport(self) -> Transport:
+        return Dialer(
+            keyless_peer=self._keyless_peer,
+            keys=self._keys,
+            name_of=sender_name,
+            max_frame_bytes=self._caller.options.max_frame_bytes,
+            clock=clock,
+        )
+
+    def _build(self, loop: Loop, rng: random.Random) -> Remote:
+        dns = parse_dns(self._addresses, "addresses")
+        selector = MemberSelector(
+            self._addresses if dns is None else (),
+            rng,
+            prefer_leader=self._member_choice == "leader",
+            dns=None if dns is None else DnsResolver(dns),
+        )
+        remote = Remote(
+            Identity(self._caller.owner, rng.getrandbits(64) or 1, 0),
+            self._caller.group,
+            selector,
+            self._caller.options,
+            send=loop.transport.send,
+            set_peers=loop.transport.set_peers,
+            rng=rng,
+            now=loop.clock(),
+        )
+        remote.connection.process = this_process()
+        return remote
+
+
+def _stop_forgotten(find: Callable[[], Loop | None]) -> None:
+    """Stop a client that was garbage collected. It has no remaining handles, and its session holds no locks."""
+    loop = find()
+    if loop is not None and loop.running:
+        loop.stop_soon(_FORGOTTEN_SECONDS)  # first, because the warning may be raised as an error
+        warnings.warn(
+            f"client {loop.name!r} was never stopped. Use it in a with statement.", ResourceWarning, stacklevel=2
+        )
+
+
+def _member(
+    name: str, address: str, voter: bool, alive: bool, match: int, lag: int, contact: int, incarnation: int
+) -> Member:
+    return Member(
+        name=name,
+        address=address,
+        voter=voter,
+        alive=alive,
+        match_index=match,
+        lag=lag,
+        last_contact=float("inf") if contact < 0 else contact / 1_000_000_000,
+        incarnation=incarnation,
+    )
+
+
+def check_name(name: str | None) -> str:
+    if name is None:
+        host = "".join(
+            letter for letter in socket.gethostname() if (letter.isascii() and letter.isalnum()) or letter in "-."
+        )
+        return f"{host[:40] or 'client'}-{os.getpid()}"
+    if not isinstance(name, str) or not is_name(name) or "~" in name or len(name) > CLIENT_NAME_BYTES_MAX:
+        raise ConfigurationError(
+            f"name={name!r}: expected 1 to {CLIENT_NAME_BYTES_MAX} visible ASCII characters without spaces or '~', "
+            "such as 'worker-17'"
+        )
+    return name
+
+
+def check_addresses(addresses: object) -> tuple[str, ...]:
+    if isinstance(addresses, str):
+        addresses = (addresses,)
+    elif isinstance(addresses, Mapping):
+        addresses = tuple(addresses.values())
+    if not isinstance(addresses, Sequence) or not addresses:
+        raise ConfigurationError(
+            f"addresses={addresses!r}: expected a list of member addresses, such as ['tcp://10.0.0.1:7400']"
+        )
+    if (dns := parse_dns(addresses, "addresses")) is not None:
+        return (str(dns),)
+    for number, address in enumerate(addresses):
+        if isinstance(address, str) and address.startswith(("etcd://", "etcds://")):
+            # Do not quote the address, because it may contain a password.
+            raise ConfigurationError(f"addresses[{number}]: list all etcd servers in one string, as in 'etcd://a,b,c'")
+        parse_peer(address, f"addresses[{number}]")
+    return tuple(addresses)
+
+
+def _check_cache(cache: object) -> tuple[str, ...]:
+    if isinstance(cache, str) or not isinstance(cache, Sequence):
+        raise ConfigurationError(f"cache={cache!r}: expected a list of key prefixes, such as ['db/']")
+    for prefix in cache:
+        if not isinstance(prefix, str) or len(prefix.encode(errors="replace")) > KEY_BYTES_MAX:
+            raise ConfigurationError(
+                f"cache: {prefix!r} is not a valid key prefix: expected a str of up to {KEY_BYTES_MAX} bytes"
+            )
+    return tuple(cache)

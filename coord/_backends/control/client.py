@@ -1,0 +1,204 @@
+"""The client side of the control protocol: one connection to a running member."""
+
+from __future__ import annotations
+
+import math
+import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from types import TracebackType
+from typing import Any
+
+from coord._backends.control.errors import FAILED, TIMEOUT, USAGE, CommandError
+from coord._backends.control.listener import address_in, target_of
+from coord._backends.control.protocol import (
+    CHUNK_BYTES,
+    DONE,
+    ERROR,
+    ITEM,
+    VERSION,
+    BadControlFrame,
+    ConnectionClosed,
+    FrameReader,
+    receive_frame,
+    send_frame,
+)
+from coord._platform.clock import clock
+from coord._platform.threads import wait_in_slices
+from coord.errors import ConfigurationError
+from coord.transports.address import Address, is_local, parse_bind, parse_peer
+from coord.transports.poller import wait_readable
+
+#: Seconds to wait for an answer beyond the timeout of the operation.
+_MARGIN_SECONDS = 5.0
+#: A node that does not return its status within this many seconds is overloaded.
+_STATUS_SECONDS = 10.0
+
+
+def control_address(text: str | None, data_dir: str | None, *, listen: bool = False) -> Address:
+    """Return a node's control address: `text` if it is set, and otherwise the socket in the data directory.
+
+    See `address_in` for `listen`. Raises ConfigurationError for a missing or invalid address.
+    """
+    if text is None:
+        if data_dir is None:
+            raise ConfigurationError(
+                "No node was specified. "
+                "Pass --data-dir DIR or --control ADDRESS, or set COORD_DATA_DIR or COORD_CONTROL."
+            )
+        return address_in(data_dir, listen=listen)
+    address = parse_bind(text, "control")
+    if address.path.startswith("@"):
+        raise ConfigurationError(
+            f"control: {text!r} is open to every user of this machine. Use a file path, such as ipc:///run/app."
+        )
+    if not is_local(text):
+        raise ConfigurationError(
+            f"control: {text!r} is reachable from other machines, and anyone who connects has full access. "
+            "Use ipc:// or a loopback address."
+        )
+    return address
+
+
+class Unreachable(CommandError):
+    """No node is listening at the control address, or the connection was lost. A retry may succeed."""
+
+
+class ControlClient:
+    """A connection to a running node, usable as a context manager. All failures raise CommandError."""
+
+    def __init__(self, address: Address) -> None:
+        self.address = address
+        self._socket = self._connect()
+        self._reader = FrameReader()
+
+    def _connect(self) -> socket.socket:
+        if not self.address.path:
+            parse_peer(self.address.text, "control")
+        target = target_of(self.address)
+        connection = socket.socket(target.family, socket.SOCK_STREAM)
+        try:
+            connection.settimeout(_MARGIN_SECONDS)
+            connection.connect(target.sockaddr)
+        except OSError as error:
+            connection.close()
+            raise Unreachable(self._connect_error(error)) from error
+        return connection
+
+    def __enter__(self) -> ControlClient:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def call(self, operation: str, timeout: float = _STATUS_SECONDS, **arguments: Any) -> Any:
+        """Send a request and return its result.
+
+        `timeout` is in seconds. It is sent to the node, except for `status`, which never waits.
+        """
+        if operation != "status":
+            arguments["timeout"] = timeout
+        *_, (kind, value) = self._request(operation, arguments, timeout + _MARGIN_SECONDS)
+        assert kind == DONE
+        return value
+
+    def stream(self, operation: str, *, reply_timeout: float | None = None, **arguments: Any) -> Iterator[Any]:
+        """Send a request and yield the response items.
+
+        Raises CommandError if the response is not complete after `reply_timeout` seconds. None means no limit.
+        """
+        for kind, value in self._request(operation, arguments, reply_timeout):
+            if kind == ITEM:
+                yield value
+
+    # -- non-blocking use: poll `fileno`, then call `arrived`
+
+    def begin(self, operation: str, **arguments: Any) -> None:
+        """Send a request without waiting for the response, and make the connection non-blocking."""
+        with self._translate_errors():
+            send_frame(self._socket, [VERSION, operation, arguments])
+        self._socket.setblocking(False)
+
+    def send(self, message: object) -> None:
+        with self._translate_errors():
+            send_frame(self._socket, message)
+
+    def arrived(self) -> list[tuple[str, Any]]:
+        """Return the responses received so far, without blocking.
+
+        Raises CommandError for an error response, and Unreachable if the connection was closed.
+        """
+        with self._translate_errors():
+            try:
+                data = self._socket.recv(CHUNK_BYTES)
+            except BlockingIOError:
+                return []
+            if not data:
+                if self._reader.partial:
+                    raise BadControlFrame("the connection closed in the middle of a frame")
+                raise ConnectionClosed
+            return [_parse_response(frame) for frame in self._reader.feed(data)]
+
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
+    def _request(
+        self, operation: str, arguments: dict[str, Any], reply_timeout: float | None
+    ) -> Iterator[tuple[str, Any]]:
+        deadline = None if reply_timeout is None else clock() + reply_timeout
+        is_readable = partial(wait_readable, [self.fileno()])
+        with self._translate_errors():
+            send_frame(self._socket, [VERSION, operation, arguments])
+            if deadline is None:
+                self._socket.settimeout(None)
+            while True:
+                # With --endpoints, this process has other threads that may receive a signal.
+                wait_in_slices(is_readable, math.inf if deadline is None else deadline - clock())
+                kind, value = _parse_response(receive_frame(self._socket, deadline))
+                yield kind, value
+                if kind == DONE:
+                    return
+
+    @contextmanager
+    def _translate_errors(self) -> Iterator[None]:
+        """Convert errors raised in the block to CommandError with a one-line message."""
+        try:
+            yield
+        except TimeoutError as error:
+            raise CommandError(
+                f"the node at {self.address.text} is not responding; it may be overloaded", TIMEOUT
+            ) from error
+        except ConnectionClosed as error:
+            raise Unreachable(
+                f"the node at {self.address.text} has closed the connection and may have stopped"
+            ) from error
+        except BadControlFrame as error:
+            raise CommandError(f"communication with {self.address.text} failed: {error}") from error
+        except (TypeError, ValueError, OverflowError) as error:
+            raise CommandError(f"the request cannot be sent: {error}", USAGE) from error
+        except OSError as error:
+            raise Unreachable(f"the connection to {self.address.text} was lost: {error}") from error
+
+    def _connect_error(self, error: OSError) -> str:
+        why = error.strerror or error
+        return f"no node is listening at {self.address.text}: {why}. Check that the node is running as this user."
+
+
+def _parse_response(answer: object) -> tuple[str, Any]:
+    """Return the kind and value of a response. Raises CommandError if the node returned an error."""
+    if isinstance(answer, list) and answer:
+        if answer[0] in (ITEM, DONE) and len(answer) == 2:
+            return answer[0], answer[1]
+        if answer[0] == ERROR and len(answer) == 3 and _is_code(answer[1]) and isinstance(answer[2], str):
+            raise CommandError(answer[2], answer[1])
+    raise BadControlFrame("the response has an unknown format")
+
+
+def _is_code(value: object) -> bool:
+    return isinstance(value, int) and FAILED <= value <= TIMEOUT

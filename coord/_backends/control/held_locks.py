@@ -1,0 +1,369 @@
+"""Holds locks in a node on behalf of `coord lock run` and `coord run-if-leader`.
+
+The node promises each command a lease, during which no other client is granted the lock, even if the command dies. If
+the connection is lost, the command's program may still be running, so the node releases the lock only after the lease
+expires. Before a node shuts down, it asks all commands to terminate their programs. If it crashes, the next process
+that runs the member reads the leases from a file (`coord._member.lease_file`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import threading
+from collections.abc import Callable
+from typing import Any
+
+from coord._backends.control.errors import FAILED, NO_QUORUM, TIMEOUT, CommandError
+from coord._backends.control.lock_listing import describe, has_quorum
+from coord._backends.control.protocol import (
+    ENDING,
+    HELD,
+    ITEM,
+    LEASE,
+    LOST,
+    RELEASE,
+    WAITING,
+    BadControlFrame,
+    receive_frame,
+    send_frame,
+)
+from coord._client.lease import REVOKED
+from coord._client.lock_request import LockRequest
+from coord._client.loop import Loop
+from coord._consensus.machine import commands
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.wire.owner_names import shown
+from coord._features.calls.caller import Caller
+from coord._features.calls.steps import WaitStep
+from coord._features.checks import check_name
+from coord._features.hold import Hold, end_of, give_up, reason_of, request_of
+from coord._features.leadership import encode
+from coord._features.lock import ELECTION, Acquisition, Lock, gate_notice
+from coord._member.lease_file import LeaseFile
+from coord._platform.clock import clock
+from coord._platform.descriptors import owned_socket_pair
+from coord._platform.sigpipe import NO_SIGNAL
+from coord._platform.threads import wait_for
+from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown, Unavailable
+from coord.options import Options
+from coord.transports.poller import wait_readable
+
+#: Maximum number of concurrent holds. It is below the connection limit, so that other commands are still served.
+HOLDS_MAX = 48
+#: Seconds between checks of the current holder while a command waits.
+_POLL_SECONDS = 1.0
+#: Seconds that `--timeout 0` waits for the group's response; less than the command waits for this member.
+_TRY_SECONDS = 4.0
+#: Seconds to wait for the rest of a partial frame.
+_FRAME_SECONDS = 1.0
+#: The command is notified only when its lease has been extended by more than this many seconds.
+_GAIN_SECONDS = 0.001
+_STOPPING = "the node is being stopped"
+
+
+class CommandHolds:
+    """The locks and leaderships that a node holds on behalf of commands. Each connection's thread serves one lock."""
+
+    def __init__(self, caller: Caller, directory: str | None) -> None:
+        """Create an empty registry. If `directory` is set, the leases granted to commands are persisted there."""
+        self._caller = caller
+        self._ending = False
+        self._changed = threading.Condition()
+        self._all: set[_CommandHold] = set()
+        self._promises = LeaseFile(directory) if directory is not None else None
+
+    def serve(self, connection: socket.socket, timeout: float | None, wait: bool, **arguments: Any) -> None:
+        """Serve a command's lock request, from acquisition to release.
+
+        Raises ConnectionClosed, BadControlFrame or OSError if the connection fails. The hold ends in any case.
+        """
+        if timeout == 0:
+            # As `Lock.acquire`: try once, without waiting in the queue.
+            timeout, wait = _TRY_SECONDS, False
+        held = _CommandHold(self, self._caller, connection, _CommandLock(self._caller, **arguments))
+        try:
+            with self._changed:
+                if self._ending:
+                    raise CommandError(_STOPPING)
+                if len(self._all) >= HOLDS_MAX:
+                    raise CommandError(
+                        f"{HOLDS_MAX} commands are already holding or waiting for locks on this node; try again later"
+                    )
+                self._all.add(held)
+            held.serve(wait, timeout)
+        finally:
+            with self._changed:
+                self._all.discard(held)
+                self._changed.notify_all()
+            held.close()
+
+    def find(self, sequencer: str) -> Hold:
+        """Return the lock hold that `sequencer` identifies. Raises LockLost if the lock is no longer held."""
+        with self._changed:
+            for held in self._all:
+                if held.sequencer == sequencer:
+                    return held.hold
+        raise LockLost("The command no longer holds its lock. Nothing was changed.")
+
+    def begin_shutdown(self) -> None:
+        """Reject new lock requests, and ask all commands to terminate their programs. Idempotent."""
+        with self._changed:
+            self._ending = True
+            for held in self._all:
+                held.wake()
+
+    def wait_for_programs(self, timeout: float) -> bool:
+        """Block until all supervised programs have exited or their leases have expired (at most `Options.lease`).
+
+        Call this after `begin_shutdown`, while the node is running. Returns False if `timeout` was too short. The
+        most recent leases stay in the file. Idempotent.
+        """
+        with self._changed:
+            wait_for(self._changed, lambda: not self._all, max(0.0, min(timeout, self._caller.options.lease)))
+            if self._promises is not None:
+                self._promises.close()
+            # A remaining hold may just be stuck in its release, so check whether its lease has expired.
+            return all(held.promised <= clock() for held in self._all)
+
+    @property
+    def count(self) -> int:
+        return len(self._all)
+
+    @property
+    def ending(self) -> bool:
+        return self._ending
+
+    def promised(self) -> None:
+        """Persist the lease expiry times. Call this whenever a command's lease changes."""
+        if self._promises is not None:
+            with self._changed:
+                self._promises.write(
+                    max((held.promised for held in self._all), default=0.0),
+                    max((held.promised for held in self._all if held.undelayed), default=0.0),
+                )
+
+
+class _CommandLock(Lock):
+    """A lock whose holds another process uses. It may also be the lock of an election."""
+
+    def __init__(self, caller: Caller, kind: str, name: str, value: Any, **options: Any) -> None:
+        if kind not in ("lock", "election"):
+            raise ConfigurationError(f"kind must be 'lock' or 'election', got {kind!r}")
+        if kind == "lock" and value is not None:
+            raise ConfigurationError("value can be set only for an election")
+        super().__init__(caller, name if kind == "lock" else kind, **options)
+        self.label, self._published = f"{kind} {name!r}", b""
+        if kind == "election":
+            self.name = ELECTION + check_name(name, kind, commands.LOCK_NAME_BYTES_MAX - len(ELECTION))
+            self._published = encode(value)
+
+    def _new_hold(self, loop: Loop, notify: Callable[[Any], None], wait: bool) -> Hold:
+        request = request_of(hold := super()._new_hold(loop, notify, wait))
+        request.value, request.is_delegated = self._published, True
+        return hold
+
+
+class _Withdrawn(Exception):
+    """The command has cancelled its request."""
+
+
+class _CommandHold:
+    """A lock or leadership held for one command. Only `wake` may be called from outside the connection's thread."""
+
+    #: Set once the lock is granted.
+    hold: Hold
+
+    def __init__(self, holds: CommandHolds, caller: Caller, connection: socket.socket, lock: _CommandLock) -> None:
+        #: Expiry of the lease promised to the command, on `clock`; 0 if there is no lease.
+        self.promised = 0.0
+        #: The sequencer that was sent to the command; None until the lock is granted.
+        self.sequencer: str | None = None
+        self._holds = holds
+        self._caller = caller
+        self._loop: Loop = caller.running_loop()
+        self._loop.check()
+        self._connection = connection
+        self._lock = lock
+        #: Whether the lock-delay is too short to cover the rest of the lease if the lock is lost.
+        self.undelayed = False
+        #: With `done`, this makes the object a waiter for `Acquisition`.
+        self.answer: Any = None
+        self._wake_read, self._wake_write = owned_socket_pair()
+        self._wake_read.setblocking(False)
+        self._wake_write.setblocking(False)
+
+    def done(self, answer: Any) -> None:
+        self.answer = answer
+        self.wake()
+
+    def wake(self) -> None:
+        """Wake the connection's thread. Safe to call from any thread."""
+        # If the socket is full, a wake-up is already pending. If it is closed, the hold has ended.
+        with contextlib.suppress(OSError):
+            self._wake_write.send(b"x", NO_SIGNAL)
+
+    def close(self) -> None:
+        self._wake_read.close()
+        self._wake_write.close()
+
+    def serve(self, wait: bool, timeout: float | None) -> None:
+        try:
+            self.hold = self._acquire(wait, timeout)
+        except _Withdrawn:
+            return
+        try:
+            self.undelayed = request_of(self.hold).delay < self._caller.options.session_ttl * NANOSECONDS
+            self.hold.on_lost(self.done)
+            self._maintain()
+        finally:
+            if not end_of(self.hold) or reason_of(self.hold) == REVOKED:
+                # The program may still be running, and a clean stop of this node would release the lock.
+                self._wait_for_lease_expiry()
+                give_up(self.hold)
+
+    # -- before it is granted
+
+    def _acquire(self, wait: bool, timeout: float | None) -> Hold:
+        """Run the library's steps for acquiring a lock, while also listening to the command."""
+        acquisition = Acquisition(self._lock, wait, -1, None)
+        acquisition.seconds, acquisition.fails_fast = float("inf") if timeout is None else timeout, False
+        steps, result = acquisition.steps(lambda loop: self), None
+        try:
+            with contextlib.suppress(StopIteration):
+                while True:
+                    step = steps.send(result)
+                    result = self._wait_for_outcome(acquisition, step.seconds) if isinstance(step, WaitStep) else step()
+        except BaseException as error:
+            acquisition.give_up()
+            if type(error) is not Unavailable:
+                raise
+        if acquisition.hold is None:
+            raise self._not_granted()
+        return acquisition.hold
+
+    def _wait_for_outcome(self, acquisition: Acquisition, seconds: float) -> bool:
+        """Report each new holder to the command until the request has an outcome. Return False on timeout."""
+        assert acquisition.hold is not None
+        request, deadline, reported = request_of(acquisition.hold), clock() + seconds, ""
+        while not request.notified and clock() < deadline:
+            if self._holds.ending:
+                raise CommandError(_STOPPING)
+            if (holder := self._holder(request)) and holder != reported:
+                self._send(WAITING, reported := holder)
+            if self._wait_for_release_request(min(_POLL_SECONDS, max(0.0, deadline - clock()))):
+                raise _Withdrawn
+        return request.notified
+
+    def _holder(self, request: LockRequest) -> str:
+        """Return the current holder, or "" if the lock is free or held by this request.
+
+        This request can appear as the holder before it is notified, because grants are delivered at the end of a loop
+        iteration.
+        """
+        holders = self._caller.view.lock(request.name).holders
+        own = any((holder.session, holder.request) == (request.session, request.id) for holder in holders)
+        return repr(shown(holders[0].owner)) if holders and not own else ""
+
+    def _not_granted(self) -> CommandError:
+        """Return an error that explains why the lock was not granted in time."""
+        what, name = self._lock.label, self._lock.name
+        info = describe(name, self._caller.view.lock(name))
+        if not has_quorum(self._caller):
+            return CommandError(f"{what} was not granted in time: the group has no quorum", NO_QUORUM)
+        if notice := gate_notice(self._caller):
+            return CommandError(f"{what} was not granted in time. {notice}", NO_QUORUM)
+        if info is None:
+            return CommandError(f"{what} was not granted in time, although it is now free", TIMEOUT)
+        holders = ", ".join(
+            f"{holder['owner']!r} (token {holder['token']}, for {holder['held_s']:.1f} s)" for holder in info["holders"]
+        )
+        waiting = f", with {info['waiting']} waiting" if info["waiting"] else ""
+        if holders:
+            return CommandError(f"{what} was not granted in time: held by {holders}{waiting}", TIMEOUT)
+        if pins := self._caller.view.pins(name):
+            why = f"blocked until transaction {pins[0][0]} is finished"
+        elif info["delayed_s"]:
+            why = f"its holder was lost, and the lock-delay ends in {info['delayed_s']:.1f} s"
+        else:
+            why = "other requests are ahead in the queue"
+        return CommandError(f"{what} was not granted in time: {why}{waiting}", TIMEOUT)
+
+    # -- while it is held
+
+    def _maintain(self) -> None:
+        """Keep the command's lease up to date until the lock is released or lost."""
+        hold, ending = self.hold, False
+        options = self._loop.engine.options
+        try:
+            self.sequencer = hold.sequencer
+            self._send(HELD, hold.token, self.sequencer)
+        except CoordError as error:
+            raise CommandError(str(error), FAILED) from error
+        while not hold.lost.is_set():
+            if not self._holds.ending:
+                self._send_lease(options)
+            elif not ending:
+                ending = True
+                self._send(ENDING, _STOPPING)
+            elif clock() >= self.promised:
+                return
+            if self._wait_for_release_request(options.keepalive / 2):
+                self._release()
+                return
+        self._send(LOST, reason_of(hold))
+
+    def _send_lease(self, options: Options) -> None:
+        """Send the new expiry time to the command if the lease has been renewed."""
+        # In this order, a pause between the two lines makes the promised lease shorter, and never longer.
+        now = clock()
+        ends_at = now + self.hold.remaining()
+        if ends_at > max(now, self.promised + _GAIN_SECONDS):
+            self.promised = ends_at
+            self._holds.promised()
+            self._send(LEASE, ends_at - (options.lease - options.jeopardy), ends_at)
+
+    def _release(self) -> None:
+        self.promised = 0.0
+        try:
+            self.hold.release()
+        except NotHeld:
+            return  # the lock was just lost, but the command no longer needs it
+        except OutcomeUnknown as error:
+            raise CommandError(str(error), TIMEOUT) from error
+        finally:
+            self._holds.promised()
+
+    def _wait_for_lease_expiry(self) -> None:
+        """Wait for the lease that was promised to the command to expire. Its program has been killed by then."""
+        while (left := self.promised - clock()) > 0:
+            if self.hold.lost.is_set() and reason_of(self.hold) != REVOKED:
+                return  # the loss may be only local, so keep the lease on record for the member's next process
+            if wait_readable([self._wake_read.fileno()], left):
+                self._drain()
+        self.promised = 0.0
+        self._holds.promised()
+
+    # -- helpers
+
+    def _send(self, *item: object) -> None:
+        send_frame(self._connection, [ITEM, list(item)])
+
+    def _wait_for_release_request(self, seconds: float) -> bool:
+        """Wait for an event, and return whether the command requested a release.
+
+        Raises ConnectionClosed if the command disconnected.
+        """
+        ready = wait_readable([self._connection.fileno(), self._wake_read.fileno()], seconds)
+        if self._wake_read.fileno() in ready:
+            self._drain()
+        if self._connection.fileno() not in ready:
+            return False
+        if receive_frame(self._connection, clock() + _FRAME_SECONDS) != [RELEASE]:
+            raise BadControlFrame("only a release frame is allowed while a lock is requested or held")
+        return True
+
+    def _drain(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            while self._wake_read.recv(64):
+                pass

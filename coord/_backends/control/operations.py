@@ -1,0 +1,377 @@
+"""The operations that `coord` commands can request. They run in a member or in a client of the group.
+
+A function's signature is its wire format, so parameters must keep their names and types. A server drops the connection
+if it does not know an operation. Before a command uses a new one, it must check `operations` in the `status` result,
+which older members omit.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import asdict
+from functools import partial
+from typing import Any, TypeVar, cast
+
+from coord._backends.control.errors import FAILED, NO_QUORUM, NOT_LEADER, USAGE, CommandError
+from coord._backends.control.lock_listing import list_locks, list_sessions
+from coord._backends.control.protocol import ConnectionClosed
+from coord._backends.control.requests import ControlOperation, ControlRequest
+from coord._backends.control.state_export import report_hashes, snapshot_state
+from coord._consensus.machine import commands
+from coord._consensus.machine.sessions import ENDING
+from coord._features.calls.config_writes import outcome
+from coord._features.calls.revocation import revoke
+from coord._features.checks import NAME_BYTES_MAX, check_name
+from coord._features.jobs import records as job_records
+from coord._features.jobs.cleanup import commit_start
+from coord._features.jobs.invocation import count
+from coord._features.jobs.rules import Period, Put, Update
+from coord._features.jobs.store import CoordinatorStore
+from coord._features.transactions.records import TransactionRecords, TransactionStatus
+from coord._member.replica import Replica, member_of
+from coord._platform.gil import yield_gil
+from coord._version import __version__
+from coord.errors import Conflict, Unavailable
+from coord.transports.poller import wait_readable
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+#: Seconds between checks that the reader of an idle watch is still connected.
+_POLL_SECONDS = 1.0
+_BYTES_PER_ITEM = 1 << 20
+_LOCKS_PER_ITEM = 20
+#: Options that the first release lacks. `coord doctor` of older releases fails on an unknown name in `options`.
+_LATER_OPTIONS = ("transaction_grace", "max_registers", "snapshot_bytes", "metric_patterns")
+
+OPERATIONS: dict[str, ControlOperation] = {}
+
+
+def _operation(name: str, *, needs_member: bool = False) -> Callable[[F], F]:
+    """Register the decorated function as the operation `name`."""
+
+    def register(function: F) -> F:
+        OPERATIONS[name] = ControlOperation(name, function, needs_member)
+        return function
+
+    return register
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# The group.
+
+
+@_operation("status")
+def _status(request: ControlRequest) -> dict[str, Any]:
+    status = {**asdict(request.node.status()), "control": request.statistics(), "operations": list(OPERATIONS)}
+    if not status["members"]:  # never true of a stopped member's stored state, which has no loop
+        engine = request.caller.running_loop().engine
+        if isinstance(engine, Replica) and engine.elastic is not None:
+            notice = request.spare_notice()
+            status["waiting"], status["spare"] = notice or request.node.health().ready(), bool(notice)
+    return status
+
+
+@_operation("settings", needs_member=True)
+def _settings(request: ControlRequest, timeout: float) -> dict[str, Any]:
+    """Return the node's settings (excluding secrets), its release, and the members' supported protocol versions."""
+    replica = member_of(request.caller.running_loop())
+    membership, options = replica.core.membership, asdict(request.node.options)
+    later = {name: options.pop(name) for name in _LATER_OPTIONS}
+    return {
+        "bind": request.bind,
+        "encrypted": request.encrypted,
+        "options": options,
+        "later_options": later,
+        "registers": replica.registers.paxos is not None,
+        "voters": replica.seeds.voters,
+        "expect": replica.seeds.expect,
+        "dns": None if replica.seeds.dns is None else str(replica.seeds.dns),
+        "release": __version__,
+        "protocol": membership.protocol,
+        "speaks": {name: member.protocol for name, member in membership.members.items()},
+    }
+
+
+@_operation("history")
+def _history(request: ControlRequest, timeout: float) -> list[dict[str, Any]]:
+    return [asdict(change) for change in request.node.cluster.history(timeout)]
+
+
+@_operation("transfer")
+def _transfer(request: ControlRequest, to: str | None, timeout: float) -> str | None:
+    status = request.node.status()
+    if status.role not in ("leader", "client"):
+        known = f"Run this command on {status.leader!r}." if status.leader else "It does not know of a leader."
+        raise CommandError(f"{status.name!r} is not the leader, so it cannot transfer leadership. {known}", NOT_LEADER)
+    if to is not None and to not in {member.name for member in status.members}:
+        raise CommandError(f"{to!r} is not a member of the group. `coord members` lists the members.", USAGE)
+    try:
+        request.node.cluster.transfer_leadership(to, timeout)
+    except Unavailable as error:
+        code = request.exit_code(error)
+        raise CommandError(str(error), code if code == NO_QUORUM else FAILED) from error
+    return request.node.cluster.leader()
+
+
+@_operation("member")
+def _member(
+    request: ControlRequest, change: str, name: str, address: str | None, learner: bool, force: bool, timeout: float
+) -> None:
+    cluster = request.node.cluster
+    if change in ("add", "replace") and address is None:
+        raise CommandError(f"Cannot {change} {name!r}: the member's address is missing.", USAGE)
+    if change == "add":
+        cluster.add(name, address or "", learner=learner, timeout=timeout)
+    elif change == "replace":
+        cluster.replace(name, address or "", force=force, timeout=timeout)
+    elif change == "remove":
+        cluster.remove(name, force=force, timeout=timeout)
+    elif change == "promote":
+        cluster.promote(name, timeout=timeout)
+    elif change == "demote":
+        cluster.demote(name, timeout=timeout)
+    else:
+        raise CommandError(f"Unknown membership change {change!r}.", USAGE)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# The config map. It checks keys and values itself.
+
+
+@_operation("get")
+def _get(request: ControlRequest, key: str, linearizable: bool, timeout: float) -> dict[str, Any] | None:
+    entry = request.node.config.entry(key, linearizable=linearizable, timeout=timeout)
+    return None if entry is None else asdict(entry)
+
+
+@_operation("put")
+def _put(request: ControlRequest, key: str, value: Any, revision: int | None, ttl: float | None, timeout: float) -> int:
+    config = request.node.config
+    if revision is None:
+        return config.put(key, value, ttl=ttl, timeout=timeout)
+    return config.compare_and_set(key, value, revision=revision, ttl=ttl, timeout=timeout)
+
+
+@_operation("delete")
+def _delete(request: ControlRequest, key: str, revision: int | None, timeout: float) -> bool:
+    return request.node.config.delete(key, revision=revision, timeout=timeout)
+
+
+@_operation("commit")
+def _commit(
+    request: ControlRequest, revisions: dict[str, int], puts: list[Any], sequencer: str | None, timeout: float
+) -> bool:
+    """Write each `(key, value, ttl)` in `puts` in a single transaction. Returns False on a conflict.
+
+    Each key in `revisions` must be at the given revision. If `sequencer` is set, it must identify a lock that this
+    server granted and that is still held.
+    """
+    store = CoordinatorStore(request.caller, timeout=timeout)
+    if sequencer is not None:
+        store.hold = request.holds.find(sequencer)
+    try:
+        store.commit(Update(revisions, [Put(*put) for put in puts]), fenced=sequencer is not None)
+    except Conflict:
+        return False
+    return True
+
+
+@_operation("job_start")
+def _job_start(
+    request: ControlRequest,
+    name: str,
+    key: str,
+    explicit: bool,
+    attempts: int | None,
+    revisions: dict[str, int],
+    puts: list[Any],
+    sequencer: str,
+    timeout: float,
+) -> bool:
+    """Record the start of a job run, as `commit` does, and delete the job's old records."""
+    period = Period(check_name(name, "job", NAME_BYTES_MAX), job_records.check_key(key), explicit, attempts)
+    return commit_start(request.caller, period, partial(_commit, request, revisions, puts, sequencer, timeout))
+
+
+@_operation("job_ran")
+def _job_ran(request: ControlRequest, name: str, seconds: float, failed: bool, timeout: float) -> None:
+    """Record a job run from `coord once run` in the metrics."""
+    check_name(name, "job", NAME_BYTES_MAX)
+    if not 0 <= seconds < math.inf:
+        raise CommandError(f"seconds must be a finite, non-negative number, got {seconds!r}", USAGE)
+    request.caller.running_loop().engine.counters.job_ran(job_records.LOCK + name, seconds, failed=failed)
+    count(request.caller, job_records.FAILED if failed else job_records.RAN)
+
+
+@_operation("ls")
+def _ls(request: ControlRequest, prefix: str) -> None:
+    request.send_pages(request.node.config.keys(prefix))
+
+
+@_operation("items")
+def _items(request: ControlRequest, prefix: str) -> None:
+    for pair in request.node.config.items(prefix):
+        request.send(pair)
+
+
+@_operation("watch")
+def _watch(request: ControlRequest, prefix: str, from_revision: int | None, initial: bool) -> None:
+    watch = request.node.config.watch(prefix, from_revision=from_revision, initial=initial, timeout=_POLL_SECONDS)
+    with watch:
+        # The command sends no more data, so a readable socket means that the command or the server is closing it.
+        while not wait_readable([request.connection.fileno()], 0.0):
+            for event in watch:
+                request.send(asdict(event))
+    raise ConnectionClosed
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Locks and sessions.
+
+
+@_operation("hold")
+def _hold(
+    request: ControlRequest,
+    kind: str,
+    name: str,
+    shared: bool,
+    permits: int,
+    priority: int,
+    lock_delay: float | None,
+    value: Any,
+    wait: bool,
+    timeout: float | None,
+) -> None:
+    request.holds.serve(
+        request.connection,
+        timeout,
+        kind=kind,
+        name=name,
+        shared=shared,
+        permits=permits,
+        priority=priority,
+        lock_delay=lock_delay,
+        value=value,
+        wait=wait,
+    )
+
+
+@_operation("locks")
+def _locks(request: ControlRequest, prefix: str) -> None:
+    for locks in list_locks(request.caller, prefix, _LOCKS_PER_ITEM):
+        request.send(locks)
+
+
+@_operation("revoke")
+def _revoke(request: ControlRequest, name: str, session: str, token: int, timeout: float) -> bool:
+    return revoke(request.caller, name, int(session, 16), token, timeout)
+
+
+@_operation("sessions", needs_member=True)
+def _sessions(request: ControlRequest, timeout: float) -> None:
+    request.send_pages(list_sessions(request.caller, timeout))
+
+
+@_operation("end_session")
+def _end_session(request: ControlRequest, session: str, timeout: float) -> None:
+    request.node.cluster.end_session(int(session, 16), timeout=timeout)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Two-phase commit.
+
+
+@_operation("transactions")
+def _transactions(request: ControlRequest, timeout: float) -> None:
+    for status in request.node.transactions.in_doubt(timeout=timeout):
+        request.send(asdict(status))
+
+
+@_operation("transaction")
+def _transaction(request: ControlRequest, id: str, timeout: float) -> dict[str, Any]:
+    return _described(request, request.node.transactions.status(id, timeout=timeout), timeout)
+
+
+@_operation("resolve")
+def _resolve(
+    request: ControlRequest, id: str, outcome: str | None, finished: list[str], timeout: float
+) -> dict[str, Any]:
+    # `resolve` rejects unknown outcomes.
+    status = request.node.transactions.resolve(id, outcome=cast(Any, outcome), finished=finished, timeout=timeout)
+    return _described(request, status, timeout)
+
+
+def _described(request: ControlRequest, status: TransactionStatus, timeout: float) -> dict[str, Any]:
+    """Return the status as a dict, with a `foreign` flag that marks a transaction from another group.
+
+    For such a transaction, the state "no longer known" does not mean that it was aborted.
+    """
+    return {**asdict(status), "foreign": TransactionRecords(request.caller, timeout).is_known_foreign(status.id)}
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Registers.
+
+
+@_operation("register_get")
+def _register_get(request: ControlRequest, name: str, timeout: float) -> dict[str, Any] | None:
+    entry = request.node.register(name).entry(timeout=timeout)
+    return None if entry is None else {"name": name, "value": entry.value, "version": entry.version}
+
+
+@_operation("register_set")
+def _register_set(request: ControlRequest, name: str, value: Any, version: int | None, timeout: float) -> int:
+    register = request.node.register(name)
+    if version is None:
+        return register.set(value, timeout=timeout)
+    return register.compare_and_set(value, version=version, timeout=timeout)
+
+
+@_operation("registers")
+def _registers(request: ControlRequest, prefix: str, decisions: bool, timeout: float) -> None:
+    request.send_pages(request.node.registers(prefix, decisions=decisions, timeout=timeout))
+
+
+@_operation("forget")
+def _forget(request: ControlRequest, name: str, timeout: float) -> bool:
+    return request.node.forget(name, timeout=timeout)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# The whole state.
+
+
+@_operation("snapshot", needs_member=True)
+def _snapshot(request: ControlRequest, linearizable: bool, timeout: float) -> None:
+    """Send the backup metadata, followed by the current state. This does not block writes."""
+    if linearizable:
+        request.node.config.entry("coord", linearizable=True, timeout=timeout)
+    description, cut = request.caller.running_loop().call(partial(snapshot_state, request.caller), timeout)
+    request.send(description)
+    for chunk in cut.chunks(yield_gil):
+        request.send_pages(chunk, _BYTES_PER_ITEM)
+
+
+@_operation("hash", needs_member=True)
+def _hash(request: ControlRequest, timeout: float) -> dict[str, Any]:
+    report: dict[str, Any] = request.caller.running_loop().call(partial(report_hashes, request.caller), timeout)
+    return report
+
+
+@_operation("move")
+def _move(request: ControlRequest, step: list[Any], timeout: float) -> list[Any]:
+    """Propose `commands.move` with the arguments in `step`, and return the fields of a `Progress`."""
+    if [type(field) for field in step] not in ([], [int, str, str, str, str]):
+        raise CommandError("The request is not a valid move step.", USAGE)
+    reply = request.caller.propose(commands.move, tuple(step), timeout)
+    outcome(reply, request.caller.view.config)
+    return list(reply[3:])
+
+
+@_operation("move_keys")
+def _move_keys(request: ControlRequest, timeout: float) -> None:
+    """Send all config keys, except ephemeral keys and internal session keys."""
+    for key, record in request.caller.config_as_of(True, timeout).range("")[1]:
+        if not record.session and not key.startswith(ENDING):
+            request.send([key, record.value, record.expires_at])

@@ -1,0 +1,129 @@
+"""The backend that `coord.connect` and `coord.Client` use for an etcd address."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from typing import Literal, NoReturn, cast
+
+from coord._backends.client import ClientBackend
+from coord._backends.etcd import kv
+from coord._backends.etcd.address import parse
+from coord._backends.etcd.engine import EtcdEngine
+from coord._backends.etcd.gateway import Gateway
+from coord._backends.etcd.layout import Layout
+from coord._backends.etcd.view import UNSUPPORTED, EtcdReader, EtcdView
+from coord._backends.etcd.workers import Wakeups
+from coord._client.loop import Loop
+from coord._client.view import GroupView
+from coord._consensus.security.keys import Keys
+from coord._features.calls.config_writes import Entry, check_prefix
+from coord._features.calls.status import Status
+from coord._features.config_map import ConfigMap
+from coord._features.coordinator import Coordinator
+from coord.errors import Unsupported
+from coord.health import Health
+from coord.metrics.default_registry import Registry
+from coord.transports.base import Transport
+
+
+class EtcdBackend(ClientBackend):
+    """Implements `coord._features.backend.Backend` for a group that is stored in etcd."""
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        address: str,
+        *,
+        name: str | None,
+        cache: Sequence[str],
+        keys: Keys | None,
+        home: Literal["any", "leader"],
+        registry: Registry | None = None,
+        metrics: int | str | None = None,
+    ) -> None:
+        super().__init__(
+            coordinator, (), name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
+        )
+        if keys is not None or cache or home != "any":
+            raise Unsupported(
+                "keys=, cache= and home= are not supported on etcd. Nothing was started. Put the login and "
+                "certificates in the address, and use config.watch to keep a local copy."
+            )
+        self._options = self._caller.options
+        # The timeout must leave time to fail over past unresponsive servers before the session is in jeopardy.
+        self._gateway = Gateway(parse(address), timeout=min(2.0, max(0.5, self._options.session_ttl / 5)))
+        self._layout = Layout(self._caller.group)
+        self._caller.unsupported = UNSUPPORTED
+        self._caller.writes_serially = True
+
+    def status(self) -> Status:
+        """Return the group's status. Raises Unavailable if etcd has no quorum.
+
+        The term is etcd's term, and the log indexes are set to etcd's revision. The status lists no leader and no
+        members.
+        """
+        loop, view = self._caller.running_loop(), cast(EtcdView, self._caller.view)
+        with view.reading(None) as deadline:
+            answer = view.probe(deadline)
+        revision = kv.revision_of(answer)
+        return Status(
+            name=self._caller.name,
+            group=self._caller.group,
+            cluster_id=loop.engine.identity.cluster_id,
+            role="client",
+            term=kv.term_of(answer),
+            leader=None,
+            commit_index=revision,
+            applied_index=revision,
+            last_index=revision,
+            first_index=0,
+            state_hash="",
+            members=(),
+            quorum_ok=True,
+            loop_lag=loop.lag,
+            started_at=loop.started_at,
+        )
+
+    @property
+    def home(self) -> str | None:
+        """The host and port of the server that this client is using, or None while no server responds."""
+        self._caller.running_loop().check()
+        return None if self._gateway.all_failed else self._gateway.server
+
+    def health(self) -> Health:
+        return _EtcdHealth(self._caller, self._caller.group)
+
+    def _make_loop(self) -> Loop:
+        wakeups = Wakeups(self._gateway)
+
+        def build(loop: Loop, rng: random.Random) -> EtcdEngine:
+            return EtcdEngine(loop, self._gateway, wakeups.poller, self._layout, self._options, self._caller.owner)
+
+        return Loop(self._caller.name, cast(Transport, wakeups), build, beat=self._options.keepalive)
+
+    def _make_view(self, loop: Loop) -> GroupView:
+        return EtcdView(self._caller, loop, self._gateway, self._layout)
+
+    def _await_attached(self, loop: Loop, deadline: float) -> bool:
+        return bool(loop.when(lambda: loop.engine.own.is_open or None, deadline))
+
+
+class EtcdConfigMap(ConfigMap):
+    def entries(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[Entry]:
+        reader = self._caller.config_as_of(linearizable, timeout)
+        if isinstance(reader, EtcdReader):
+            return reader.entries(check_prefix(prefix))
+        return super().entries(prefix, linearizable=linearizable, timeout=timeout)  # under `coord.testing.in_memory`
+
+
+class _EtcdHealth(Health):
+    def _make_report(self, loop: Loop) -> NoReturn:
+        raise Unsupported("The status report is not supported on etcd. Use etcd's own metrics instead.")
+
+    def _why_not_ready(self, loop: Loop) -> str:
+        view = cast(EtcdView, self._caller.view)
+        return "" if view.is_ready() else view.gateway.report()
+
+    def _why_not_leader(self, loop: Loop) -> str:
+        return "the leader is an etcd server"

@@ -1,0 +1,329 @@
+"""Implements reads for a group in etcd. They run on the caller's thread and are always linearizable.
+
+A read therefore never returns older data than a previous read, regardless of which server responds.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, NoReturn
+from urllib.parse import unquote
+from weakref import WeakKeyDictionary
+
+from coord._backends.etcd import kv
+from coord._backends.etcd.engine import EtcdEngine
+from coord._backends.etcd.feed import WatchFeed
+from coord._backends.etcd.gateway import Gateway, Json
+from coord._backends.etcd.layout import Layout, from_etcd, record_of, session_of
+from coord._backends.etcd.lock_state import EXCLUSIVE, TAKEN, ClaimKey, LockClaim, LockState
+from coord._client.loop import Loop
+from coord._client.remote.subscriptions import KeyMirror, WatchSink
+from coord._client.view import ConfigReader, HoldName, LeaderInfo, LockFacts, PrefixCopy, timeout_error
+from coord._client.watches import Watch
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.lock_table import Delay, HoldRecord, Waiting
+from coord._consensus.machine.records import DELETE, PUT, KeyChange, KeyRecord
+from coord._consensus.wire.owner_names import shown
+from coord._features.calls.caller import Caller, Feature
+from coord._features.calls.config_writes import Entry, entry_of
+from coord._features.calls.remote_view import is_valid_key_text
+from coord._platform.threads import copy_error
+from coord.errors import CoordError, Unavailable, Unsupported
+
+#: Maximum seconds between polls while waiting for etcd to reach a revision.
+_POLL_SECONDS = 0.1
+
+
+#: The features that etcd lacks, each with the message of its error.
+UNSUPPORTED: dict[Feature, str] = {
+    "cluster": "`cluster` is not supported on etcd. Nothing was done. Manage etcd's members with etcdctl.",
+    "registers": (
+        "Registers and decisions are not supported on etcd. Nothing was done. Use config.compare_and_set or "
+        "config.setdefault instead."
+    ),
+    "transactions": (
+        "Transactions with participants are not supported on etcd. Nothing was done. To change only the config map, "
+        "use config.transaction()."
+    ),
+}
+
+
+def _refusal(feature: Feature) -> Callable[..., NoReturn]:
+    def refuse(*arguments: Any, **keywords: Any) -> NoReturn:
+        raise Unsupported(UNSUPPORTED[feature])
+
+    return refuse
+
+
+class EtcdView:
+    """Implements `coord._client.view.View`."""
+
+    history = transfer = change = _refusal("cluster")
+    stem = transaction = transactions = await_decision = _refusal("transactions")
+    operate = _refusal("registers")
+
+    def __init__(self, caller: Caller, loop: Loop, gateway: Gateway, layout: Layout) -> None:
+        self._caller, self._loop = caller, loop
+        self.gateway, self.layout = gateway, layout
+        self.config: ConfigReader = EtcdReader(self, None, 0)
+        self._feeds: WeakKeyDictionary[Watch, WatchFeed] = WeakKeyDictionary()
+
+    @property
+    def engine(self) -> EtcdEngine:
+        engine: Any = self._loop.engine
+        assert isinstance(engine, EtcdEngine)
+        return engine
+
+    @contextmanager
+    def reading(self, timeout: float | None, min_revision: int = 0) -> Iterator[float]:
+        """Wait for etcd to reach `min_revision`, then yield the deadline for the requests of one API call."""
+        loop = self._caller.running_loop()
+        loop.check()
+        loop.waiter()  # which raises on a thread that must not wait
+        deadline = self._caller.deadline(loop, timeout)
+        try:
+            while self.gateway.revision < min_revision and kv.revision_of(self.probe(deadline)) < min_revision:
+                loop.back_off(min(_POLL_SECONDS, deadline - loop.clock()))
+            yield deadline
+        except Unavailable:
+            if self.gateway.revision < min_revision and not self.gateway.all_failed:
+                raise Unavailable(f"etcd did not reach revision {min_revision} in time. Nothing was read.") from None
+            raise self._caller.no_answer(True, timeout) from None
+
+    def probe(self, deadline: float) -> Json:
+        """Make a linearizable read to get a response header with the current revision and term."""
+        return self.gateway.call("kv/range", kv.one(self.layout.epoch), deadline)
+
+    # -- the config map
+
+    def config_as_of(
+        self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
+    ) -> ConfigReader:
+        return EtcdReader(self, timeout, min_revision or 0)
+
+    def age(self) -> float:
+        return self._loop.clock() - self.engine.leader_confirmed_at
+
+    def group_time(self) -> int:
+        """Return the local clock's time in nanoseconds.
+
+        No shared clock is needed, because etcd reports only durations and never timestamps.
+        """
+        return int(self._loop.clock() * NANOSECONDS)
+
+    def local_member(self) -> None:
+        """Return None, because a group in etcd has no coord members."""
+
+    def saw(self, revision: int) -> None:
+        """Do nothing. Reads are linearizable, so they already include this revision."""
+
+    def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
+        loop, layout, waiter = self._loop, self.layout, self._loop.waiter()
+        loop.check()
+        if not is_valid_key_text(watch.prefix):
+            return  # no valid key has this prefix
+        sink = WatchSink(watch, initial, watch.conflates, waiter.done, lambda: feed.close())
+        notify = sink.begin
+
+        def changed(pairs: list[kv.Pair], revision: int) -> None:
+            nonlocal notify
+            notify(_changes(layout, pairs), revision)
+            notify = sink.changed
+
+        span = (kv.one if watch.exact else kv.under)(layout.key(watch.prefix))
+        feed: WatchFeed = WatchFeed(
+            self.engine.feeds.context,
+            span,
+            changed,
+            sink.end,
+            first=from_revision,
+            skips_compacted=watch.conflates,
+            initial=initial,
+        )
+        self._feeds[watch] = feed
+        loop.post(partial(self.engine.start_feed, feed))
+        if not waiter.wait(self._caller.default_timeout):
+            raise self._caller.no_answer(True, None)
+        if isinstance(waiter.answer, CoordError):
+            raise copy_error(waiter.answer)
+
+    def unwatch(self, watch: Watch) -> None:
+        feed = self._feeds.pop(watch, None)
+        if feed is not None:
+            feed.close()
+
+    def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
+        return _PrefixMirror(self.engine, prefix, changed, ended)
+
+    # -- locks
+
+    def lock(self, name: str, timeout: float | None = None) -> LockFacts:
+        delays: dict[int, Delay] = {}
+        with self.reading(timeout) as deadline:
+            state, now = self._lock(name, b"", deadline), time.time_ns()
+            for claim, pair in state.delays.values():
+                until = now + (kv.lifetime(self.gateway, pair.lease, deadline)[0] + 1) * NANOSECONDS
+                delay = until, 0 if claim.shared else until, claim.owner
+                delays[claim.slot] = max(delay, delays.get(claim.slot, delay))
+        holders = [_hold(name, one) for one in state.holders.values()]
+        queue = [_waiting(name, one) for one in state.queue.values()]
+        return LockFacts(now, True, state.permits, holders, queue, delays)
+
+    def lock_names(self, prefix: str) -> list[str]:
+        with self.reading(None) as deadline:
+            span = {**kv.under(self.layout.lock(prefix)[:-1]), "keys_only": True}
+            pairs = kv.scan(self.gateway, span, deadline)[1]
+        return sorted({unquote(pair.key[len(self.layout.locks) :].partition(b"/")[0]) for pair in pairs})
+
+    def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
+        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
+        return [(name, self.lock(name, max(0.0, deadline - loop.clock()))) for name in names]
+
+    def leader_info(self, name: str) -> LeaderInfo | None:
+        with self.reading(None) as deadline:
+            return _leader_info(self._lock(name, EXCLUSIVE, deadline))
+
+    def observe(
+        self, name: str, on_change: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
+    ) -> Callable[[], None]:
+        return self.engine.follow_lock(name, EXCLUSIVE, lambda state: on_change(_leader_info(state)), ended).close
+
+    def is_held(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
+        if not is_valid_key_text(hold.name) or hold.cluster != self.engine.identity.cluster_id:
+            return False
+        with self.reading(timeout) as deadline:
+            found = self._lock(hold.name, TAKEN, deadline).holders.get((hold.session, hold.request))
+        return found is not None and (found.token, found.claim.shared) == (hold.token, hold.shared)
+
+    def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
+        return ()
+
+    def _lock(self, name: str, part: bytes, deadline: float) -> LockState:
+        prefix = self.layout.lock(name)
+        return LockState(prefix, *kv.scan(self.gateway, kv.under(prefix + part), deadline))
+
+    # -- the cluster
+
+    def leader(self) -> str | None:
+        return None
+
+    def is_ready(self) -> bool:
+        return self.engine.may_decide() and self.age() < self._caller.options.jeopardy
+
+    def lacks_majority(self) -> bool:
+        return False
+
+    def no_answer(self, unsent: bool, seconds: float) -> CoordError:
+        return timeout_error(unsent, seconds, self.gateway.report(), None)
+
+
+class EtcdReader:
+    """Implements `coord._client.view.ConfigReader`."""
+
+    def __init__(self, view: EtcdView, timeout: float | None, min_revision: int) -> None:
+        self._view, self._gateway, self._layout = view, view.gateway, view.layout
+        self._reading = partial(view.reading, timeout, min_revision)
+
+    @property
+    def revision(self) -> int:
+        with self._reading() as deadline:
+            return kv.revision_of(self._view.probe(deadline))
+
+    def __len__(self) -> int:
+        with self._reading() as deadline:
+            request = {**kv.under(self._layout.config), "count_only": True}
+            return int(self._gateway.call("kv/range", request, deadline).get("count", 0))
+
+    def value(self, key: str) -> bytes | None:
+        with self._reading() as deadline:
+            return next((from_etcd(pair.value) for pair in self._find(key, deadline)), None)
+
+    def get(self, key: str) -> KeyRecord | None:
+        with self._reading() as deadline:
+            return next((self._with_expiry(pair, deadline) for pair in self._find(key, deadline)), None)
+
+    def entries(self, prefix: str) -> list[Entry]:
+        """Return the entries under `prefix`, including their expiry times, which `range` omits. This costs one extra
+        request for each key that has a TTL."""
+        with self._reading() as deadline:
+            pairs = self._scan(prefix, keys_only=False)[1]
+            records = [(self._layout.name(pair.key), self._with_expiry(pair, deadline)) for pair in pairs]
+        now = self._view.group_time()
+        return [entry_of(key, record, now) for key, record in records]
+
+    def range(self, prefix: str = "") -> tuple[int, list[tuple[str, KeyRecord]]]:
+        revision, pairs = self._scan(prefix, keys_only=False)
+        return revision, [(self._layout.name(pair.key), record_of(pair)) for pair in pairs]
+
+    def keys(self, prefix: str = "") -> list[str]:
+        return [self._layout.name(pair.key) for pair in self._scan(prefix, keys_only=True)[1]]
+
+    def _with_expiry(self, pair: kv.Pair, deadline: float) -> KeyRecord:
+        if not pair.lease or session_of(pair):
+            return record_of(pair)
+        now, left = self._view.group_time(), kv.lifetime(self._gateway, pair.lease, deadline)[0]
+        return record_of(pair)._replace(expires_at=now + left * NANOSECONDS)
+
+    def _find(self, key: str, deadline: float) -> list[kv.Pair]:
+        if not is_valid_key_text(key):
+            return []
+        return kv.pairs_of(self._gateway.call("kv/range", kv.one(self._layout.key(key)), deadline))
+
+    def _scan(self, prefix: str, *, keys_only: bool) -> tuple[int, list[kv.Pair]]:
+        if not is_valid_key_text(prefix):
+            return self.revision, []
+        with self._reading() as deadline:
+            return kv.scan(self._gateway, {**kv.under(self._layout.key(prefix)), "keys_only": keys_only}, deadline)
+
+
+class _PrefixMirror(KeyMirror):
+    """A local copy of the keys that a recipe watches. Runs on the loop thread."""
+
+    def __init__(
+        self, engine: EtcdEngine, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]
+    ) -> None:
+        super().__init__(lambda: engine.defer(changed), ended)
+        layout = engine.layout
+        self._feed = engine.follow(
+            kv.under(layout.key(prefix)),
+            lambda pairs, revision: self.changed(_changes(layout, pairs), revision),
+            self.end,
+        )
+
+    def close(self) -> None:
+        self._feed.close()
+
+
+def _changes(layout: Layout, pairs: list[kv.Pair]) -> list[KeyChange]:
+    return [
+        KeyChange(PUT, layout.name(pair.key), record_of(pair), pair.revision, False)
+        if pair.version
+        else KeyChange(DELETE, layout.name(pair.key), None, pair.revision, False)
+        for pair in pairs
+    ]
+
+
+def _published(claim: LockClaim) -> bytes:
+    return from_etcd(claim.value.encode(errors="replace")) if claim.value else b""
+
+
+def _hold(name: str, found: ClaimKey) -> HoldRecord:
+    claim, pair = found
+    rest = claim.delay * NANOSECONDS, _published(claim), claim.since, pair.created
+    return HoldRecord(name, claim.session, claim.request, claim.owner, claim.shared, claim.slot, found.token, *rest)
+
+
+def _waiting(name: str, found: ClaimKey) -> Waiting:
+    claim, pair = found
+    rest = claim.delay * NANOSECONDS, _published(claim), claim.since, pair.created
+    return Waiting(name, claim.session, claim.request, claim.owner, claim.shared, claim.priority, *rest)
+
+
+def _leader_info(state: LockState) -> LeaderInfo | None:
+    for found in state.holders.values():
+        since = max(0.0, (time.time_ns() - found.claim.since) / NANOSECONDS)
+        return LeaderInfo(shown(found.claim.owner), found.token, _published(found.claim), since)
+    return None

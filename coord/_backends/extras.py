@@ -1,0 +1,57 @@
+"""Checks that the etcd backend can be imported. It is loaded lazily, and needs the optional urllib3 package."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from importlib.util import module_from_spec
+
+import coord._version as version
+from coord._platform import forks
+from coord.errors import ConfigurationError
+
+#: A fork waits for the import, because a child cannot finish importing a module that its parent has started.
+_importing = forks.ForkGuard()
+_checked = False
+
+
+@contextmanager
+def loading_etcd() -> Iterator[None]:
+    """Check that `coord._backends.etcd` can be imported. Put the import inside this context manager.
+
+    Raises ConfigurationError if the `etcd` extra is not installed. Raises ImportError if the installed release of coord
+    differs from the release that this process imported.
+    """
+    global _checked
+    forks.install_hooks()
+    with _importing.lock:
+        if not _checked:
+            _check_urllib3()
+            _check_release()
+            _checked = True
+        yield
+
+
+def _check_urllib3() -> None:
+    with suppress(ImportError):
+        from urllib3 import HTTPResponse
+
+        if hasattr(HTTPResponse, "read1"):
+            return
+    raise ConfigurationError("The etcd backend needs urllib3 2.2 or later: pip install 'coord[etcd]'")
+
+
+def _check_release() -> None:
+    spec = version.__spec__
+    assert spec is not None and spec.loader is not None, "the version module has no loader"
+    installed = module_from_spec(spec)
+    failure = f"Cannot load the etcd backend. This process imported release {version.__version__} of coord"
+    try:
+        spec.loader.exec_module(installed)
+    except OSError as error:
+        raise ImportError(
+            f"{failure} and can no longer read it ({error}). Create the first etcd client before the package is "
+            "replaced or becomes unreadable."
+        ) from error
+    if installed.__version__ != version.__version__:
+        raise ImportError(f"{failure}, but release {installed.__version__} is installed now. Restart the process.")

@@ -1,0 +1,244 @@
+"""Starts and controls the helper process, which runs the member on behalf of a worker.
+
+A helper is used with `mode="process"`, under gevent, and after the member has moved out of a CPU-bound worker.
+
+The helper has its own interpreter, so the application's threads cannot delay the member. The helper exits when the
+worker does, even if the worker is killed. The worker attaches to the member like any other process on the machine.
+
+Workers of earlier releases exchange the same messages with `coord.cli.helper`, so their format must stay compatible.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import asdict, fields
+from queue import Empty, SimpleQueue
+from typing import Any
+
+import msgpack
+
+import coord.errors as errors
+from coord._backends.member_config import MemberConfig
+from coord._consensus.security.keys import Keys
+from coord._features.calls.status import Member, Status
+from coord._platform import logs
+from coord._platform.clock import clock
+from coord._platform.processes import this_process
+from coord._platform.spawn import PythonProcess, SpawnError
+from coord._platform.threads import ReentrantEvent, start_thread
+from coord.errors import ClosedError, CoordError, Unavailable
+from coord.metrics.export import expose
+from coord.metrics.shared import SharedSource
+from coord.options import Options
+from coord.peer_list import DnsName
+
+#: Seconds that the process may take to stop beyond the timeout it was given.
+_SLACK = 2.0
+#: Seconds for which `status` waits.
+_STATUS_SECONDS = 1.0
+#: Seconds that `stop` waits for the log handlers.
+_FLUSH_SECONDS = 0.5
+#: Kinds of the messages to the process, and from it: (kind, ...).
+START, STOP, REPORT = "start", "stop", "report"
+READY, FAILED, ENDED, LOG, REPORTED = "ready", "failed", "ended", "log", "reported"
+
+
+def receive(read: Callable[[int], bytes]) -> Iterator[Any]:
+    """Yield the messages of a stream until it ends or fails. `read(n)` returns up to n bytes."""
+    unpacker = msgpack.Unpacker(use_list=False)
+    with suppress(OSError):
+        while data := read(1 << 16):
+            unpacker.feed(data)
+            yield from unpacker
+
+
+def describe(error: BaseException) -> tuple[Any, ...]:
+    """Encode an exception so that it can be sent to the other process.
+
+    The errno and file name of its cause are included, because they show whether the error is transient.
+    """
+    cause = error.__cause__
+    number, name = (cause.errno or 0, cause.filename) if isinstance(cause, OSError) else (0, None)
+    return type(error).__name__, str(error), number, os.fsdecode(name) if name else ""
+
+
+def rebuild(kind: str, text: str, number: int, name: str) -> CoordError:
+    """Rebuild the exception that the other process encoded with `describe`."""
+    found = getattr(errors, kind, CoordError)
+    error: CoordError = found(text) if isinstance(found, type) and issubclass(found, CoordError) else CoordError(text)
+    error.__cause__ = OSError(number, os.strerror(number), name or None) if number else None
+    return error
+
+
+def to_row(config: MemberConfig) -> dict[str, Any]:
+    """Encode `config` for msgpack, without the registry, which stays in the application's process."""
+    row = {field.name: getattr(config, field.name) for field in fields(config) if field.name != "registry"}
+    row["options"] = asdict(config.options)
+    if config.keys is not None:
+        row["keys"] = config.keys.to_row()
+    if isinstance(config.peers, DnsName):
+        row["peers"] = asdict(config.peers)
+        row["dns"] = True
+    elif isinstance(config.peers, Mapping):
+        row["peers"] = dict(config.peers)
+    return row
+
+
+def from_row(row: dict[str, Any]) -> MemberConfig:
+    """Decode the result of `to_row`. Earlier releases omit the arguments that are None."""
+    arguments: dict[str, Any] = {**row, "options": Options(**row.get("options", {})), "registry": None}
+    if row.get("keys") is not None:
+        arguments["keys"] = Keys.from_row(row["keys"])
+    if arguments.pop("dns", False):
+        arguments["peers"] = DnsName(**row["peers"])
+    return MemberConfig(**arguments)
+
+
+class Helper:
+    """A handle to the member's helper process. `coord._backends.host` uses it like a `HostMember`."""
+
+    def __init__(self, name: str, attach: str, config: MemberConfig) -> None:
+        """Create the handle. It takes the same arguments as `HostMember`, which must already be validated."""
+        self.name = name
+        self.group = config.group
+        self._registry = config.registry
+        self._unexpose: Callable[[], None] | None = None
+        self._source = SharedSource(config.group, name, str(config.data_dir))
+        self._row = {"attach": attach, "publish": config.registry is not None, **to_row(config)}
+        self._process: PythonProcess | None = None
+        self._answered, self._over = ReentrantEvent(), ReentrantEvent()
+        self._error: CoordError | None = None
+        #: Held while a message is written, because several threads may call `stop`.
+        self._writing = threading.Lock()
+        #: Answers to REPORT. At most one is outstanding, so requests to a paused helper cannot fill the socket.
+        self._reports: SimpleQueue[list[Any]] = SimpleQueue()
+        self._status_lock, self._status_pending = threading.Lock(), False
+
+    def load(self, timeout: float, *, detached: bool = False) -> None:
+        """Start the process and wait until it has imported coord. Raises SpawnError if it cannot run, and Unavailable
+        after `timeout` seconds. See `PythonProcess` for `detached`."""
+        deadline = clock() + timeout
+        process = PythonProcess("coord._backends.helper_main", detached=detached)
+        listener = threading.Thread(target=self._listen, args=(process,), name=f"coord-helper-{self.name}", daemon=True)
+        try:
+            process.wait_imported(deadline - clock())
+            start_thread(listener, deadline)
+        except BaseException as error:
+            process.close(kill=not isinstance(error, SpawnError))
+            if isinstance(error, TimeoutError):
+                raise Unavailable(
+                    f"the helper process for member {self.name!r} did not start within {timeout:g} s"
+                ) from None
+            raise
+        self._process = process
+
+    def start(self, timeout: float) -> None:
+        """Start the member, after `load`. Raises the errors of `coord.Node.start`."""
+        try:
+            self._send(START, tuple(this_process() or ()), timeout, self._row)
+            if not self._answered.wait(timeout):
+                raise Unavailable(f"the helper process for member {self.name!r} was not ready within {timeout:g} s")
+            if self._error is not None:
+                raise self._error
+            self._unexpose = expose(self._source, self._registry)
+        except BaseException:
+            self.stop(0.0)
+            raise
+
+    def start_and_stop(self, timeout: float) -> None:
+        """Start the member in a new process and then stop it, without starting a thread in this process.
+
+        Use this method instead of `load`. It blocks for about `timeout` seconds at most. Raises SpawnError, or the same
+        errors as `start`.
+        """
+        deadline = clock() + timeout
+        process = self._process = PythonProcess("coord._backends.helper_main", detached=False)
+
+        def read(size: int) -> bytes:
+            process.channel.settimeout(max(0.001, deadline - clock()))
+            return process.channel.recv(size)
+
+        try:
+            with suppress(TimeoutError):
+                process.wait_imported(deadline - clock())
+                self._send(START, tuple(this_process() or ()), max(0.0, deadline - clock()), self._row)
+                for kind, *rest in receive(read):
+                    if kind == FAILED:
+                        raise rebuild(*rest)
+                    if kind == READY:
+                        self._send(STOP, max(0.0, deadline - clock()))
+        finally:
+            process.close(kill=True)
+
+    def status(self) -> Status:
+        """Return the member's status without the state hash. Raises Unavailable if there is no answer in time."""
+        with self._status_lock:
+            if not self._reports.empty():
+                self._reports.get()  # it came too late for an earlier call
+                self._status_pending = False
+            if not self._status_pending:
+                self._send(REPORT)
+                self._status_pending = True
+            try:
+                answer = self._reports.get(timeout=_STATUS_SECONDS)
+            except Empty:
+                raise Unavailable(
+                    f"the helper process for member {self.name!r} did not respond within {_STATUS_SECONDS:g} s"
+                ) from None
+            self._status_pending = False
+            if not answer:
+                raise Unavailable(
+                    f"member {self.name!r} did not report its status, because it is overloaded or stopping"
+                )
+            return Status(**{**answer[0], "members": tuple(Member(**row) for row in answer[0]["members"])})
+
+    def stop(self, timeout: float = 5.0) -> None:
+        """Stop the member and its process. See `coord.Node.stop`."""
+        if self._process is None:
+            return
+        if self._unexpose is not None:
+            self._unexpose()
+        self._error = self._error or ClosedError(f"member {self.name!r} has been stopped")
+        self._send(STOP, timeout)
+        self._process.close(kill=not self._over.wait(timeout + _SLACK))
+        logs.flush(_FLUSH_SECONDS)
+
+    def wait_stopped(self) -> None:
+        """Block until the helper process has ended, then raise an error that gives the reason."""
+        self._over.wait()
+        raise self._error or CoordError(f"the helper process for member {self.name!r} has died")
+
+    def _send(self, *message: Any) -> None:
+        assert self._process is not None, "load() must be called first"
+        with self._writing, suppress(OSError):  # the process is gone, which `_listen` notices too
+            self._process.write(msgpack.packb(message))
+
+    def _listen(self, process: PythonProcess) -> None:
+        try:
+            for kind, *rest in receive(process.channel.recv):
+                if kind == LOG:
+                    _forward(*rest)
+                elif kind == REPORTED:
+                    self._reports.put(rest)
+                elif kind in (FAILED, ENDED):
+                    self._error = self._error or rebuild(*rest)
+                if kind in (READY, FAILED):
+                    self._answered.set()
+        finally:
+            self._error = self._error or CoordError(f"the helper process for member {self.name!r} died")
+            self._over.set()
+            self._answered.set()
+
+
+def _forward(name: str, level: int, text: str) -> None:
+    """Log a record received from the helper process.
+
+    The application's handlers run on another thread, because they may block or raise.
+    """
+    log = logs.Log(name)
+    write = log.error if level >= logging.ERROR else log.warning if level >= logging.WARNING else log.info
+    write("%s", text)

@@ -1,0 +1,570 @@
+"""Decides which process on a machine runs the member: the process that holds the lock on the data directory.
+
+Every process that opens the directory has a `Host`, which sleeps while the process's client is attached to the member.
+When that connection ends, the `Host` tries to take the lock. The process that gets the lock runs the member from then
+on, with the same name and data. The kernel releases the lock exactly when its holder dies, whatever the cause. A
+process without the lock binds no address and changes nothing on disk.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import random
+import threading
+from collections.abc import Callable
+from functools import partial
+
+from coord._backends import elastic_member
+from coord._backends.helper import Helper
+from coord._backends.member import MemberBackend
+from coord._backends.member_config import ALONE, MemberConfig
+from coord._client.loop import Loop
+from coord._client.remote.member_selector import BACKOFF_MAX, BACKOFF_MIN, MemberSelector
+from coord._consensus.storage.directory import (
+    LOCK,
+    DamagedIdentity,
+    DataDirectory,
+    StoredIdentity,
+    check_identity,
+    directory_lost,
+    is_locked,
+    no_longer_belongs_to,
+    read_identity,
+)
+from coord._consensus.storage.files import OsFiles
+from coord._consensus.wire.version import OLDEST, features
+from coord._features.calls.caller import Caller
+from coord._features.coordinator import Coordinator, set_backend
+from coord._member.replica import Replica
+from coord._member.worker_versions import WorkerVersions
+from coord._platform import forks, shutdown
+from coord._platform.clock import clock
+from coord._platform.gil import ContentionDetector
+from coord._platform.logs import Log
+from coord._platform.spawn import Noticeable, SpawnError
+from coord._platform.threads import ReentrantEvent, is_awaited, join, start_thread
+from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
+from coord.health import why_not_accepting
+from coord.metrics.export import expose, has_application_metrics, load
+from coord.metrics.shared import Publisher, SharedSource
+from coord.transports.address import look_up, parse_peer
+from coord.transports.base import Transport
+from coord.transports.probe import has_listener
+from coord.transports.socket_paths import socket_path
+from coord.transports.zeromq import ZeroMQTransport
+
+_log = Log("coord.host")
+
+#: The socket at which the member serves the other processes of its host.
+ATTACH = "attach.sock"
+
+#: Seconds between lock attempts while the member is unresponsive: the initial delay, the maximum, and the maximum after
+#: `_STOPPED_SECONDS`, when the member's process must be paused (SIGSTOP) rather than dead.
+_PAUSE_MIN, _PAUSE_MAX, _PAUSE_STOPPED = 0.005, 0.05, 0.25
+_STOPPED_SECONDS = 10.0
+#: A dying process releases its lock before its addresses, so "address in use" is retried for this many seconds.
+_DYING_SECONDS = 2.0
+#: The initial and maximum backoff, in seconds, after the member failed to start here or stopped unexpectedly.
+_RESTART_BACKOFF_MIN, _RESTART_BACKOFF_MAX = 1.0, 30.0
+#: While the member runs on a thread, its process is checked for CPU-bound threads every `_CHECK_SECONDS`. When busy
+#: checks outnumber idle checks by `_BUSY_CHECKS`, the member moves to a helper process.
+_CHECK_SECONDS, _BUSY_CHECKS = 2.0, 5
+#: Seconds that the member may take to hand its leadership over and to stop, when it moves.
+_MOVE_SECONDS = 2.0
+#: Seconds within which a member has to be ready after a takeover.
+_START_SECONDS = 60.0
+#: Seconds that a helper process may take to import coord, before the member runs on a thread instead.
+_LOAD_SECONDS = 15.0
+
+
+class HostMember(MemberBackend):
+    """A member that serves all processes on its host. This object exists only in the process that runs the member."""
+
+    def __init__(self, attach: str, config: MemberConfig, *, publish: bool = False) -> None:
+        """Create the member without starting it.
+
+        attach: the ipc address for the other processes on this machine.
+        publish: set in a helper process whose worker exposes the metrics. The metrics are then shared even if this
+            process exposes none, and `PROMETHEUS_MULTIPROC_DIR` is left to the worker.
+        """
+        super().__init__(Coordinator(Caller(config.name or ALONE, config.group, config.options, self.status)), config)
+        set_backend(self.coordinator, self)
+        self._attach = attach
+        self._publishes = publish or config.registry is not None or config.metrics is not None
+        self._mirrors = not publish
+
+    def _transport(self) -> Transport:
+        return ZeroMQTransport(self.config.bind, attach=self._attach, **self._transport_settings())
+
+    def _build(self, loop: Loop, rng: random.Random, directory: DataDirectory | None) -> Replica:
+        replica = super()._build(loop, rng, directory)
+        assert directory is not None and isinstance(loop.transport, ZeroMQTransport)
+        # The counters continue when the member moves to another process, and a move is not an election.
+        replica.counters.first_leader_counts = False
+        replica.service.readiness = partial(why_not_accepting, loop)
+        lowest = features["seeds"] if self._seeds else OLDEST
+        if self.config.voters:
+            elastic_member.serve_host(replica, loop, directory, self.group)
+            if not directory.group_number:
+                lowest = features["elastic groups"]
+        versions = WorkerVersions(replica, directory.path, loop.transport.is_worker, lowest)
+        versions.update()  # before the first loop iteration, which may raise the cluster protocol version
+        loop.periodic_tasks.append(versions.update)
+        replica.inbox.rejected_frame_hooks.append(versions.on_rejected_frame)
+        return replica
+
+    def _leave(self, loop: Loop, timeout: float, end_session: bool) -> None:
+        if self.config.voters:
+            assert self._data_dir is not None
+            elastic_member.leave_if_unused(loop, self._data_dir, timeout, end_session)
+        else:
+            super()._leave(loop, timeout, end_session)
+
+    def prepare(self) -> bool:
+        """Import the modules that `start` needs, and return whether metrics are enabled.
+
+        After this call, another thread can call `start` at any time.
+        """
+        return load(self.config.registry, self._site)
+
+    @property
+    def started(self) -> bool:
+        """Whether the member has been started. It may already be serving clients."""
+        return self._caller.loop is not None
+
+    def obstacle_to_move(self) -> str:
+        """Return the reason why the member cannot move to another process now, or ""."""
+        if self._control.in_use:
+            return "moving it would end a running coord command"
+        if self.config.metrics is not None and has_application_metrics(self.config.registry):
+            return "a helper process could not serve the application's metrics on the metrics port"
+        return ""
+
+    def _expose(self, loop: Loop) -> Callable[[], None] | None:
+        if not self._publishes:
+            return None
+        assert self._data_dir is not None
+        # The counters continue those of the previous member, which has counted the log that this one has just replayed.
+        loop.engine.counters.entries_applied = loop.engine.counters.sessions_expired = 0
+        publisher = Publisher(self._data_dir, self.reader, member=True)
+        try:
+            source = SharedSource(self.group, self.name, self._data_dir)
+            unexpose = expose(source, self.config.registry, self._site, self.health(), mirror=self._mirrors)
+        except BaseException:
+            publisher.close()
+            raise
+
+        def close() -> None:
+            unexpose()
+            publisher.close()
+
+        return close
+
+    def compare(self, path: str, found: StoredIdentity) -> None:
+        """Raise IdentityError if the identity stored at `path` is not this member's. `start` does the same check."""
+        known = found.fingerprint if self._unresolved is not None else self._fingerprint
+        check_identity(path, found, self.group, self.name, known)
+
+    def wait_stopped(self, timeout: float | None = None) -> None:
+        """Block until the member stops, then raise an error that gives the reason. Return if `timeout` passes first."""
+        assert self._caller.loop is not None, "the member has not been started"
+        if self._caller.loop.wait_stopped(timeout):
+            self._caller.loop.check()
+
+
+class Host:
+    """Runs the member in this process, if no other process of the host does.
+
+    Invariants: a member runs here only while `member` is set or about to be set; after `stop`, no member is started.
+    """
+
+    #: Whether a new member may replace the one in the directory while this process runs.
+    _disposable = False
+
+    def __init__(
+        self,
+        make: Callable[[], HostMember | Helper],
+        path: str,
+        attach: str,
+        wanted: HostMember,
+        lost: Callable[[CoordError], None],
+        make_helper: Callable[[], Helper] | None = None,
+    ) -> None:
+        """Create the host without starting it.
+
+        make: returns a new member that has not been started.
+        path: the absolute path of the data directory.
+        attach: see `HostMember`.
+        wanted: a member that is never started. The directory's identity is compared with it.
+        lost: called with the error if the data directory was deleted or replaced.
+        apart: returns an unstarted helper process, to which the member moves if this process is CPU-bound. If None,
+            the member never moves.
+        """
+        self._make, self._make_helper, self._wanted, self._lost = make, make_helper, wanted, lost
+        #: The incarnation that owned the directory when this process started, or 0 if unknown.
+        self._incarnation = 0
+        self._path, self._attach = path, attach
+        #: Why the member did not move the last time, so that each reason is logged once.
+        self._obstacle = ""
+        self._target = look_up(parse_peer(attach, "data_dir"))[0]
+        #: The member, while it runs in this process.
+        self.member: HostMember | Helper | None = None
+        #: The member that is starting here, and becomes `member` if it gets the lock.
+        self._candidate: HostMember | Helper | None = None
+        #: Why the last attempt to run the member here failed, or why that member ended.
+        self.problem: Exception | None = None
+        self._attached = False
+        self._silent_since = clock()
+        self._fruitless = 0
+        self._failures = 0
+        self._not_before = float("-inf")
+        self._dying_since: float | None = None
+        self._leaving = ReentrantEvent()
+        self._wake = ReentrantEvent()
+        #: Re-entrant, because a signal handler may call `stop`.
+        self._changing = threading.RLock()
+        self._thread = threading.Thread(target=self._watch, name=f"coord-host-{os.path.basename(path)}", daemon=True)
+
+    # -- for the coordinator of this process
+
+    def start(self, timeout: float) -> None:
+        """Run the member, or wait until another process on this machine runs it. Take over when that process ends.
+
+        Raise any error that prevents the member from running here. Raise Unavailable if no process on this machine runs
+        the member after `timeout` seconds.
+        """
+        deadline = clock() + timeout
+        while not self._attempt(max(0.0, deadline - clock())) and not has_listener(self._target):
+            if clock() >= deadline:
+                raise Unavailable(
+                    f"data_dir {self._path!r} is locked by process {_holder(self._path)}, which did not accept "
+                    f"connections within {timeout:g} s. That process may be replaying a long log, may be paused, "
+                    "or may be a coord.Node, which does not share its directory. Nothing was started."
+                )
+            self._leaving.wait(self._pause())
+        self._compare()
+        forks.register(self)
+        start_thread(self._thread, deadline)
+
+    def attached(self, here: bool) -> None:
+        """Record whether this process's client is attached to the host's own member. Never blocks."""
+        if here != self._attached:
+            self._attached = here
+            self._silent_since, self._fruitless = clock(), 0
+            if here:
+                self.problem = None
+            self._wake.set()
+
+    @property
+    def running(self) -> HostMember | None:
+        """The member that this process is running or starting on a thread, or None.
+
+        The member may serve clients before it is ready.
+        """
+        member = self.member or self._candidate
+        return member if isinstance(member, HostMember) and member.started else None
+
+    @property
+    def expects_member(self) -> bool:
+        """Whether a process on this host is expected to start the member soon."""
+        return self.problem is None
+
+    def begin_stop(self) -> None:
+        """Record that this process is about to stop its client and then call `stop`."""
+
+    def hand_over(self, timeout: float) -> None:
+        """Transfer leadership to another member, if the member in this process is the leader."""
+        member = self.member
+        if not isinstance(member, HostMember) or timeout <= 0:
+            return  # a member in a helper process transfers leadership when it stops
+        cluster = member.coordinator.cluster
+        try:
+            if len(cluster.members()) > 1 and cluster.leader() == member.name:
+                cluster.transfer_leadership(timeout=timeout)
+        except CoordError as error:
+            _log.info("%s: %s", member.name, error)
+
+    def stop(self, timeout: float) -> None:
+        """Stop the member if this process runs it, and prevent restarts.
+
+        This method is idempotent, and returns within about `timeout` seconds.
+
+        Stop the client first, because this process can take the member over only until this call. If all processes on a
+        machine stop together, each needs the member to end its session.
+        """
+        deadline = clock() + timeout
+        self._leaving.set()
+        self._wake.set()
+        with self._changing:
+            member = self.member
+        if member is not None:
+            member.stop(timeout)
+        if self._thread.is_alive() and threading.current_thread() is not self._thread and not is_awaited():
+            # The thread may be starting a member; then it stops that member itself.
+            join(self._thread, max(1.0, deadline - clock()))
+
+    def report(self) -> str:
+        """Return a description of why this machine's member does not respond, or "" if no reason is known."""
+        if self.problem is not None:
+            return f"this process could not run the member: {self.problem}"
+        if self.member is None and not self._attached:
+            return f"process {_holder(self._path)} has the lock on {self._path!r}"
+        return ""
+
+    def _release_in_child(self) -> None:
+        # Under gevent the thread is a greenlet, which continues in the child and must not run the member there.
+        self._leaving = ReentrantEvent()
+        self._leaving.set()
+
+    # -- the thread
+
+    def _watch(self) -> None:
+        while not self._leaving.is_set():
+            member = self.member
+            if member is not None:
+                self._supervise(member)
+            elif self._attached:
+                self._wake.wait()
+                self._wake.clear()
+            else:
+                delay = self._not_before - clock()
+                if delay <= 0:
+                    self._try()
+                    delay = self._pause()
+                if self.member is None:
+                    self._wake.wait(delay)
+                    self._wake.clear()
+
+    def _supervise(self, member: HostMember | Helper) -> None:
+        """Supervise the member until it fails or this process stops. Move it to a helper process if necessary."""
+        try:
+            busy, detector = 0, ContentionDetector()
+            while self._make_helper is not None and isinstance(member, HostMember) and busy < _BUSY_CHECKS:
+                member.wait_stopped(_CHECK_SECONDS)
+                busy = busy + 1 if detector.is_contended() else max(0, busy - 1)
+            if self._make_helper is None or isinstance(member, Helper):
+                member.wait_stopped()
+            else:
+                self._move(member, self._make_helper)
+        except CoordError as error:
+            if self._leaving.is_set():
+                return
+            member.stop(0.0)
+            with self._changing:
+                self.member = None
+            self._check_directory_lost()
+            self._ended(error)
+
+    def _ended(self, error: CoordError) -> None:
+        """Handle a member that stopped unexpectedly."""
+        self._failed(error, "stopped unexpectedly")
+
+    def _move(self, member: HostMember, make_helper: Callable[[], Helper]) -> None:
+        """Move the member to a helper process, unless the extra process could interfere with the application.
+
+        Attached processes see an ordinary takeover and lose nothing. If the helper ends, the member starts on a thread
+        again.
+        """
+        if obstacle := member.obstacle_to_move():
+            self._stay(member, obstacle)
+            return
+        helper = make_helper()
+        try:
+            helper.load(_START_SECONDS, detached=True)  # the member serves meanwhile
+        except (SpawnError, Unavailable) as error:
+            if not isinstance(error, Noticeable):  # a Noticeable error may be transient, so try again later
+                self._make_helper = None
+            self._stay(member, str(error))
+            return
+        if obstacle := member.obstacle_to_move():  # loading takes seconds in a busy process
+            helper.stop(0.0)
+            self._stay(member, obstacle)
+            return
+        _log.info("%s: threads of this process are CPU-bound, so the member is moving to a helper process", member.name)
+        self.hand_over(_MOVE_SECONDS)
+        with self._changing:
+            if self._leaving.is_set():
+                helper.stop(0.0)
+                return
+            self.member = None
+        member.stop(_MOVE_SECONDS)
+        self._try(helper)
+
+    def _stay(self, member: HostMember, obstacle: str) -> None:
+        if obstacle != self._obstacle:
+            self._obstacle = obstacle
+            _log.warning(
+                "%s: CPU-bound threads of this process delay the member, but it stays on its thread: %s. Pass "
+                'mode="process" to run it in a child process, or mode="thread" to silence this warning.',
+                *(member.name, obstacle),
+            )
+
+    def _try(self, made: Helper | None = None) -> None:
+        """Run the member in this process if the directory lock is free. Log any failure."""
+        try:
+            if self._attempt(_START_SECONDS, made):
+                _log.info("the member for data_dir %s is now running in this process (pid %d)", self._path, os.getpid())
+        except Exception as error:
+            # Whatever the error is, another process may succeed, and the group may live on other hosts.
+            self._failed(error, "failed to start in this process")
+        finally:
+            if made is not None and made is not self.member:
+                made.stop(0.0)
+
+    def _attempt(self, timeout: float, made: Helper | None = None) -> bool:
+        """Try to run the member in this process, and return whether it is running.
+
+        False means that another process holds the directory lock or is just releasing it. `made` is an already loaded
+        helper process to use, if any.
+        """
+        if self._check_directory_lost():
+            # Starting from an empty directory would create a different member, possibly of another group.
+            raise directory_lost(self._path)
+        if is_locked(self._path):
+            self._dying_since = None
+            return False
+        deadline = clock() + timeout
+        member = self._candidate = made or self._new_member(timeout)
+        try:
+            member.start(max(0.0, deadline - clock()))
+        except (IdentityError, ConfigurationError) as error:
+            self._candidate = None
+            if not self._is_transient(error):
+                raise
+            return False
+        except BaseException:
+            self._candidate = None
+            raise
+        self._dying_since = None
+        if isinstance(member, HostMember):
+            shutdown.unregister(member)  # it stops after the client of this process, which needs it until then
+        with self._changing:
+            self._candidate = None
+            if not self._leaving.is_set():
+                self.member, self.problem = member, None
+                return True
+        member.stop(_RESTART_BACKOFF_MIN)
+        return False
+
+    def _new_member(self, timeout: float) -> HostMember | Helper:
+        """Return a member that is ready to start. Fall back to a thread if a helper process cannot be started."""
+        member = self._make()
+        if isinstance(member, HostMember):
+            return member
+        try:
+            member.load(min(timeout, _LOAD_SECONDS))
+        except (SpawnError, Unavailable) as error:
+            if isinstance(error, Unavailable) and timeout <= _LOAD_SECONDS:
+                raise  # the caller's time is up
+            _log.warning(
+                "%s: cannot start a helper process: %s. The member runs on a thread of this process instead, where "
+                "CPU-bound threads or greenlets can delay it.",
+                *(member.name, error),
+            )
+            self._make_helper = None
+            return HostMember(self._attach, self._wanted.config)
+        return member
+
+    def _check_directory_lost(self) -> bool:
+        """Return whether the data directory has definitely been deleted or replaced, and report the loss if so."""
+        lost = self._incarnation != 0 and no_longer_belongs_to(
+            self._path, None if self._disposable else self._incarnation
+        )
+        if lost:
+            self._lost(directory_lost(self._path))
+        return lost
+
+    def _is_transient(self, error: CoordError) -> bool:
+        cause = error.__cause__
+        if isinstance(error, IdentityError):
+            # The lock is taken.
+            self._dying_since = None
+            return isinstance(cause, BlockingIOError)
+        if isinstance(cause, FileExistsError) and os.path.isdir(cause.filename):
+            return True  # another process made the directory at the same time
+        if getattr(cause, "errno", None) not in (errno.EADDRINUSE, errno.EWOULDBLOCK):
+            return False
+        # The lock is free, but an address is still in use.
+        if self._dying_since is None:
+            self._dying_since = clock()
+        return clock() < self._dying_since + _DYING_SECONDS
+
+    def _failed(self, error: Exception, what: str) -> None:
+        self.problem = error
+        now = clock()
+        self._failures = self._failures + 1 if now < self._not_before + 2 * _RESTART_BACKOFF_MAX else 1
+        delay = min(_RESTART_BACKOFF_MAX, _RESTART_BACKOFF_MIN * (1 << min(self._failures - 1, 10))) * _jitter()
+        self._not_before = now + delay
+        _log.warning("the member for data_dir %s %s: %s. Retrying in %.1f s.", self._path, what, error, delay)
+
+    def _pause(self) -> float:
+        """Return the seconds to wait before the next attempt to take the lock."""
+        longest = _PAUSE_MAX if clock() < self._silent_since + _STOPPED_SECONDS else _PAUSE_STOPPED
+        pause = min(longest, _PAUSE_MIN * (1 << min(self._fruitless, 10)))
+        self._fruitless += 1
+        return pause * _jitter()
+
+    def _compare(self) -> None:
+        """Check the directory's identity, as the member does when it starts."""
+        try:
+            found = read_identity(OsFiles(), self._path)
+        except (DamagedIdentity, OSError) as error:
+            _log.warning("the identity file in %s cannot be read: %s", self._path, error)
+            return
+        if found is not None:
+            if self.member is None:
+                self._wanted.compare(self._path, found)
+            self._incarnation = found.incarnation
+
+
+class HostSelector(MemberSelector):
+    """Selects the member for a `coord.open` client.
+
+    The client prefers the local member. It uses a remote member only while the local member is unavailable.
+    """
+
+    failback_delays = BACKOFF_MIN, BACKOFF_MAX
+
+    def __init__(self, attach: str, rng: random.Random, host: Host) -> None:
+        super().__init__((attach,), rng)
+        self._host = host
+
+    def found(self, address: str, now: float) -> list[str]:
+        others = super().found(address, now)
+        self._host.attached(not self.on_fallback)
+        return others
+
+    def lost(self, why: str, now: float, *, first: str | None = None) -> None:
+        super().lost(why, now, first=first)
+        self._host.attached(False)
+
+    def failed(self, address: str, why: str, now: float) -> None:
+        super().failed(address, why, now)
+        if self._host.expects_member:
+            self.round_failed = False  # a process of this host will soon run the member
+
+    def report(self) -> str:
+        return "; ".join(filter(None, (super().report(), self._host.report())))
+
+
+def attach_address(path: str) -> str:
+    """Return the socket address at which the member in the data directory `path` serves local processes.
+
+    `path` must be absolute. Raises ConfigurationError if there is no usable location for the socket.
+    """
+    return f"ipc://{socket_path(path, ATTACH)}"
+
+
+def _jitter() -> float:
+    """Return a random factor for a delay, without advancing the application's random generator."""
+    return random.SystemRandom().uniform(0.5, 1.0)
+
+
+def _holder(path: str) -> str:
+    """Return the PID of the process that holds or last held the data directory's lock, or "?" if it is unknown."""
+    try:
+        with open(os.path.join(path, LOCK), "rb") as file:
+            return file.read(32).decode("ascii", "replace").strip() or "?"
+    except OSError:
+        return "?"

@@ -1,0 +1,488 @@
+"""The backend of a member that runs on a thread of this process."""
+
+from __future__ import annotations
+
+import os
+import random
+import time
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import coord.peer_list as peer_list
+from coord._backends.backup.automatic import finish_recovery
+from coord._backends.control.on_demand import Control
+from coord._backends.discovery import locate
+from coord._backends.member_config import (
+    ALONE,
+    MemberConfig,
+    check_expect,
+    check_exposure,
+    check_member_keys,
+    check_members,
+    check_seeding,
+    sort_peers,
+    warn_about_container,
+    warn_about_even_size,
+    warn_about_listener,
+)
+from coord._backends.metric_readers import MemberReader
+from coord._client.loop import Loop
+from coord._consensus.storage.base import Storage
+from coord._consensus.storage.directory import DataDirectory, boot_id, directory_lost, open_directory
+from coord._consensus.storage.disk import DiskStorage
+from coord._consensus.storage.files import OsFiles
+from coord._consensus.storage.liveness import LivenessLock, acquire_member_lock
+from coord._consensus.storage.retirement import PREVIOUS, set_aside_if_retired
+from coord._consensus.storage.volatile import VolatileStorage
+from coord._consensus.wire.frame import Identity, fingerprint, sender_name
+from coord._features import finishing
+from coord._features.calls.caller import caller_of
+from coord._features.calls.local_view import LocalView
+from coord._features.calls.status import Member, Status
+from coord._features.coordinator import Coordinator, backend_of
+from coord._features.healthcheck import watch_health
+from coord._member import queries
+from coord._member.conflict_file import read_conflict, record_conflict
+from coord._member.epoch import initial_epoch
+from coord._member.lease_file import read_leases
+from coord._member.replica import Replica, member_of
+from coord._platform import forks, shutdown, unreferenced
+from coord._platform.clock import clock
+from coord._platform.logs import Log
+from coord._platform.paths import expand_path
+from coord._platform.processes import ExitWatcher
+from coord.errors import ClosedError, ConfigurationError, CoordError, IdentityError, Unavailable
+from coord.health import Health, MemberHealth
+from coord.metrics.export import expose, load, parse_metrics_address
+from coord.metrics.local import LocalSource
+from coord.options import check_member
+from coord.transports.address import Address
+from coord.transports.base import Transport
+from coord.transports.zeromq import ZeroMQTransport
+
+_log = Log("coord.host")
+
+#: The fraction of its remaining timeout that `stop` spends on demoting the member to a learner.
+_LEAVING = 0.6
+
+
+class MemberBackend:
+    """Implements `coord._features.backend.Backend`.
+
+    Subclasses replace the transport, the data directory or the loop.
+    """
+
+    stop_seconds = shutdown.STOP_SECONDS
+    _control: Control
+
+    def __init__(
+        self, coordinator: Coordinator, config: MemberConfig, healthcheck: Callable[[], object] | None = None
+    ) -> None:
+        """Validate `config` without starting the member. `coordinator` also serves `coord` CLI commands."""
+        self.coordinator, self.config, self._healthcheck = coordinator, config, healthcheck
+        self.name, self.group, self.options = config.name or ALONE, config.group, check_member(config.options)
+        self._caller = caller_of(coordinator)
+        self._data_dir = expand_path(config.data_dir) if config.data_dir is not None else None
+        self._site = parse_metrics_address(config.metrics)
+        peers = peer_list.read(config.peers) if isinstance(config.peers, str) else config.peers
+        self._unresolved, named = sort_peers(peers)
+        self._check = partial(check_members, config.name, config.bind, config.advertise, self.group)
+        self._addresses, self._seeds = self._check(named), check_seeding(config)
+        self._keys, self._exposed = check_member_keys(config), _is_exposed(config)
+        self._expect = config.expect if self._seeds is None else None
+        check_expect(self._expect, None if self._unresolved else len(self._addresses))
+        self._control_address: Address | None = None
+        self._unexpose: Callable[[], None] | None = None
+        self._release_storage: Callable[[], None] | None = None
+        #: The liveness lock. It is held while this process may still run work that its member started.
+        self._liveness: LivenessLock | None = None
+
+    def start(self, timeout: float) -> None:
+        if self._caller.loop is not None:
+            # Raises if the node was stopped, or if it was started by the parent of this forked child.
+            self._caller.running_loop().check()
+            raise ConfigurationError(f"node {self.name!r} is already started. Create another Node for a second member.")
+        # A node may be made before a fork, and started in the child.
+        self._caller.pid = os.getpid()
+        if self._unresolved is not None:
+            self._addresses = self._check(peer_list.resolve(self._unresolved, timeout))
+        self._locate(timeout)
+        if self.config.bind is not None:
+            dialled = self._addresses[self.name] if self.config.advertise is None else self.config.bind
+            warn_about_listener(self.name, self.config.bind, dialled, self.options.max_clients, insecure=self._exposed)
+        directory = self._open_directory()
+        loop = self._make_loop(directory)
+        # Create this before starting the loop, because a signal handler may call `stop` during the start.
+        self._control = Control(
+            self.coordinator,
+            loop,
+            self._control_address,
+            self._data_dir,
+            bind=self.config.bind,
+            encrypted=self._keys is not None,
+        )
+        self._caller.view, self._caller.loop = LocalView(self._caller, loop), loop
+        forks.register(self._caller)
+        forks.register(self)
+        shutdown.register(self)
+        try:
+            loop.start(timeout)
+        except BaseException:
+            self._control.close(0.0)
+            self._caller.loop = None
+            self._give_back(directory)
+            raise
+        try:
+            # If the log is damaged, the member has stopped by now, whatever the rest of the group does.
+            loop.check()
+            if member_of(loop).core.lone:
+                self._start_alone(loop, directory, timeout)
+            member_of(loop).counters.insecure = self._exposed
+            self._unexpose = self._expose(loop)
+            if self._healthcheck is not None:
+                watch_health(self.coordinator.session, loop, self._healthcheck)
+            self._caller.started()
+        except BaseException:
+            self.stop()
+            raise
+        if directory is None:
+            loop.keep_alive = self
+        else:
+            unreferenced.keep(
+                self,
+                self._real_data_dir(),
+                partial(_stop_forgotten, loop, self._control, self._unexpose, self._liveness),
+            )
+
+    def _start_alone(self, loop: Loop, directory: DataDirectory | None, timeout: float) -> None:
+        """Wait for the session of a member that needs no other voter."""
+        if not loop.when(lambda: member_of(loop).session_open or None, loop.clock() + timeout):
+            raise Unavailable(
+                f"member {self.name!r} was not ready within {timeout:g} s. Its first write has not completed."
+            )
+        if directory and isinstance(directory.files, OsFiles) and not self._seeds:
+            warn_about_container(self.name, self._real_data_dir())
+
+    def begin_finishing(self) -> None:
+        if self._caller.loop is not None:
+            finishing.begin_finishing(self._caller)
+
+    def finish(self, timeout: float) -> None:
+        if self._caller.loop is not None:
+            finishing.finish(self._caller, timeout)
+
+    def stop(self, timeout: float | None = None) -> None:
+        loop = self._caller.loop
+        if os.getpid() != self._caller.pid or loop is None:
+            return
+        self._control.begin_shutdown()
+        stopped, timeout = finishing.finish_for_stop(self._caller, timeout, self.stop_seconds)
+        deadline = loop.clock() + timeout
+        if self._unexpose is not None:
+            self._unexpose()
+        # Work that is still running keeps its lock until the session expires, so that no other process starts it.
+        if not stopped:
+            _stopped_with_running_work.add(self._real_data_dir())
+        # The same applies to programs of `coord lock run`. Wait for them, but leave time to transfer leadership.
+        left = deadline - min(1.0, timeout / 5) - loop.clock()
+        stopped = self._control.wait_for_programs(left) and stopped
+        self._leave(loop, deadline - loop.clock(), stopped)
+        loop.stop(max(0.0, deadline - loop.clock()), end_session=stopped)
+        if stopped and self._liveness is not None:
+            self._liveness.release()
+        self._control.close(max(0.0, deadline - loop.clock()))
+        forks.unregister(self._caller)
+        forks.unregister(self)
+        shutdown.unregister(self)
+        unreferenced.release(self, self._real_data_dir())
+
+    def _leave(self, loop: Loop, timeout: float, end_session: bool) -> None:
+        """Apply any membership change that the settings require before stopping, within `timeout` seconds."""
+        if self.config.leave_on_stop:
+            _give_up_vote(loop, timeout * _LEAVING)
+
+    def health(self) -> Health:
+        return MemberHealth(self._caller, self.group)
+
+    @property
+    def reader(self) -> MemberReader:
+        """The reader that supplies this member's metrics."""
+        loop = self._caller.loop
+        assert loop is not None, "the member has not been started"
+        return MemberReader(self._caller, loop, partial(_status_of, weakref.ref(self), loop))
+
+    def _expose(self, loop: Loop) -> Callable[[], None] | None:
+        """Expose the metrics if they are enabled, and return a function that stops exposing them."""
+        if not load(self.config.registry, self._site):
+            return None
+        source = LocalSource(self.group, self.name, self.reader)
+        loop.periodic_tasks.append(source.catch_up)
+        return expose(source, self.config.registry, self._site, self.health())
+
+    def _release_in_child(self) -> None:
+        if self._release_storage is not None:
+            self._release_storage()
+
+    @property
+    def home(self) -> str:
+        return self.name
+
+    def status(self) -> Status:
+        loop = self._caller.running_loop()
+        loop.check()
+        status: Status = loop.call(
+            lambda: self._status(loop, member_of(loop).machine.state_hash), self._caller.default_timeout
+        )
+        return status
+
+    def _status(self, loop: Loop, state_hash: int) -> Status:
+        replica = member_of(loop)
+        core, identity = replica.core, replica.identity
+        return Status(
+            name=self.name,
+            group=self.group,
+            cluster_id=identity.cluster_id,
+            role=queries.role(replica),
+            term=core.term,
+            leader=core.leader,
+            commit_index=core.commit,
+            applied_index=replica.machine.applied_index,
+            last_index=core.log.last_index,
+            first_index=core.log.first_index,
+            state_hash=f"{state_hash:016x}",
+            members=tuple(Member(*row) for row in queries.members(replica)),
+            quorum_ok=replica.status.quorum_ok(),
+            loop_lag=loop.lag,
+            started_at=loop.started_at,
+        )
+
+    # -- starting
+
+    def _locate(self, timeout: float) -> None:
+        """Determine this member's addresses and set up the resolver, if the member uses DNS seeds."""
+        config, resolver = locate(self.config, timeout)
+        if self._seeds is not None and resolver is not None:
+            self.config, self._seeds = config, self._seeds._replace(dns=resolver)
+            self._addresses = check_members(config.name, config.bind, config.advertise, self.group, None)
+            self._exposed = _is_exposed(config)
+
+    def _open_directory(self) -> DataDirectory | None:
+        if self._data_dir is None:
+            return None
+        if self.config.voters:
+            ttl, segment_bytes = self.options.session_ttl, self.options.wal_segment_bytes
+            finish_recovery(OsFiles(), self._data_dir, ttl, segment_bytes, mint=_mint, wall_clock=time.time)
+        lock = partial(
+            open_directory, self._data_dir, group=self.group, name=self.name, fingerprint=self._fingerprint, mint=_mint
+        )
+        try:
+            directory = lock()
+        except IdentityError as error:
+            if not isinstance(error.__cause__, BlockingIOError) or not unreferenced.stop_if_unreferenced(
+                self._real_data_dir()
+            ):
+                raise
+            directory = lock()
+        try:
+            if self.config.voters and set_aside_if_retired(directory, self._fingerprint, _mint):
+                _log.warning(
+                    "%s: this member was removed from its group, and is rejoining as a new member. Its previous data "
+                    "is in %s/%s*.",
+                    *(self.name, directory.path, PREVIOUS),
+                )
+        except BaseException:
+            directory.close()
+            raise
+        return directory
+
+    @property
+    def _fingerprint(self) -> int:
+        return fingerprint(self.group, [] if self._seeds else list(self._addresses))
+
+    def _make_loop(self, directory: DataDirectory | None) -> Loop:
+        try:
+            return Loop(self.name, self._transport(), lambda loop, rng: self._build(loop, rng, directory))
+        except BaseException:
+            self._give_back(directory)
+            raise
+
+    def _give_back(self, directory: DataDirectory | None) -> None:
+        """Release the liveness lock and the data directory after a failed start."""
+        if self._liveness is not None:
+            self._liveness.release()
+        if directory is not None:
+            directory.close()
+
+    def _transport(self) -> Transport:
+        return ZeroMQTransport(self.config.bind, **self._transport_settings())
+
+    def _transport_settings(self) -> dict[str, Any]:
+        return {
+            "keys": self._keys,
+            "name_of": sender_name,
+            "max_frame_bytes": self.options.max_frame_bytes,
+            "clock": clock,
+        }
+
+    def _build(self, loop: Loop, rng: random.Random, directory: DataDirectory | None) -> Replica:
+        options = self.options
+        storage: Storage
+        if directory is None:
+            storage = volatile = VolatileStorage()
+            self._release_storage = volatile.release_in_child
+            identity = Identity(self.name, _mint(), self._fingerprint)
+            keep: Callable[[int, int], None] = _forget
+        else:
+            storage = disk = DiskStorage(
+                directory, mint=_mint, fsync=options.fsync, segment_bytes=options.wal_segment_bytes
+            )
+            self._release_storage = disk.release_in_child
+            storage.on_progress(loop.disk_progressed)
+            known = directory.identity
+            if not known.group_number and not self.config.join and len(self._addresses) % 2 == 0:
+                warn_about_even_size(self.name, len(self._addresses))
+            identity = Identity(self.name, known.incarnation, known.fingerprint, known.group_number)
+            keep = directory.set_group_number
+        try:
+            replica = Replica(
+                identity,
+                self._addresses,
+                options,
+                storage,
+                send=loop.transport.send,
+                set_peers=loop.transport.set_peers,
+                keep_group_number=keep,
+                background=loop.background,
+                rng=rng,
+                now=clock(),
+                epoch=initial_epoch(directory is None),
+                alone=self._is_alone(directory),
+                group=self.group,
+                expect=self._expect or 0,
+                join=self.config.join,
+                volatile=directory is None,
+                seeds=self._seeds.stored_in(directory) if self._seeds and directory else self._seeds,
+            )
+        except BaseException:
+            storage.close()
+            raise
+        replica.service.reply = loop.transport.reply
+        replica.peer_monitor.check_paused = loop.transport.check_paused
+        if directory is not None:
+            replica.own.wait_until(read_leases(directory.path).undelayed)
+            conflict = read_conflict(directory.files, directory.path)
+            replica.discovery.split_brain.remember(conflict, partial(record_conflict, directory))
+        loop.periodic_tasks.append(partial(_check_files, replica, directory, loop.transport))
+        if isinstance(storage, DiskStorage):
+            storage.timed = replica.counters.fsync.add
+        if self._keys is not None:
+            replica.service.key_of, replica.service.permissions_of = loop.transport.key_of, self._keys.rights
+        self._watch_deaths(loop, replica, directory)
+        return replica
+
+    def _watch_deaths(self, loop: Loop, replica: Replica, directory: DataDirectory | None) -> None:
+        def session() -> int:
+            return replica.lease.session if replica.session_open else 0
+
+        owners = replica.service.dead_owners
+        deaths = ExitWatcher(loop.transport.watch, loop.transport.forget, owners.on_process_death)
+        loop.at_end.append(deaths.close)
+        path = os.path.abspath(directory.path) if directory is not None else None
+        owners.watch(deaths, loop.background, path, session)
+
+    def _is_alone(self, directory: DataDirectory | None) -> bool:
+        """Return whether all work under the locks of this member's previous process has stopped. If in doubt, return
+        False.
+
+        Holding the directory lock proves that the earlier process is dead, if the directory was last used since this
+        machine booted. However, a leader's work may continue after its node was stopped, and programs of `coord lock
+        run` may outlive the member.
+        """
+        if directory is None:
+            return False
+        try:
+            same_machine = directory.record_boot(boot_id())
+        except OSError as error:
+            raise ConfigurationError(
+                f"data_dir {directory.path!r} cannot be written ({error}). Nothing was started. Check its mount "
+                "and free space."
+            ) from error
+        still_running = self._real_data_dir() in _stopped_with_running_work
+        if isinstance(directory.files, OsFiles):
+            self._liveness, another = acquire_member_lock(directory.path)
+            still_running = still_running or another
+        return same_machine and not still_running and not read_leases(directory.path).until
+
+    def _real_data_dir(self) -> str:
+        return os.path.realpath(self._data_dir) if self._data_dir is not None else ""
+
+
+def take_commands_at(node: Coordinator, address: Address) -> None:
+    """Set the address at which a `Node` listens for `coord` commands. The default is a socket in its data directory.
+
+    Call this before `start`. If the node cannot listen at `address`, `start` fails.
+    """
+    backend = backend_of(node)
+    assert isinstance(backend, MemberBackend)
+    backend._control_address = address
+
+
+#: Data directories of nodes that were stopped in this process while a leader's work still ran.
+_stopped_with_running_work: set[str] = set()
+
+
+def _is_exposed(config: MemberConfig) -> bool:
+    """Return whether other machines can connect without a key. Raise ConfigurationError if that is not allowed."""
+    return check_exposure(config.bind, config.insecure or config.keys is not None) and config.keys is None
+
+
+def _status_of(find: Callable[[], MemberBackend | None], loop: Loop) -> Status:
+    """Return the member's status without the state hash. This works on any thread and does not wait for the loop."""
+    member = find()
+    if member is None:
+        raise ClosedError(f"member {loop.name!r} has been stopped")
+    return member._status(loop, 0)
+
+
+def _give_up_vote(loop: Loop, timeout: float) -> None:
+    """Demote the member to a learner. The member remains a voter if this times out or the member has already ended."""
+    deadline = loop.clock() + timeout
+    with suppress(CoordError):
+        loop.call(lambda: member_of(loop).temporary_demotion.leave(), max(0.0, timeout))
+        replica = member_of(loop)
+        loop.when(lambda: not (replica.temporary_demotion.busy and replica.may_decide()) or None, deadline)
+
+
+def _stop_forgotten(
+    loop: Loop, control: Control, unexpose: Callable[[], None] | None, liveness_lock: LivenessLock | None
+) -> None:
+    """Stop a node that was garbage collected. No leader-only tasks can still be running at this point."""
+    control.begin_shutdown()
+    if unexpose is not None:
+        unexpose()
+    loop.stop(5.0, end_session=control.wait_for_programs(5.0))
+    control.close(0.0)
+    if liveness_lock is not None:
+        liveness_lock.release()
+
+
+def _check_files(replica: Replica, directory: DataDirectory | None, transport: Transport) -> None:
+    """Stop the member if its data directory was deleted or moved. Otherwise, recreate any deleted socket files.
+
+    The lock in a deleted or moved directory no longer excludes other processes.
+    """
+    if directory is not None and directory.lost():
+        replica.fail(directory_lost(directory.path))
+    else:
+        transport.rebind()
+
+
+def _mint() -> int:
+    return random.SystemRandom().getrandbits(64) or 1
+
+
+def _forget(number: int, fingerprint: int) -> None:
+    """Do nothing, because a volatile member does not persist its group."""

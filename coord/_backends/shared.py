@@ -1,0 +1,220 @@
+"""The backend of `coord.open`. Each process is a client, and all processes on a host share one member."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Literal
+
+from coord._backends.client import GIVE_UP_SECONDS, ClientBackend
+from coord._backends.discovery import with_name
+from coord._backends.elastic_host import ElasticHost, ElasticSelector
+from coord._backends.helper import Helper
+from coord._backends.host import Host, HostMember, HostSelector, attach_address
+from coord._backends.member_config import MemberConfig
+from coord._backends.metric_readers import WorkerReader
+from coord._client.loop import Loop
+from coord._client.remote.engine import Remote
+from coord._consensus.raft.membership import NAME_BYTES_MAX
+from coord._consensus.storage.liveness import LivenessLock
+from coord._consensus.wire.client_messages import CLIENT_NAME_BYTES_MAX, owner_of
+from coord._consensus.wire.version import NEWEST
+from coord._features.calls.status import Status
+from coord._features.coordinator import Coordinator
+from coord._features.healthcheck import watch_health
+from coord._platform import shutdown
+from coord._platform.clock import clock
+from coord._platform.green_threads import is_gevent_patched
+from coord._platform.logs import Log
+from coord._platform.paths import expand_path
+from coord.errors import ConfigurationError, CoordError
+from coord.health import Health, WorkerHealth
+from coord.metrics.export import expose
+from coord.metrics.shared import Publisher, SharedSource
+from coord.options import for_member
+
+_log = Log("coord.host")
+
+#: The fractions of its time for closing within which `stop` must transfer leadership and end the session.
+_HANDED_OVER, _ENDED = 0.3, 0.8
+#: In an elastic group, half of that time is reserved for leaving the group, up to this many seconds.
+_LEAVE_RESERVE = 10.0
+
+
+class SharedBackend(ClientBackend):
+    """Implements `coord._features.backend.Backend`. The host's member runs in this process or in another one."""
+
+    _host_class: type[Host] = Host
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        config: MemberConfig,
+        *,
+        mode: Literal["auto", "thread", "process"],
+        healthcheck: Callable[[], object] | None,
+        cache: Sequence[str],
+        process: str | None = None,
+    ) -> None:
+        """Create the backend. See `coord.open` for the arguments."""
+        data_dir = config.data_dir
+        if mode not in ("auto", "thread", "process"):
+            raise ConfigurationError(f'mode={mode!r}: expected "auto", "thread" or "process"')
+        path = os.fspath(data_dir) if isinstance(data_dir, str | os.PathLike) else None
+        if not isinstance(path, str) or not path or "\0" in path:
+            raise ConfigurationError(
+                f"data_dir={data_dir!r}: expected the path of a directory that this host's processes share"
+            )
+        # Other processes may have another working directory.
+        self._data_dir = os.path.realpath(expand_path(path))
+        self._attach = attach_address(self._data_dir)
+        self._mode = mode
+        self._configure(replace(config, data_dir=self._data_dir, options=for_member(config.options)))
+        own = _client_name(config.name) if process is None else process
+        super().__init__(coordinator, (self._attach,), name=own, cache=cache, keys=config.keys)
+        self._keyless_peer = self._attach
+        #: The prefix of the names of forked children, or None to use the default name.
+        self._stem = process or config.name
+        self._has_name_of_member = False
+        if config.voters:
+            self._host_class, self.stop_seconds = ElasticHost, shutdown.LEAVE_SECONDS
+        self._host: Host | None = None
+        #: The liveness lock. It shows the member when this process has exited, even if its PID is reused.
+        self._liveness: LivenessLock | None = None
+        self._has_metrics = False
+        self._publisher: Publisher | None = None
+        if healthcheck is not None:
+            self._caller.at_each_start(lambda loop: watch_health(coordinator.session, loop, healthcheck))
+
+    def _configure(self, config: MemberConfig) -> None:
+        """Validate the member's settings, and use them for all later starts."""
+        attach, mode = self._attach, self._mode
+        made = self._wanted = HostMember(attach, config)
+        self.config, self._member_name = config, made.name
+
+        def make_helper() -> Helper:
+            return Helper(made.name, attach, config)
+
+        def make_member() -> HostMember | Helper:
+            return make_helper() if mode == "process" or is_gevent_patched() else HostMember(attach, config)
+
+        self._make_member, self._make_helper = make_member, make_helper if mode == "auto" else None
+
+    def take_name_of_member(self) -> None:
+        """Give the client the member's name. Use this only if no other process shares the data directory."""
+        self._has_name_of_member = True
+        room = NAME_BYTES_MAX - len(owner_of("", self._instance))
+        self._caller.rename(self._member_name, owner_of(self._member_name[:room], self._instance))
+
+    def status(self) -> Status:
+        self._caller.running_loop().check()
+        assert self._host is not None, "the host has not been started"
+        selector = self._view.remote.connection.selector
+        if (
+            isinstance(selector, ElasticSelector)
+            and selector.refusal is not None
+            and selector.attached_address is not None
+        ):
+            return super().status()  # this host has no member yet, or is a spare
+        member = self._host.running
+        if member is not None:
+            try:
+                return replace(member.status(), name=self._caller.name)
+            except CoordError as error:
+                # The member has just ended; the status of another one will do.
+                _log.info("%s: the local member did not respond: %s", self._caller.name, error)
+        helper = self._host.member
+        status = super().status()
+        return replace(status, role=helper.status().role) if isinstance(helper, Helper) else status
+
+    def health(self) -> Health:
+        return WorkerHealth(self._caller, self._caller.group, lambda: self._view, lambda: self._member_name)
+
+    # -- starting and stopping
+
+    def begin_run(self, timeout: float) -> None:
+        deadline = clock() + timeout
+        if (named := with_name(self.config)) is not self.config:
+            self._configure(named)
+            if self._has_name_of_member:
+                self.take_name_of_member()
+        self._has_metrics = self._wanted.prepare()
+        places = self._data_dir, self._attach
+        self._host = self._host_class(self._make_member, *places, self._wanted, self._lost, self._make_helper)
+        try:
+            self._host.start(timeout)
+            self._liveness = LivenessLock(self._data_dir, self._caller.owner.rpartition("~")[2], NEWEST)
+            super().begin_run(max(0.0, deadline - clock()))
+        except BaseException:
+            self.end_run(GIVE_UP_SECONDS)
+            raise
+
+    def _await_attached(self, loop: Loop, deadline: float) -> bool:
+        connection = self._view.remote.connection
+        selector = connection.selector
+        if not isinstance(selector, ElasticSelector):
+            return super()._await_attached(loop, deadline)
+        shutdown.register(self, leaves=True)
+        # The group may form only after other hosts have started, so an answer from this host's process is enough.
+        if super()._await_attached(loop, min(deadline, loop.clock() + self._caller.options.election_timeout[1])):
+            return True
+        return bool(loop.when(lambda: connection.address or selector.refusal, deadline))
+
+    def _close(self, timeout: float) -> None:
+        host = self._host
+        if host is None:
+            self._stop_metrics()  # a forked child shows them before it attaches
+            return
+        deadline = clock() + timeout
+        try:
+            host.begin_stop()
+            reserve = min(timeout / 2, _LEAVE_RESERVE) if self.config.voters else (1 - _ENDED) * timeout
+            if not self.config.voters:  # an elastic member chooses its successor when it leaves
+                host.hand_over(timeout * _HANDED_OVER)
+            super()._close(max(0.0, deadline - reserve - clock()))
+        finally:
+            host.stop(max(0.0, deadline - clock()))
+            if self._liveness is not None and self._work_over:
+                self._liveness.release()
+
+    def forget_run(self, forked: bool) -> None:
+        self._host = self._liveness = self._publisher = None
+        self._take_name(_client_name(self._stem) if forked else self._caller.name)
+
+    def _start_metrics(self, loop: Loop) -> None:
+        if not self._has_metrics:
+            return
+        reader = WorkerReader(self._caller, loop)
+        loop.periodic_tasks.append(reader.notice_changes)
+        self._publisher = Publisher(self._data_dir, reader, member=False)
+        if self._unexpose is None:  # otherwise this is a forked child, and its parent has registered them
+            source = SharedSource(self._caller.group, self._member_name, self._data_dir)
+            self._unexpose = expose(source, self.config.registry, mirror=False)
+
+    def _stop_metrics(self) -> None:
+        super()._stop_metrics()
+        publisher, self._publisher = self._publisher, None
+        if publisher is not None:
+            publisher.close()
+
+    def _lost(self, error: CoordError) -> None:
+        """Handle the loss of the data directory. In a single-member group, the group and all locks are lost with it."""
+        loop = self._caller.loop
+        if loop is not None and loop.running:
+            remote = self._view.remote
+            loop.post(lambda: remote.end(error) if len(remote.connection.members) == 1 else None)
+
+    def _build(self, loop: Loop, rng: random.Random) -> Remote:
+        assert self._host is not None, "the host has not been started"
+        remote = super()._build(loop, rng)
+        selector = ElasticSelector if self.config.voters else HostSelector
+        remote.connection.selector = selector(self._attach, rng, self._host)
+        return remote
+
+
+def _client_name(stem: str | None) -> str | None:
+    """Return the name under which others see this process, or None to use the default client name."""
+    number = f"-{os.getpid()}"
+    return None if stem is None else f"{stem[: CLIENT_NAME_BYTES_MAX - len(number)]}{number}"

@@ -1,0 +1,52 @@
+"""Explains to callers why an elastic group delays their locks or refuses their TTLs.
+
+See `coord._consensus.machine.gate`.
+"""
+
+from __future__ import annotations
+
+import math
+
+from coord._consensus.machine import replies
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._platform.logs import Log
+
+_log = Log("coord.session")
+
+
+class GateNotice:
+    """Tracks how long a new or recovered group will delay lock grants. Replies to lock requests report this delay."""
+
+    def __init__(self) -> None:
+        #: When the gate is expected to open, by this process's clock.
+        self._opens_at = -math.inf
+
+    def record(self, lock: str, reply: replies.Reply, now: float) -> None:
+        """Record the reply to a request for `lock`. Log a warning the first time a reply reports a startup delay."""
+        was_closed, wait = now < self._opens_at, replies.gate_wait(reply)
+        self._opens_at = now + wait / NANOSECONDS if wait else -math.inf
+        if wait > NANOSECONDS and not was_closed:
+            _log.warning("Lock %r cannot be granted yet. %s", lock, self.text(now))
+
+    def text(self, now: float) -> str:
+        """Return a message that explains why lock grants are delayed, or "" if they are not known to be delayed.
+
+        Any thread may call this method.
+        """
+        if (seconds := self._opens_at - now) <= 0:
+            return ""
+        return (
+            f"The group is new or was just recovered, and grants no locks for about {math.ceil(seconds)} s more, until "
+            "the leases of any earlier group have ended. Keep waiting, or retry after that time."
+        )
+
+
+def ttl_refusal(reply: replies.Reply) -> str:
+    """Return an error message if `reply` rejects a TTL as too long, and "" otherwise."""
+    if reply[0] != replies.QUOTA or reply[1] not in (replies.SESSION_TTL, replies.HOLD_TTL):
+        return ""
+    setting, limit = "session_ttl" if reply[1] == replies.SESSION_TTL else "ttl", reply[2] / NANOSECONDS
+    return (
+        f"Its {setting} is longer than the members' session_ttl of {limit:g} s, which a group with voters= does not "
+        f"allow. Use {setting}={limit:g} or less, or raise session_ttl on the members."
+    )

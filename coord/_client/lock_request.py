@@ -1,0 +1,200 @@
+"""The state of one acquire call. `coord._client.lock_requests` changes it as the group responds."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from coord._client.gate_notice import ttl_refusal
+from coord._client.lease import HoldLease, Lease
+from coord._client.moved import moved
+from coord._consensus.machine import commands, replies
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.security.permissions import not_allowed
+from coord.errors import ConfigurationError, CoordError, QueueFull, QuotaExceeded
+
+#: Request states. LEAVING means that a release or cancellation is in flight.
+NEW, SUBMITTED, WAITING, HELD, LEAVING, OVER = "new", "asked", "waiting", "held", "leaving", "over"
+#: The state of a request that uses a hold of `coord._client.lock_cache`. The loop does not track it.
+BORROWED = "borrowed"
+#: The outcomes of a request.
+GRANTED, DENIED, REFUSED = "granted", "denied", "refused"
+
+#: Called with a reply of the machine, or with an exception.
+Done = Callable[[Any], None]
+
+
+class LockRequest:
+    """The state of one acquire call. Its fields belong to the thread that sends it, until `notify` is called.
+
+    `claim` resolves the race between the loop, which takes it before calling `notify`, and the caller, which takes it
+    when giving up. A caller that gives up is therefore never notified, and a notified caller can rely on the outcome.
+    """
+
+    __slots__ = (
+        "requested_at",
+        "cached",
+        "claim",
+        "delay",
+        "done",
+        "ended",
+        "error",
+        "granted_at",
+        "id",
+        "is_delegated",
+        "lease",
+        "lost",
+        "name",
+        "notify",
+        "outcome",
+        "own_lease",
+        "permits",
+        "priority",
+        "reclaim",
+        "release_id",
+        "session",
+        "shared",
+        "slot",
+        "state",
+        "notified",
+        "token",
+        "value",
+        "wait",
+    )
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        shared: bool = False,
+        permits: int = 1,
+        priority: int = 0,
+        wait: bool = True,
+        delay: int = 0,
+        reclaim: bool = False,
+        value: bytes = b"",
+        cached: bool = False,
+        notify: Callable[[LockRequest], None],
+        lost: Callable[[LockRequest, str], None],
+    ) -> None:
+        """Create a request with the arguments of `commands.acquire`. `delay` is in nanoseconds.
+
+        notify: called once when `outcome` is known, on the loop's thread unless the call was inline.
+        lost: called once, on the loop's thread, if the caller was notified of a grant and the hold ends without a
+            release. It receives the reason, such as a value of `Lease.ended` or "gone".
+        """
+        self.name = name
+        self.shared = shared
+        self.permits = permits
+        self.priority = priority
+        self.wait = wait
+        self.delay = delay
+        self.reclaim = reclaim
+        self.value = value
+        #: Whether the hold may come from the cache, and may go there at its release.
+        self.cached = cached
+        #: Another process uses the hold, and may rely on its lease even after this process has seen a revocation.
+        self.is_delegated = False
+        self.notify = notify
+        self.lost = lost
+        self.claim = [True]
+        self.state = NEW
+        #: (session, id) identifies the request in the group. Both are 0 until the request is numbered.
+        self.session = 0
+        self.id = 0
+        #: "granted", "denied", or "refused", with `error`; "" until `notify` is called.
+        self.outcome = ""
+        self.error: CoordError | None = None
+        self.token = 0
+        self.slot = 0
+        self.lease: Lease | None = None
+        #: The lease of the hold itself, or None if the hold has no TTL.
+        self.own_lease: HoldLease | None = None
+        #: Whether the caller has been notified of the outcome.
+        self.notified = False
+        #: When the caller made the request, and when it was notified of the grant.
+        self.requested_at = self.granted_at = 0.0
+        #: Whether the end of the hold has been counted.
+        self.ended = False
+        #: The sequence number of a release that the caller has sent inline.
+        self.release_id = 0
+        #: Called when the release is done.
+        self.done: Done | None = None
+
+    def make(self, session: int, sequence: int, low_water: int) -> bytes:
+        """Build the acquire command. It is rebuilt if a new session starts before the reply arrives."""
+        self.session, self.id = session, sequence
+        return commands.acquire(
+            session,
+            sequence,
+            low_water,
+            self.name,
+            self.shared,
+            self.permits,
+            self.priority,
+            self.wait,
+            self.delay,
+            self.reclaim,
+            self.value,
+            0 if self.own_lease is None else int(self.own_lease.ttl * NANOSECONDS),
+        )
+
+    def make_release(self, session: int, sequence: int, low_water: int, *arguments: Any) -> bytes:
+        """Build the release command, and record its number so that an interrupted caller can withdraw it."""
+        self.release_id = sequence
+        return commands.release(session, sequence, low_water, *arguments)
+
+    def detach_grant(self) -> LockRequest:
+        """Return another request for the same hold, without any reference to this request's caller."""
+        grant = LockRequest(self.name, shared=self.shared, wait=False, delay=self.delay, notify=ignore, lost=ignore)
+        grant.session, grant.id, grant.token, grant.lease = self.session, self.id, self.token, self.lease
+        return grant
+
+    @property
+    def is_in_use(self) -> bool:
+        """Whether the caller holds the lock. Unlike `state`, this is up to date right after an inline call."""
+        return self.notified and self.outcome == GRANTED and not self.ended and self.state not in (LEAVING, OVER)
+
+    @property
+    def until(self) -> float:
+        """The time when the lock's TTL expires, according to this process's clock."""
+        return float("inf") if self.own_lease is None else self.own_lease.until
+
+    def give_up(self) -> bool:
+        """Stop waiting for the lock. Any thread may call this.
+
+        Return True if `notify` will not be called, in which case the caller must call `LockRequests.abandon`.
+        Return False if `notify` has been or is being called, in which case every field is set.
+        """
+        try:
+            self.claim.pop()
+        except IndexError:
+            return False
+        return True
+
+
+def ignore(*result: object) -> None:
+    """Ignore a result that no caller is waiting for."""
+
+
+def refusal(request: LockRequest, reply: replies.Reply) -> CoordError:
+    """Return the exception to raise when the group rejects a lock request."""
+    status, name = reply[0], request.name
+    if status == replies.PERMITS_DIFFER:
+        return ConfigurationError(
+            f"Cannot acquire lock {name!r} with permits={request.permits}, because it is in use with "
+            f"permits={reply[1]}. Nothing was changed. Use the same number everywhere, or a different lock name."
+        )
+    if status == replies.QUEUE_FULL:
+        return QueueFull(f"Lock {name!r} already has {reply[1]} waiters (max_waiters). The request had no effect.")
+    if too_long := ttl_refusal(reply):
+        return QuotaExceeded(f"The request for lock {name!r} was refused and had no effect. {too_long}")
+    if status == replies.QUOTA:
+        return QuotaExceeded(f"lock {name!r} would exceed the limit max_{reply[1]}={reply[2]}. Nothing was changed.")
+    if status == replies.NOT_ALLOWED:
+        return not_allowed(reply[1])
+    if to := replies.moved_to(reply):
+        return moved(to)
+    if replies.is_too_new(reply):
+        return CoordError(f"Cannot set a ttl on lock {name!r} until all members are upgraded. Nothing was changed.")
+    return CoordError(f"The group rejected the request for lock {name!r}: {reply}. Nothing was changed.")

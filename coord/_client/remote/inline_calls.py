@@ -1,0 +1,129 @@
+"""Inline calls, which bypass the loop thread.
+
+The caller's thread sends a write, lock command or query to the attached member, and reads the response itself.
+
+This saves two thread switches, each of which waits for the GIL if another thread is CPU-bound. The caller does not run
+a loop iteration, because an exception such as Ctrl-C could leave it half done. The caller mostly reads the client's
+state. Its few updates are atomic, and the loop thread never waits for it.
+
+All unusual cases fall back to the general path: the caller hands the call to the loop thread, which resends it. The
+session ensures that a write is still applied only once.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from coord._client.prefixes import PrefixIndex
+from coord._client.proposals import Proposal
+from coord._client.remote.engine import Remote
+from coord._client.remote.queries import Query
+from coord._consensus.machine import commands, replies
+from coord._consensus.wire.client_codec import decode_from_member, encode
+from coord._consensus.wire.client_messages import (
+    INLINE_ENTRY_BYTES_MAX,
+    LATE,
+    InlineQueryRequest,
+    InlineSubmit,
+    QueryResponse,
+    Replies,
+)
+from coord._consensus.wire.frame import BadFrame
+from coord._consensus.wire.version import active
+
+#: Writes of the config map, whose replies change no state of the client.
+_WRITES = frozenset((commands.PUT, commands.DELETE, commands.DELETE_PREFIX, commands.TRANSACTION))
+#: Lock commands, and their usual replies. The caller passes those to the loop afterwards.
+_LOCK_REPLIES = {commands.ACQUIRE: (replies.GRANTED, replies.WAITING, replies.DENIED), commands.RELEASE: (replies.OK,)}
+#: Reads of the config map. They are idempotent, and their answers need no ordering with lock updates.
+_READS = frozenset(("get", "count", "range", "revision"))
+
+
+def address_for(remote: Remote, call: Proposal | Query) -> str | None:
+    """Return the address of the attached member if `call` can be sent inline now, else None."""
+    if remote.failure is not None or remote.own.leaving or not active("inline calls", remote.connection.protocol):
+        return None
+    if isinstance(call, Query):
+        fits = call.arguments[0] in _READS
+    else:
+        # The oldest open command overtakes no other.
+        is_plain = (call.kind in _WRITES or call.kind in _LOCK_REPLIES) and len(call.entry) <= INLINE_ENTRY_BYTES_MAX
+        fits = is_plain and remote.session_open and remote.numbering.is_oldest(call)
+    # The loop's thread is woken for a watch's changes anyway, and no call may run ahead of them.
+    return remote.connection.address if fits and not _is_watched(call, remote.subscriptions.watched) else None
+
+
+def _is_watched(call: Proposal | Query, watched: PrefixIndex[int]) -> bool:
+    if isinstance(call, Proposal):
+        return call.kind in _WRITES and watched.is_written_by(call)
+    name, arguments = call.arguments
+    if name == "get":
+        return bool(watched.matching(arguments[0]))
+    return watched.overlaps(arguments[0] if arguments else "")
+
+
+def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:
+    """Return the frame to send for `call`. If `call` is a write, it counts as possibly applied from now on."""
+    if isinstance(call, Query):
+        call.number = next(remote.queries.numbers)
+        request = call.message(now)
+        fields = (
+            request.number,
+            request.name,
+            request.arguments,
+            request.linearizable,
+            request.min_index,
+            request.timeout_ms,
+        )
+        return encode(remote.identity, "", InlineQueryRequest(*fields, remote.numbering.session))
+    call.may_be_sent()
+    remote.inline_writes[call] = now
+    return encode(remote.identity, "", InlineSubmit(call.session, call.entry))
+
+
+def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
+    """Complete `call` from the response in `frame`, and return the result.
+
+    The result is the reply to a write, the log index and the reply for a lock command, or the `QueryResponse` to a
+    query. None means that the caller must use the general path.
+    """
+    try:
+        message = decode_from_member(frame, remote.identity).message
+    except BadFrame:
+        return None
+    if isinstance(call, Proposal):
+        return _settle(remote, call, message) if type(message) is Replies else None
+    if type(message) is not QueryResponse or message.number != call.number or message.status == LATE:
+        return None
+    remote.seen.raise_to(message.index)
+    return message
+
+
+def needs_sending(remote: Remote, proposal: Proposal) -> bool:
+    """Return whether the caller must pass an unanswered write to the loop thread.
+
+    The result is False if the loop thread has already taken over the write.
+    """
+    return not proposal.sent or remote.take_back(proposal)
+
+
+def _settle(remote: Remote, proposal: Proposal, message: Replies) -> Any:
+    reply = dict(message.replies).get(proposal.sequence)
+    if reply is None or message.session != proposal.session:
+        return None
+    # Other replies concern the session, or lack a value that must be fetched.
+    if reply[0] not in _LOCK_REPLIES.get(proposal.kind, (replies.OK, replies.CONFLICT)):
+        return None
+    if reply[0] == replies.CONFLICT and replies.lacks_value(reply):
+        return None
+    remote.seen.raise_to(message.index)
+    if remote.replied is not None:
+        remote.replied(proposal, reply)
+    if remote.granted is not None and reply[0] == replies.GRANTED:
+        remote.granted()
+    if is_ours := remote.take_back(proposal):
+        remote.numbering.end_oldest(proposal)
+        remote.counters.write_answered()
+    if proposal.kind in _WRITES:
+        return reply
+    return (message.index, reply) if is_ours else None

@@ -1,0 +1,296 @@
+"""The interface through which handles read the replicated state, on both members and clients.
+
+A member has the state in memory, and answers immediately on the caller's thread (`coord._features.calls.local_view`). A
+client must query a member (`coord._features.calls.remote_view`), so any call may block and raise Unavailable. The
+timeout is `default_timeout` unless stated otherwise. Methods that are documented as running on the loop thread never
+block.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from coord._client.watches import Watch
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.records import KeyRecord
+from coord._consensus.wire.owner_names import shown
+from coord.errors import CoordError, OutcomeUnknown, TooStale, Unavailable
+
+if TYPE_CHECKING:
+    from coord._consensus.machine.lock_table import Delay, HoldRecord, Waiting
+    from coord._consensus.machine.transaction_rows import Row
+
+
+#: The answer to a `coord._consensus.paxos.operations.Call`, and a function that waits for it and returns None on
+#: timeout.
+Answered = tuple[int, int, Any, int]
+Later = Callable[[float], Answered | None]
+#: The leader of an election, as members send it: (owner, token, encoded value, nanoseconds since it was elected).
+LeaderRow = tuple[str, int, bytes, int]
+
+
+class ConfigReader(Protocol):
+    """Thread-safe read access to the config map. `ConfigStore` implements it."""
+
+    @property
+    def revision(self) -> int:
+        """The revision of the latest change, or 0 if there has been no change."""
+        ...
+
+    def __len__(self) -> int: ...
+
+    def get(self, key: str) -> KeyRecord | None: ...
+
+    def value(self, key: str) -> bytes | None:
+        """Return the encoded value of `key`, as it is stored."""
+        ...
+
+    def range(self, prefix: str = "") -> tuple[int, list[tuple[str, KeyRecord]]]:
+        """Return (revision, items) for the keys that start with `prefix`.
+
+        The items are sorted, and form a consistent snapshot at that revision.
+        """
+        ...
+
+    def keys(self, prefix: str = "") -> list[str]:
+        """Return the keys with `prefix`, without their records."""
+        ...
+
+
+class LockFacts(NamedTuple):
+    """The replicated state of one lock."""
+
+    #: The cluster time of this state, in nanoseconds. Fields such as `granted_at` use the same clock.
+    time: int
+    #: Whether the group can grant anything yet.
+    ready: bool
+    #: The maximum number of concurrent holders, or 0 if the lock has not been requested.
+    permits: int
+    #: The holders, oldest first.
+    holders: Sequence[HoldRecord]
+    #: The next to be served comes first.
+    queue: Sequence[Waiting]
+    #: Lock-delays by slot. Some may have expired.
+    delays: Mapping[int, Delay]
+    #: Number of waiters that `queue` omits, because they did not fit into the member's message.
+    unlisted: int = 0
+    #: The (session, request) of each holder that caches the lock, and so may be idle.
+    cached: Sequence[tuple[int, int]] = ()
+
+    def delays_left(self, shared: bool) -> dict[int, float]:
+        """Return the remaining lock-delay in seconds for each free slot that is still delayed.
+
+        `shared` selects the delay that applies to shared requests instead of exclusive requests.
+        """
+        taken = {hold.slot for hold in self.holders}
+        ends = {slot: delay[1] if shared else delay[0] for slot, delay in self.delays.items() if slot not in taken}
+        return {slot: (end - self.time) / NANOSECONDS for slot, end in ends.items() if end > self.time}
+
+
+class LeaderInfo(NamedTuple):
+    """The leader of an election, according to the replicated state."""
+
+    name: str
+    token: int
+    #: The encoded value that the leader published.
+    value: bytes
+    #: Seconds since it was elected.
+    since: float
+
+
+def leader_info_of(row: LeaderRow | None) -> LeaderInfo | None:
+    """Convert a member's response to an election query into a `LeaderInfo`. Return None if the election has no
+    leader."""
+    if row is None:
+        return None
+    owner, token, value, since = row
+    return LeaderInfo(shown(owner), token, value, since / NANOSECONDS)
+
+
+class PrefixCopy(Protocol):
+    """A continuously updated copy of the keys under one prefix. Use it only on the loop thread."""
+
+    @property
+    def store(self) -> ConfigReader | None:
+        """The local copy of the keys, or None until the initial load is complete."""
+        ...
+
+    def includes(self, revision: int) -> bool:
+        """Return whether the local copy includes the change at `revision`."""
+        ...
+
+    def close(self) -> None:
+        """Stop updating the local copy. This method is idempotent."""
+        ...
+
+
+class GroupView(Protocol):
+    """A coordinator's view of its group."""
+
+    @property
+    def config(self) -> ConfigReader:
+        """The reader for plain reads, which are monotonic and include this coordinator's own writes."""
+        ...
+
+    def config_as_of(
+        self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
+    ) -> ConfigReader:
+        """Return a reader with the consistency level requested in a `ConfigMap.get` call.
+
+        The arguments must already be validated.
+        """
+        ...
+
+    def is_ready(self) -> bool:
+        """Return whether a leader is known and `config` has caught up at least once. Runs on the loop thread."""
+        ...
+
+    def lacks_majority(self) -> bool:
+        """Return whether the group is known to have no quorum. Any thread may call this, and it never blocks."""
+        ...
+
+    def age(self) -> float:
+        """Return the maximum staleness, in seconds, of a config read that starts now."""
+        ...
+
+    def group_time(self) -> int:
+        """Return the last known cluster time in nanoseconds, or 0 if unknown. It may lag by one renewal interval."""
+        ...
+
+    def local_member(self) -> str | None:
+        """Return the name of the member that serves this process. Return None unless that member is on this machine."""
+        ...
+
+    def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
+        """Start sending changes to `watch`, as described in `ConfigMap.watch`. Raise Compacted if some of the requested
+        changes are no longer available."""
+        ...
+
+    def unwatch(self, watch: Watch) -> None:
+        """Stop sending changes to `watch`. This is idempotent and never blocks."""
+        ...
+
+    def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
+        """Maintain a local copy of the keys with `prefix`. This method and its callbacks run on the loop thread.
+
+        `changed` is called when the copy is complete and after each change, but never while a state update is partly
+        applied. `ended` is called with the reason when this coordinator stops.
+        """
+        ...
+
+    def lock(self, name: str, timeout: float | None = None) -> LockFacts: ...
+
+    def lock_names(self, prefix: str) -> list[str]:
+        """Return the sorted names of the locks that are in use and start with `prefix`."""
+        ...
+
+    def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
+        """Return the name and state of each lock in `names`. `timeout` applies to the whole call."""
+        ...
+
+    def leader_info(self, name: str) -> LeaderInfo | None:
+        """Return the leader of the election whose lock is `name`, or None."""
+        ...
+
+    def observe(
+        self, name: str, on_change: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
+    ) -> Callable[[], None]:
+        """Observe an election, and return an idempotent function that cancels the observation.
+
+        `on_change` is called with the current leader, and again whenever the leader may have changed. `ended` is called
+        with the reason when this coordinator stops. This method, the callbacks and the returned function all run on the
+        loop thread.
+        """
+        ...
+
+    def is_held(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
+        """Return whether the lock grant identified by `hold` is still valid in the group."""
+        ...
+
+    def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
+        """Return a (transaction, slot, shared) tuple for each pinned slot of the lock `name`.
+
+        Slots are pinned by unfinished transactions.
+        """
+        ...
+
+    def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
+        """Return the transaction ID prefix of `session` (None if it is not open) and the cluster protocol version."""
+        ...
+
+    def transaction(self, id: str, timeout: float) -> Row:
+        """Return the state of a transaction. The read is linearizable."""
+        ...
+
+    def transactions(self, after: str, timeout: float) -> Sequence[Row]:
+        """Return a page of unfinished transactions. The read is linearizable."""
+        ...
+
+    def await_decision(self, id: str, deadline: float) -> bool:
+        """Block until the transaction is decided and no longer locks any keys. Return False if `deadline` passes."""
+        ...
+
+    def operate(self, kind: int, key: str, value: bytes, number: int, deadline: float) -> tuple[Answered | None, Later]:
+        """Run a register operation. Return its result and a function that waits for a late result.
+
+        The result is None if the operation is a write that may have been sent but got no response.
+        """
+        ...
+
+    def saw(self, revision: int) -> None:
+        """Record that a caller has seen the change at `revision`, so that later reads include that change."""
+        ...
+
+    def leader(self) -> str | None:
+        """Return the name of the group's last known leader. Never blocks."""
+        ...
+
+    def history(self, timeout: float | None) -> list[tuple[float | None, int, str, str]]:
+        """Return the group's leaders, oldest first, as (seconds since the election or None, term, name, reason)."""
+        ...
+
+    def transfer(self, to: str | None, timeout: float | None) -> None:
+        """Transfer leadership to `to`, or to the best follower. Raise Unavailable if the transfer fails."""
+        ...
+
+    def change(self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | None) -> None:
+        """Change the membership. Raises the same errors as `Cluster.add`."""
+        ...
+
+    def no_answer(self, unsent: bool, seconds: float) -> CoordError:
+        """Return the error for a call that timed out after `seconds`. Set `unsent` if the call definitely had no
+        effect."""
+        ...
+
+
+class HoldName(NamedTuple):
+    """Identifies one grant of a lock. The identifier is globally unique and is never reused."""
+
+    #: 32 hexadecimal digits.
+    cluster: str
+    name: str
+    session: int
+    request: int
+    token: int
+    shared: bool
+
+
+def timeout_error(unsent: bool, seconds: float, why: str, leader: str | None) -> CoordError:
+    """Build the error that `GroupView.no_answer` returns when a retry may succeed."""
+    # Transactions drop the advice after the first "; ", because it does not apply to them.
+    if unsent:
+        return Unavailable(
+            f"no answer within {seconds:g} s: {why}; the request had no effect and is safe to retry", leader=leader
+        )
+    return OutcomeUnknown(
+        f"no answer within {seconds:g} s: {why}; check whether the request took effect before retrying",
+        leader=leader,
+    )
+
+
+def too_stale(age: float, max_age: float) -> TooStale:
+    return TooStale(
+        f"The local copy may be {age:.3f} s old, more than max_age={max_age:g}, and no leader confirmed in time that "
+        "it is current. Nothing was read. Retry, or allow a higher max_age."
+    )

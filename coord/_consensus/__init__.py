@@ -1,0 +1,1 @@
+"""Consensus: Raft, Paxos and the replicated state machine, with their messages, storage and access rules."""

@@ -1,0 +1,40 @@
+"""Applies the commands that set the epoch or change the lock gate. Both control when locks can be granted."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from coord._consensus.machine import commands
+from coord._consensus.machine.cluster_clock import TIME_MAX
+from coord._consensus.machine.commands import Command
+from coord._consensus.machine.lock_commands import empty_queues
+from coord._consensus.machine.lock_table import LockTable
+from coord._consensus.machine.sessions import SessionRecord
+
+OPERATIONS = (commands.SET_EPOCH, commands.CLOSE_GATE, commands.LIMIT_TTL)
+
+
+def apply(table: LockTable, sessions: Mapping[int, SessionRecord], index: int, now: int, command: Command) -> None:
+    """Apply a command whose operation is in `OPERATIONS`. `index` is its log index, and `now` is the cluster time."""
+    if command[0] == commands.LIMIT_TTL:
+        table.gate = table.gate._replace(ttl_max=command[1])
+    elif command[0] == commands.CLOSE_GATE:
+        _close(table, sessions, index, now, command)
+    elif command[1] > table.epoch:
+        table.epoch = command[1]
+        table.pump_all(index, now)
+
+
+def _close(table: LockTable, sessions: Mapping[int, SessionRecord], index: int, now: int, command: Command) -> None:
+    _, epoch, wait, unix_time, recovered = command
+    if epoch <= table.epoch or (table.epoch and not recovered):
+        return
+    gate = table.gate._replace(opens_at=min(now + wait, TIME_MAX))
+    if recovered:
+        table.gate = gate._replace(recovered_at=unix_time, recoveries=gate.recoveries + 1)
+    else:
+        table.gate = gate._replace(started_at=unix_time)
+    table.epoch = epoch
+    # The queued requests may predate the limit on TTLs. When callers retry them, they are checked against the limit,
+    # and the reply reports the remaining wait.
+    empty_queues(table, sessions, index, now)

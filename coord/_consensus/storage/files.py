@@ -1,0 +1,314 @@
+"""The storage layer's file system interface: the `Files` protocol, and `OsFiles` for a real disk.
+
+All disk access goes through this protocol, so that tests can substitute a simulated disk (`coord.testing.memory_disk`).
+Calls raise plain OSError and leave error handling to the caller.
+
+An existing file cannot be reopened for writing. It can only be read, renamed or removed. mmap is not used, because a
+full disk would then kill the application's process with a signal instead of raising an error.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+import threading
+from collections.abc import Sequence
+from typing import Protocol
+
+from coord._platform.descriptors import Descriptors
+from coord._platform.ownership import keep_owner
+
+#: The most buffers one pwritev takes (IOV_MAX on Linux).
+_BUFFERS_MAX = 1024
+#: Up to this size, joining the buffers is cheaper than passing them to the kernel separately.
+_JOIN_BYTES_MAX = 64 << 10
+#: The size of each write when space is preallocated by writing zeros.
+_ZEROS_BYTES = 1 << 20
+#: Small appends initialize a preallocated file in chunks of this size. Large appends would gain too little from that.
+_CHUNK_BYTES, _PADDED_BYTES_MAX = 128 << 10, 32 << 10
+_DSYNC: int = getattr(os, "RWF_DSYNC", 0)
+_READ = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
+_CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
+_LOCK = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
+
+
+class Files(Protocol):
+    """A file system. Handles are small integers, and offsets and sizes are in bytes. Calls may raise OSError."""
+
+    def make_directory(self, path: str) -> None:
+        """Durably create `path` and its missing parents, accessible only to this user. Do nothing if it exists."""
+        ...
+
+    def names(self, path: str) -> list[str]:
+        """Return the sorted names of the directory's entries."""
+        ...
+
+    def size(self, path: str) -> int: ...
+
+    def read(self, path: str, offset: int, size: int) -> bytes:
+        """Read `size` bytes at `offset`, or fewer at the end of the file."""
+        ...
+
+    def lock(self, path: str, content: bytes) -> int:
+        """Lock the file, creating it if necessary, and write `content` to it. `close` releases the lock.
+        Raises BlockingIOError if the file is already locked."""
+        ...
+
+    def lost(self, handle: int, path: str) -> bool:
+        """Return True if it is certain that `path` no longer refers to the open file `handle`. Never raises."""
+        ...
+
+    def create(self, path: str, size: int) -> int:
+        """Create a file with `size` preallocated zero bytes. Raises FileExistsError if it already exists."""
+        ...
+
+    def write(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
+        """Write `buffers` consecutively, starting at `offset`. After an error, the data may be partly written."""
+        ...
+
+    def write_synced(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
+        """Write `buffers` and make them durable. Earlier unsynced writes do not necessarily become durable.
+        Use this only to append: nothing may have been written beyond `offset` yet."""
+        ...
+
+    def sync(self, handle: int) -> None:
+        """Make the file's contents and size durable. Use `sync_directory` to make its name durable."""
+        ...
+
+    def close(self, handle: int) -> None: ...
+
+    def rename(self, old: str, new: str) -> None:
+        """Rename `old` to `new`, atomically replacing any existing file."""
+        ...
+
+    def unlink(self, path: str) -> None: ...
+
+    def sync_directory(self, path: str) -> None:
+        """Make the creations, renames and deletions in the directory durable (pitfall 38)."""
+        ...
+
+
+class OsFiles:
+    """The real file system. When running as root, new files and directories inherit the owner of their parent."""
+
+    def __init__(self) -> None:
+        self._descriptors = Descriptors()
+        # Which handles are locks, and which process took them; see `close`.
+        self._lock_owners: dict[int, int] = {}
+        #: A spare file descriptor that lets the log continue at the open file limit. Kept only while a lock is held.
+        self._spare = -1
+        self._spare_lock = threading.Lock()
+
+    def _open(self, path: str, flags: int, mode: int = 0o600) -> int:
+        try:
+            return self._descriptors.open(path, flags, mode)
+        except OSError as error:
+            if error.errno not in (errno.EMFILE, errno.ENFILE) or self._spare < 0:
+                raise
+        with self._spare_lock:
+            if self._spare >= 0:
+                self._descriptors.close(self._spare)
+                self._spare = -1
+            return self._descriptors.open(path, flags, mode)
+
+    def _keep_spare(self) -> None:
+        """Reopen the spare file descriptor if it is not open. Call this after closing another descriptor."""
+        with self._spare_lock:
+            if self._spare < 0:
+                with contextlib.suppress(OSError):
+                    self._spare = self._descriptors.open(os.devnull, _READ)
+
+    def make_directory(self, path: str) -> None:
+        parent = os.path.dirname(os.path.abspath(path))
+        if parent != os.path.abspath(path) and not os.path.lexists(parent):
+            self.make_directory(parent)
+        try:
+            os.mkdir(path, 0o700)
+        except FileExistsError:
+            # Another process may have made it meanwhile.
+            if not os.path.isdir(path):
+                raise
+            return
+        keep_owner(path)
+        self.sync_directory(parent)
+
+    def names(self, path: str) -> list[str]:
+        return sorted(os.listdir(path))
+
+    def size(self, path: str) -> int:
+        return os.stat(path, follow_symlinks=False).st_size
+
+    def read(self, path: str, offset: int, size: int) -> bytes:
+        descriptor = self._open(path, _READ)
+        try:
+            pieces = []
+            while size > 0:
+                piece = os.pread(descriptor, size, offset)
+                if not piece:
+                    break
+                pieces.append(piece)
+                offset += len(piece)
+                size -= len(piece)
+            return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        finally:
+            self._close(descriptor)
+
+    def lock(self, path: str, content: bytes) -> int:
+        descriptor = self._descriptors.open(path, _LOCK, 0o600)
+        try:
+            keep_owner(path, descriptor)
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            os.ftruncate(descriptor, 0)
+            os.pwrite(descriptor, content, 0)
+        except BaseException:
+            self._descriptors.close(descriptor)
+            raise
+        self._lock_owners[descriptor] = os.getpid()
+        self._keep_spare()
+        return descriptor
+
+    def lost(self, handle: int, path: str) -> bool:
+        try:
+            return not os.path.samestat(os.fstat(handle), os.lstat(path))
+        except (FileNotFoundError, NotADirectoryError):
+            return True
+        except OSError:
+            return False
+
+    def create(self, path: str, size: int) -> int:
+        descriptor = self._open(path, _CREATE)
+        try:
+            keep_owner(path, descriptor)
+            if size:
+                _allocate(descriptor, size)
+        except BaseException:
+            self._descriptors.close(descriptor)
+            os.unlink(path)
+            raise
+        return descriptor
+
+    def write(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
+        total = sum(map(len, buffers))
+        if total <= _JOIN_BYTES_MAX:
+            _write_all(handle, offset, [b"".join(buffers)])
+            return
+        for start in range(0, len(buffers), _BUFFERS_MAX):
+            some = buffers[start : start + _BUFFERS_MAX]
+            _write_all(handle, offset, some)
+            offset += sum(map(len, some))
+
+    def write_synced(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
+        # Use one system call instead of two, because the thread must reacquire the GIL after each.
+        data = b"".join(buffers) if sum(map(len, buffers)) <= _JOIN_BYTES_MAX else b""
+        if data and _writes_through(handle, offset, data + _padding(handle, offset, offset + len(data))):
+            return
+        self.write(handle, offset, buffers)
+        self.sync(handle)
+
+    def sync(self, handle: int) -> None:
+        _sync_data(handle)
+
+    def close(self, handle: int) -> None:
+        # A forked child shares its parent's file lock. The owner therefore unlocks explicitly, so that a surviving
+        # child does not keep the directory locked. A child only closes the file (pitfall 49).
+        owner = self._lock_owners.pop(handle, None)
+        if owner == os.getpid():
+            fcntl.flock(handle, fcntl.LOCK_UN)
+        if owner is not None and self._spare >= 0:
+            spare, self._spare = self._spare, -1
+            with contextlib.suppress(OSError):
+                self._descriptors.close(spare)
+        self._close(handle)
+
+    def _close(self, descriptor: int) -> None:
+        self._descriptors.close(descriptor)
+        if self._spare < 0 and os.getpid() in self._lock_owners.values():
+            self._keep_spare()
+
+    def rename(self, old: str, new: str) -> None:
+        os.rename(old, new)
+
+    def unlink(self, path: str) -> None:
+        os.unlink(path)
+
+    def sync_directory(self, path: str) -> None:
+        descriptor = self._open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            _sync_directory(descriptor)
+        finally:
+            self._close(descriptor)
+
+
+def _write_all(descriptor: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
+    """Write all of `buffers`, continuing after short writes caused by a signal or a nearly full disk."""
+    while buffers:
+        written = os.pwritev(descriptor, buffers, offset)
+        if written == sum(map(len, buffers)):
+            return
+        if written == 0:
+            raise OSError(errno.EIO, "the disk accepted 0 bytes without reporting an error")
+        offset += written
+        buffers = [memoryview(b"".join(buffers))[written:]]
+
+
+def _padding(descriptor: int, start: int, end: int) -> bytes:
+    """Return the zero padding for an append. The appended data occupies the offsets from `start` to `end`.
+
+    If the data reaches into a new chunk, the rest of that chunk is padded with zeros.
+
+    The first write to each preallocated block changes the file's extents, so its sync must also commit the file
+    system's journal. With the padding that happens once per chunk. The file's content and size stay the same.
+    """
+    if (start - 1) // _CHUNK_BYTES == (end - 1) // _CHUNK_BYTES or end - start > _PADDED_BYTES_MAX:
+        return b""
+    return bytes(max(0, min(-end % _CHUNK_BYTES, os.fstat(descriptor).st_size - end)))
+
+
+def _writes_through(descriptor: int, offset: int, data: bytes) -> bool:
+    """Write `data` durably with the RWF_DSYNC flag, which acts like an fdatasync of only these bytes.
+
+    Returns False if the operating system or file system does not support the flag, or if only part of the data was
+    written.
+    """
+    if not _DSYNC:
+        return False
+    try:
+        return os.pwritev(descriptor, [data], offset, _DSYNC) == len(data)
+    except OSError as error:
+        if error.errno in (errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS):
+            return False
+        raise
+
+
+def _allocate(descriptor: int, size: int) -> None:
+    """Preallocate space, so that later syncs need not update the file size and a full disk is detected early."""
+    try:
+        os.posix_fallocate(descriptor, 0, size)
+    except (AttributeError, OSError) as error:
+        # Some file systems do not support this call, and macOS lacks it. With a sparse file, a full disk would only be
+        # detected when a record is written, and the log cannot continue after a failed write.
+        if isinstance(error, OSError) and error.errno not in (errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS):
+            raise
+        zeros = bytes(min(size, _ZEROS_BYTES))
+        for offset in range(0, size, _ZEROS_BYTES):
+            _write_all(descriptor, offset, [memoryview(zeros)[: size - offset]])
+
+
+def _sync_directory(descriptor: int) -> None:
+    if not _sync_drive(descriptor):
+        os.fsync(descriptor)
+
+
+def _sync_data(descriptor: int) -> None:
+    if not _sync_drive(descriptor):
+        os.fdatasync(descriptor)
+
+
+def _sync_drive(descriptor: int) -> bool:
+    """Flush the drive's cache on macOS, because fsync does not do so there. Return False on other systems."""
+    if not hasattr(fcntl, "F_FULLFSYNC"):
+        return False
+    fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+    return True

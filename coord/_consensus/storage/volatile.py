@@ -1,0 +1,123 @@
+"""In-memory storage for a member without a data directory. Writes complete immediately and are lost on exit.
+
+If such a member restarts without its log, the group replaces it with a new member.
+"""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import threading
+from collections.abc import Callable, Iterable
+
+from coord._consensus.raft.messages import Persist, SnapshotMeta
+from coord._consensus.storage.base import Recovered
+from coord._consensus.storage.stream import StreamEnd
+from coord.errors import StorageError
+
+_SNAPSHOTS_KEPT = 2
+
+
+class VolatileStorage:
+    """Implements `coord._consensus.storage.base.Storage` without a disk.
+
+    It stores only snapshots; the Raft core has the log.
+    """
+
+    def __init__(self) -> None:
+        self.failure: OSError | None = None
+        self.full = False
+        self._durable = self.acceptor_durable = self.acceptor_backlog = 0
+        self._stream = StreamEnd()
+        self._lock = threading.Lock()
+        self._snapshots: dict[int, bytes] = {}
+        self._unfinished: dict[int, VolatileSnapshot] = {}
+
+    def recover(self) -> Recovered:
+        return Recovered()
+
+    def write(self, persist: Persist) -> None:
+        self._stream.follow(persist)
+        self._durable = persist.seq
+
+    def write_acceptor(self, number: int, data: bytes) -> None:
+        self.acceptor_durable = number
+
+    def save_acceptor(self, number: int, pieces: Iterable[bytes]) -> None:
+        """Do nothing, because there is no log to compact."""
+
+    def sync(self) -> None:
+        """Do nothing, because `write` completes immediately."""
+
+    def durable(self) -> int:
+        return self._durable
+
+    def on_progress(self, callback: Callable[[], None]) -> None:
+        """Ignore `callback`, because all progress happens in `write`."""
+
+    def compact(self, index: int) -> None:
+        """Do nothing, because only the Raft core stores the log."""
+
+    def snapshot_writer(self, index: int, term: int) -> VolatileSnapshot:
+        with self._lock:
+            snapshot = self._unfinished[index] = VolatileSnapshot()
+            while len(self._unfinished) > _SNAPSHOTS_KEPT:
+                del self._unfinished[next(iter(self._unfinished))]
+            return snapshot
+
+    def resume_snapshot(self, meta: SnapshotMeta) -> tuple[VolatileSnapshot, int]:
+        with self._lock:
+            snapshot = self._unfinished.get(meta.index)
+            if snapshot is not None and snapshot.pulled == (meta.size, meta.sha256):
+                return snapshot, len(snapshot.data)
+        snapshot = self.snapshot_writer(meta.index, meta.term)
+        snapshot.pulled = (meta.size, meta.sha256)
+        return snapshot, 0
+
+    def save_snapshot(self, meta: SnapshotMeta) -> None:
+        with self._lock:
+            snapshot = self._unfinished.pop(meta.index, None)
+            if snapshot is None or snapshot.finish() != (meta.size, meta.sha256):
+                raise StorageError(
+                    f"There is no finished snapshot with index {meta.index}, a size of {meta.size} bytes and the "
+                    "expected checksum. Nothing was changed. Take or download the snapshot again."
+                )
+            kept = {**self._snapshots, meta.index: bytes(snapshot.data)}
+            self._snapshots = dict(sorted(kept.items())[-_SNAPSHOTS_KEPT:])
+
+    def read_snapshot(self, index: int, offset: int, size: int) -> bytes:
+        content = self._snapshots.get(index)
+        if content is None:
+            raise FileNotFoundError(errno.ENOENT, "this snapshot does not exist or was deleted", f"snapshot {index}")
+        return content[offset : offset + size]
+
+    def close(self) -> None:
+        self._unfinished.clear()
+
+    def release_in_child(self) -> None:
+        """Do nothing, because this storage has no open files."""
+
+
+class VolatileSnapshot:
+    """An unfinished snapshot in memory."""
+
+    def __init__(self) -> None:
+        self.optional = False
+        self.data = bytearray()
+        #: The size and SHA-256 of the complete snapshot if it is being downloaded, or None if it is taken locally.
+        self.pulled: tuple[int, bytes] | None = None
+
+    def write_at(self, offset: int, data: bytes) -> None:
+        if len(self.data) < offset:
+            self.data.extend(bytes(offset - len(self.data)))
+        self.data[offset : offset + len(data)] = data
+
+    def finish(self) -> tuple[int, bytes]:
+        return len(self.data), hashlib.sha256(self.data).digest()
+
+    def read_at(self, offset: int, size: int) -> bytes:
+        return bytes(self.data[offset : offset + size])
+
+    def abandon(self) -> None:
+        self.data.clear()
+        self.pulled = None

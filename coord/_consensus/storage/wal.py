@@ -1,0 +1,413 @@
+"""Writes the write-ahead log: appends records, starts new segments and deletes old segments.
+
+Any call may raise OSError, after which the log must never be written again (pitfall 37). `disk` enforces this.
+
+Two rules make the log safe against a crash at any point. First, a segment is written under a temporary name, synced,
+and only then renamed, so a named segment always has its header, checkpoint and first records. Second, an old segment is
+never written again. At startup the last segment is copied to a new one and deleted, so bytes left by a crash never
+share a file with new records (pitfall 41). The copy also syncs any data that a killed process left only in the page
+cache.
+"""
+
+from __future__ import annotations
+
+import errno
+import threading
+from collections.abc import Callable
+from itertools import dropwhile, groupby
+from operator import attrgetter
+
+from coord._consensus.raft.messages import Persist
+from coord._consensus.storage.files import Files
+from coord._consensus.storage.records import (
+    ACCEPTOR,
+    CHECKPOINT,
+    FORMAT_VERSION,
+    HARD_STATE,
+    MARK,
+    PERSIST,
+    PLAIN_FORMAT,
+    POSITION,
+    RECORD_HEADER_BYTES,
+    SEGMENT_HEADER_BYTES,
+    AcceptorWrite,
+    Buffer,
+    SegmentHeader,
+    encode_parts,
+    encode_persist,
+    encode_record,
+)
+from coord._consensus.storage.recovery import LogReading, Replay, SegmentFile, segment_name
+from coord._consensus.storage.stream import StreamEnd
+
+_SEED_MASK = 0xFFFFFFFF
+
+
+class Reserve:
+    """Preallocated disk space for use when the disk fills up.
+
+    Releasing it makes room for a snapshot or one more segment.
+
+    Thread-safe: the log and a snapshot may both need it.
+    """
+
+    def __init__(self, files: Files, directory: str, size: int) -> None:
+        self._files = files
+        self._directory = directory
+        self._path = f"{directory}/reserve"
+        self._size = size
+        self._lock = threading.Lock()
+        #: False if the disk is or was too full to allocate the reserve.
+        self.held = False
+
+    def allocate(self) -> None:
+        """Allocate the reserve if necessary. On a full disk, `held` stays False and no error is raised."""
+        with self._lock:
+            if self.held or not self._size:
+                return
+            if self._path.rpartition("/")[2] in self._files.names(self._directory):
+                if self._files.size(self._path) == self._size:
+                    self.held = True
+                    return
+                self._files.unlink(self._path)
+            try:
+                self._files.close(self._files.create(self._path, self._size))
+            except OSError as error:
+                if not is_full(error):
+                    raise
+            else:
+                self.held = True
+
+    def release(self) -> bool:
+        """Release the reserve, and return whether it was allocated."""
+        with self._lock:
+            if not self.held:
+                return False
+            self.held = False
+            self._files.unlink(self._path)
+            self._files.sync_directory(self._directory)
+            return True
+
+
+class NoDiskSpace(Exception):
+    """The disk is too full for another segment. Nothing was changed, and the log is still usable."""
+
+
+def is_full(error: OSError) -> bool:
+    """Return whether `error` means a full disk or too many open files. Both conditions can be temporary."""
+    return error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE)
+
+
+class WriteAheadLog:
+    """Appends to a log that `start` has opened. Not thread-safe.
+
+    Invariant: `_segments` lists the named segments and, last, the one being written.
+    """
+
+    def __init__(
+        self, files: Files, directory: str, reserve: Reserve, *, segment_bytes: int, mint: Callable[[], int]
+    ) -> None:
+        self._files = files
+        self._directory = directory
+        self._reserve = reserve
+        self._segment_bytes = segment_bytes
+        self._mint = mint
+        self._segments: list[SegmentFile] = []
+        self._handle: int | None = None
+        # The segment being written.
+        self._seed = 0
+        self._previous = 0
+        self._offset = 0
+        self._named = False
+        self._next_segment: int | None = None
+        self._prepared = False
+        # Encoded and not yet handed to the disk: the bytes from `_buffered_from` to `_offset`.
+        self._buffers: list[Buffer] = []
+        self._buffered_from = 0
+        # A mark was written since the last sync of the segment.
+        self._mark_unsynced = False
+        # Sequence numbers: the last record, the last durable record, and the highest `durable` value in any record.
+        self._sequence = 0
+        self._durable = 0
+        self._recorded_durable = 0
+        # The state as of `_sequence`, which the next checkpoint will record.
+        self._end = StreamEnd()
+        self._version = PLAIN_FORMAT
+        #: The numbers of the acceptor's last write and of the last write in its snapshot. Any thread may advance
+        #: `saved_write`.
+        self.last_write = self.saved_write = 0
+
+    # -- Starting -----------------------------------------------------------------------------------------------------
+
+    def start(self, reading: LogReading, position: tuple[int, int] | None) -> None:
+        """Open the log so that records can be appended. `reading` is the result of reading the log, which must be
+        intact.
+
+        If `position` is given, the existing entries are discarded and the log restarts after that position.
+
+        The last segment is copied to a new segment with the same sequence numbers, then deleted.
+        """
+        assert not reading.damage
+        assert self._handle is None
+        self._end = end_of(reading.replay)
+        self._version = reading.version
+        self.saved_write, self.last_write, _ = reading.acceptor
+        last = reading.segments[-1] if reading.segments else None
+        self._sequence = (last.first_sequence if last else reading.next_sequence) - 1
+        if last:
+            needed = sum(record.end - record.start for record in reading.tail) + RECORD_HEADER_BYTES * 2
+            self._start_segment(last.number + 1, self._preallocate(last.number + 1, needed), checkpoint=False)
+            for record in reading.tail:
+                body: list[Buffer] = [record.body] if record.body else []
+                self._add(record.kind, record.parts, record.batch_count, record.commit, body)
+            self._segments = [*reading.segments[:-1], self._segments[-1]]
+            self._segments[-1].last_index = last.last_index
+            self._segments[-1].last_write = last.last_write
+        else:
+            self._start_segment(1, self._preallocate(1, 0), checkpoint=True)
+        if position is not None:
+            self._end.reset(position)
+            self._forget_indexes()
+            parts, fixed = encode_parts(None, position, None)
+            self._add(PERSIST, parts, 0, self._end.commit, [fixed])
+        self.commit()
+        for name in (*reading.superseded, *([last.name] if last else [])):
+            self._files.unlink(f"{self._directory}/{name}")
+            self._files.sync_directory(self._directory)
+
+    # -- Writing ------------------------------------------------------------------------------------------------------
+
+    def append(self, persist: Persist | AcceptorWrite) -> None:
+        """Buffer one record until `commit`. If this starts a new segment, the old segment is synced first.
+
+        Raises NoRoom if the record does not fit on the disk. Earlier records remain buffered."""
+        if isinstance(persist, AcceptorWrite):
+            self._append_write(persist)
+            return
+        parts, body = encode_persist(persist)
+        if not body:
+            return
+        size = RECORD_HEADER_BYTES
+        for piece in body:
+            size += len(piece)
+        if self._offset + size > self._segments[-1].size:
+            self._roll(size)
+        self._end.follow(persist)
+        self._add(PERSIST, parts, len(persist.batches), self._end.commit, body)
+        if persist.reset is not None:
+            self._forget_indexes()
+        if persist.batches:
+            segment = self._segments[-1]
+            segment.last_index = max(segment.last_index, self._end.last_index)
+
+    def _append_write(self, write: AcceptorWrite) -> None:
+        body = write.body()
+        size = RECORD_HEADER_BYTES + len(body[0]) + len(body[1])
+        if self._offset + size > self._segments[-1].size or self._version == PLAIN_FORMAT:
+            self._roll(size)
+            self._version = FORMAT_VERSION
+        self._add(ACCEPTOR, 0, 0, self._end.commit, body)
+        self.last_write = self._segments[-1].last_write = write.number
+
+    @property
+    def acceptor_backlog(self) -> int:
+        """The total size of the full segments that must be kept until the acceptor's next snapshot. Thread-safe."""
+        return sum(one.size for one in dropwhile(lambda one: one.last_write <= self.saved_write, self._segments[:-1]))
+
+    def commit(self) -> None:
+        """Make all appended records durable with one write and one sync. If the segment is new, rename it into
+        place."""
+        if not self._buffers:
+            return
+        assert self._handle is not None
+        segment = self._segments[-1]
+        if not self._named:
+            header = SegmentHeader(segment.number, self._seed, segment.first_sequence, self._sequence, self._version)
+            self._buffers[0] = header.encode()
+        together = self._named and not self._mark_unsynced
+        if together:
+            self._files.write_synced(self._handle, self._buffered_from, self._buffers)
+        else:
+            self._files.write(self._handle, self._buffered_from, self._buffers)
+            self._files.sync(self._handle)
+            self._mark_unsynced = False
+        if not self._named:
+            self._files.rename(self._temporary(segment.number), f"{self._directory}/{segment.name}")
+            self._files.sync_directory(self._directory)
+            self._named = True
+            self._recorded_durable = self._sequence
+        self._durable = self._sequence
+        self._buffers = []
+        self._buffered_from = self._offset
+
+    def mark(self) -> None:
+        """Append a marker record to indicate that all earlier records are durable. The marker itself is not synced.
+
+        The marker lets recovery detect later corruption of those records.
+        """
+        if not self.unmarked:
+            return
+        assert self._handle is not None
+        assert not self._buffers
+        self._add(MARK, 0, 0, self._end.commit, [])
+        self._mark_unsynced = True
+        self._files.write(self._handle, self._buffered_from, self._buffers)
+        self._buffers = []
+        self._buffered_from = self._offset
+
+    @property
+    def unmarked(self) -> bool:
+        """Whether a durability mark should be written now.
+
+        This is the case if no mark covers the latest durable records yet, and the segment has room for a mark.
+        """
+        return self._recorded_durable < self._durable and self._offset + RECORD_HEADER_BYTES <= self._segments[-1].size
+
+    def compact(self, index: int, *, waiting: bool) -> None:
+        """Delete the oldest segments that contain no batch above `index`. The current segment is always kept.
+
+        `waiting` means that some records are still queued. They were created before `index` was known to be safe, and
+        may truncate entries below it.
+
+        Each deletion is durable before the next one, so a crash always leaves a contiguous run of segments.
+        """
+        assert not self._buffers, "buffered records must be on disk before a segment is deleted"
+        while len(self._segments) > 1 and self._segments[0].last_index <= index:
+            if self._segments[0].last_write > self.saved_write:
+                break
+            self._files.unlink(f"{self._directory}/{self._segments[0].name}")
+            self._files.sync_directory(self._directory)
+            del self._segments[0]
+        if not waiting:
+            self._end.compact(index)
+        self._reserve.allocate()
+
+    @property
+    def needs_next_segment(self) -> bool:
+        """Whether the current segment is half full and the next one has not been preallocated."""
+        return not self._prepared and self._offset * 2 >= self._segments[-1].size
+
+    def prepare(self) -> None:
+        """Preallocate the next segment once the current segment is half full, so that the switch is fast."""
+        if not self.needs_next_segment:
+            return
+        # Try only once per segment. If the disk is full, `_roll` tries again and may release the reserve.
+        self._prepared = True
+        try:
+            self._next_segment = self._files.create(self._temporary(self._segments[-1].number + 1), self._segment_bytes)
+        except OSError as error:
+            if not is_full(error):
+                raise
+
+    def close(self) -> None:
+        """Make all records durable, write a durability mark, and close the files."""
+        self.commit()
+        self.mark()
+        if self._handle is not None:
+            self._files.sync(self._handle)
+        self.release()
+
+    def release(self) -> None:
+        """Close the files without writing anything."""
+        handles, self._handle, self._next_segment = (self._handle, self._next_segment), None, None
+        for handle in handles:
+            if handle is not None:
+                self._files.close(handle)
+
+    @property
+    def size(self) -> int:
+        """The disk space that the segments use, in bytes."""
+        return sum(segment.size for segment in self._segments)
+
+    @property
+    def segment_count(self) -> int:
+        return len(self._segments)
+
+    # ------------------------------------------------------------------------------------------------------------------
+
+    def _add(self, kind: int, parts: int, batch_count: int, commit: int, body: list[Buffer]) -> None:
+        self._sequence += 1
+        numbers = (self._sequence, self._durable, commit)
+        header, self._previous = encode_record(self._seed, self._previous, kind, parts, batch_count, numbers, body)
+        self._recorded_durable = self._durable
+        self._buffers.append(header)
+        self._offset += RECORD_HEADER_BYTES
+        for piece in body:
+            self._buffers.append(piece)
+            self._offset += len(piece)
+
+    def _forget_indexes(self) -> None:
+        """Record that the log was reset. The entries in the existing segments are no longer part of the log."""
+        for segment in self._segments:
+            segment.last_index = 0
+
+    def _roll(self, needed: int) -> None:
+        """Sync the current segment and start a new one with room for `needed` bytes."""
+        # Allocate first, so that a full disk leaves the current segment untouched.
+        try:
+            size = self._preallocate(self._segments[-1].number + 1, needed)
+        except OSError as error:
+            if not is_full(error):
+                raise
+            raise NoDiskSpace(str(error)) from error
+        self.commit()
+        assert self._handle is not None
+        if self._mark_unsynced:
+            # The mark was written without a sync because nothing depended on it. The next segment depends on every
+            # earlier record, however, and a missing one would look like corruption.
+            self._files.sync(self._handle)
+            self._mark_unsynced = False
+        self._files.close(self._handle)
+        self._handle = None
+        self._start_segment(self._segments[-1].number + 1, size, checkpoint=True)
+
+    def _preallocate(self, number: int, needed: int) -> int:
+        """Preallocate the next segment and return its size. Reuse an already preallocated segment if it is large
+        enough."""
+        _, state = encode_parts(self._end.hard_state, self._end.position, None)
+        size = max(self._segment_bytes, SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + len(state) + needed)
+        if self._next_segment is not None and size > self._segment_bytes:
+            spare, self._next_segment = self._next_segment, None
+            self._files.close(spare)
+            self._files.unlink(self._temporary(number))
+        if self._next_segment is None:
+            self._next_segment = self._create(number, size)
+        return size
+
+    def _start_segment(self, number: int, size: int, *, checkpoint: bool) -> None:
+        parts, state = encode_parts(self._end.hard_state, self._end.position, None)
+        assert parts == HARD_STATE | POSITION
+        assert self._next_segment is not None
+        self._handle, self._next_segment, self._prepared = self._next_segment, None, False
+        self._segments.append(SegmentFile(segment_name(number), number, self._sequence + 1, size))
+        self._seed = self._previous = (self._mint() & _SEED_MASK) or 1
+        self._named = False
+        # `commit` encodes the header last, because it states which records were durable before the rename.
+        self._buffers = [bytes(SEGMENT_HEADER_BYTES)]
+        self._buffered_from, self._offset = 0, SEGMENT_HEADER_BYTES
+        if checkpoint:
+            self._add(CHECKPOINT, parts, 0, self._end.commit, [state])
+
+    def _create(self, number: int, size: int) -> int:
+        """Create a segment under its temporary name. On a full disk, release the reserve and retry."""
+        path = self._temporary(number)
+        try:
+            return self._files.create(path, size)
+        except OSError as error:
+            if not is_full(error) or not self._reserve.release():
+                raise
+        return self._files.create(path, size)
+
+    def _temporary(self, number: int) -> str:
+        return f"{self._directory}/{segment_name(number)}.tmp"
+
+
+def end_of(replay: Replay) -> StreamEnd:
+    """Return a `StreamEnd` for the log that `recovery` has read."""
+    end = StreamEnd()
+    end.hard_state, end.commit = replay.hard_state, replay.commit
+    end.reset(replay.base)
+    for term, some in groupby(replay.batches, attrgetter("term")):
+        run = list(some)
+        end.extend(run[0].first, run[-1].last, term)
+    return end

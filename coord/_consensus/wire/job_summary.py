@@ -1,0 +1,98 @@
+"""Reads job records and summarizes a job from its latest record. `coord._features.jobs.rules` writes the records."""
+
+from __future__ import annotations
+
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from contextlib import suppress
+from typing import NamedTuple
+from urllib.parse import quote, unquote
+
+from coord._consensus.machine.job_usage import RECORDS as RECORDS
+
+#: The prefix of a job's lock. The job's name follows.
+LOCK = "once:"
+#: The values of a record's `state`.
+RUNNING, DONE, FAILED = "running", "done", "failed"
+#: Never stored: the state of a run whose record is RUNNING although its worker no longer holds the job's lock.
+INTERRUPTED = "interrupted"
+
+#: Percent-encoding can triple the length of a period key. Beyond this length, the config key has `_BASE64` and the
+#: period key in base64 instead. Percent-encoding never produces that character.
+_QUOTED_LENGTH_MAX, _BASE64 = 200, "="
+
+# Any writer can put values under RECORDS, so numbers and strings are bounded.
+_NUMBER_MAX = 10**12
+TEXT_LENGTH_MAX = 256
+
+
+class JobSummary(NamedTuple):
+    """A summary of a job's history and its last run. Times are Unix timestamps from the clock of the worker that ran
+    the job."""
+
+    name: str
+    #: When the last successful run ended; 0.0 if none is known.
+    last_success: float
+    #: Runs that failed or were interrupted since then. A run in progress does not count.
+    failures: int
+    #: The period key of the last run.
+    key: str
+    state: str
+    #: How often the job was started under `key`.
+    tries: int
+    by: str
+    began: float
+    ended: float | None
+    error: str
+
+    @property
+    def unsuccessful_tries(self) -> int:
+        """The number of failed or interrupted attempts in the current period."""
+        return 0 if self.state == DONE else self.tries - (self.state == RUNNING)
+
+
+def record_path(name: str, key: str) -> str:
+    """Return the config key that stores the record of job `name` for the period `key`."""
+    # Job names may contain slashes, so the last path component must not.
+    last = quote(key, safe="")
+    if len(last) > _QUOTED_LENGTH_MAX:
+        last = _BASE64 + urlsafe_b64encode(key.encode()).decode()
+    return f"{RECORDS}{name}/{last}"
+
+
+def job_of(path: str) -> tuple[str, str]:
+    """Return the job name and the period key that are encoded in the config key `path`."""
+    name, _, key = path.removeprefix(RECORDS).rpartition("/")
+    if key.startswith(_BASE64):
+        with suppress(ValueError):  # any writer can create keys here
+            return name, urlsafe_b64decode(key.removeprefix(_BASE64)).decode()
+    return name, unquote(key)
+
+
+def summarize(path: str, record: object) -> JobSummary | None:
+    """Summarize a job from the record at the config key `path`. Return None if the value is not a job record."""
+    if not isinstance(record, dict) or not path.startswith(RECORDS):
+        return None
+    name, key = job_of(path)
+    state, began = record.get("state"), number_in(record.get("began"))
+    if not name or state not in (RUNNING, DONE, FAILED) or began is None:
+        return None
+    tries, ended = max(1, int(number_in(record.get("tries")) or 0)), number_in(record.get("ended"))
+    if state == DONE:
+        last_success, failures = began if ended is None else ended, 0
+    else:
+        # Older releases write neither field. Their record still shows the failures of its own period.
+        carried = number_in(record.get("failures"))
+        last_success = number_in(record.get("last_success")) or 0.0
+        failures = tries - (state == RUNNING) if carried is None else int(carried)
+    by, error = text_in(record.get("by")), text_in(record.get("error"))
+    return JobSummary(name, last_success, failures, key, state, tries, by, began, ended, error)
+
+
+def number_in(value: object) -> float | None:
+    """Return a numeric field of a record, or None if the value is not a plausible number."""
+    return float(value) if isinstance(value, int | float) and 0 <= value < _NUMBER_MAX else None
+
+
+def text_in(value: object) -> str:
+    """Return a string field of a record, truncated, or "" if the value is not a string."""
+    return value[:TEXT_LENGTH_MAX] if isinstance(value, str) else ""

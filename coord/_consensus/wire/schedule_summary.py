@@ -1,0 +1,121 @@
+"""Reads the config keys of schedules, for the metrics, the status page and `coord once ls`.
+
+Workers store the due times, so a reader needs no time zone database.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from operator import attrgetter
+from typing import NamedTuple
+
+from coord._consensus.wire.job_pause import Pause
+from coord._consensus.wire.job_summary import RUNNING, JobSummary
+from coord._consensus.wire.timetable import SCHEDULES, period_key
+
+# Any writer can put values under SCHEDULES, so numbers and strings are bounded. A datetime ends with the year 9999.
+_NUMBER_MAX = 250_000_000_000
+_TEXT_LENGTH_MAX = 256
+
+
+class StoredSchedule(NamedTuple):
+    """A job's schedule, as stored in the config map. Times are Unix timestamps."""
+
+    name: str
+    when: str | float
+    tz: str
+    #: The first due time that has not been completed.
+    next: float
+    #: When a process that declares this timetable last renewed it.
+    renewed: float
+    #: The due time after `next`; infinity if the key has none.
+    following: float
+    #: The config key, without the prefix SCHEDULES.
+    definition: str = ""
+
+
+class ScheduleSummary(NamedTuple):
+    """A job's current schedule, combined with the status of its runs."""
+
+    name: str
+    when: str | float
+    tz: str
+    next: float
+    #: Seconds since `next`, or 0.0 before it. During a first attempt, the seconds by which it has overrun its period.
+    overdue: float
+    #: When the job's last successful run ended; 0.0 if none is known.
+    last_success: float
+
+
+def read_schedule(path: str, value: object) -> StoredSchedule | None:
+    """Return the schedule stored at the config key `path`, or None if `value` is not a valid schedule."""
+    if not isinstance(value, dict) or not path.startswith(SCHEDULES):
+        return None
+    name = path.removeprefix(SCHEDULES).rpartition("/")[0]
+    when, tz, due, renewed = (value.get(field, "") for field in ("when", "tz", "next", "renewed"))
+    following = value["following"] if _is_number(value.get("following")) else math.inf
+    if name and (_is_text(when) or _is_number(when)) and _is_text(tz) and _is_number(due) and _is_number(renewed):
+        return StoredSchedule(name, when, tz, due, renewed, following, path.removeprefix(SCHEDULES))
+    return None
+
+
+def declared_in(serving: object) -> list[str]:
+    """Return the definitions that the value of a SERVING key lists."""
+    return [one for one in serving if isinstance(one, str)] if isinstance(serving, list) else []
+
+
+def current_schedules(
+    stored: Iterable[StoredSchedule | None], serving: Iterable[object] = ()
+) -> dict[str, StoredSchedule]:
+    """Return each job's most recently renewed schedule, preferring those that a live worker declares.
+
+    A replaced schedule remains stored until its key expires. `serving` yields the values of the SERVING keys, and is
+    read only if a job has several schedules.
+    """
+    schedules = sorted(filter(None, stored), key=attrgetter("renewed"))
+    current = {schedule.name: schedule for schedule in schedules}
+    if len(current) < len(schedules):
+        live = {definition for value in serving for definition in declared_in(value)}
+        current |= {schedule.name: schedule for schedule in schedules if schedule.definition in live}
+    return current
+
+
+def summarize_schedules(
+    stored: Iterable[StoredSchedule | None],
+    jobs: Iterable[JobSummary],
+    now: float,
+    pauses: Sequence[Pause] = (),
+    serving: Iterable[object] = (),
+) -> list[ScheduleSummary]:
+    """Return a summary of each job that has a schedule, ordered by name. See `current_schedules` for `serving`."""
+    by_name, summaries = {job.name: job for job in jobs}, []
+    # A job is overdue only from the end of its pause.
+    resumed_at = {pause.name: math.inf if pause.is_active(now) else pause.until or 0.0 for pause in pauses}
+    for name, (_, when, tz, due, _, following, _) in sorted(current_schedules(stored, serving).items()):
+        job = by_name.get(name)
+        # A first attempt gets one period. After that it blocks a later due time, and may be hanging.
+        deadline = max(due, job.began) + following - due if job and _is_first_attempt(job, due) else due
+        overdue = max(0.0, now - max(deadline, resumed_at.get(name, 0.0)))
+        summaries.append(ScheduleSummary(name, when, tz, due, overdue, job.last_success if job else 0.0))
+    return summaries
+
+
+def _is_first_attempt(job: JobSummary, due: float) -> bool:
+    """Return whether `job` is currently on its first attempt at the run scheduled for `due`.
+
+    The first attempt at a later run also counts, unless the job has failed since its last success.
+    """
+    if job.state != RUNNING or job.tries > 1:
+        return False
+    key = period_key(due)
+    # A job that fails in every period starts a first attempt in each, which must not interrupt its alert.
+    return job.key == key or (job.key > key and not job.failures)
+
+
+def _is_number(value: object) -> bool:
+    return isinstance(value, int | float) and not isinstance(value, bool) and 0 <= value < _NUMBER_MAX
+
+
+def _is_text(value: object) -> bool:
+    return isinstance(value, str) and 0 < len(value) <= _TEXT_LENGTH_MAX

@@ -1,0 +1,206 @@
+"""The due times of a schedule: a cron expression in a time zone, or a fixed interval.
+
+All times are seconds since 1970. Nothing here reads a clock.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import re
+from collections.abc import Iterator
+from datetime import datetime, timedelta, timezone, tzinfo
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from cronsim import CronSim, CronSimError
+
+from coord._platform.strings import plain
+from coord.errors import ConfigurationError
+
+#: The prefix of the config keys that describe schedules. The job's name, a slash and a hash of the timetable follow.
+SCHEDULES = "coord/schedule/"
+#: Each process that runs schedules has an ephemeral key: this prefix, and its session's owner. The value lists the
+#: keys of its schedules, without the prefix SCHEDULES.
+SERVING = "coord/serving/"
+
+_YEAR = 366 * 86_400
+_INTERVAL_MIN, _INTERVAL_MAX = 1, 10 * _YEAR
+_EXPRESSION_LENGTH_MAX = 256
+#: The rarest dates, such as a Monday that is 29 February, are at most 40 years apart.
+_SEARCH_YEARS = 50
+#: 2026-01-01. An expression without a due time in the `_SEARCH_YEARS` after this is rejected.
+_RECENT = 1_767_225_600
+#: Debian's cron has these, and cronsim does not.
+_ALIASES = {
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+    "@monthly": "0 0 1 * *",
+    "@weekly": "0 0 * * 0",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@hourly": "0 * * * *",
+}
+#: The fields of a cron expression, each with its number of values.
+_FIELDS = {"minute": 60, "hour": 24, "day of the month": 31, "month": 12, "weekday": 7}
+#: Excludes paths, and files in the database that differ between hosts, such as `localtime`.
+_ZONE_NAME = re.compile(r"[A-Z][\w+-]{0,31}(/[\w+-]{1,32}){0,2}", re.ASCII)
+
+
+class Timetable:
+    """Computes the due times of the schedule `when` in the time zone `tz`. Raises ConfigurationError if either argument
+    is invalid.
+
+    `when` is a cron expression with five fields, or an interval in seconds, which is counted from 1970.
+    """
+
+    def __init__(self, when: str | float, tz: str) -> None:
+        #: Both are plain values, and equal for spellings that differ only in white space or in the type of number.
+        self.when = _check_expression(when) if isinstance(when, str) else _check_interval(when)
+        self.tz = plain(tz)
+        self.zone = _load_zone(self.tz)
+        if self.after(_RECENT) is None:
+            raise ConfigurationError(
+                f"when={self.when!r} is never due in the time zone {self.tz}. Check the day, month and weekday fields."
+            )
+
+    def after(self, t: float) -> float | None:
+        """Return the first due time later than `t`, or None if there is none in the next 50 years."""
+        if isinstance(self.when, str):
+            return _cron_after(self.when, self.moment(math.floor(t)))
+        return _multiple(self.when, t, 1)
+
+    def latest(self, t: float) -> float | None:
+        """Return the newest due time at or before `t`, or None if there is none in the last 50 years."""
+        if not isinstance(self.when, str):
+            return _multiple(self.when, t, 0)
+        # Iterating in reverse, cronsim misses a due time when it starts in a repeated hour. So search with `after`.
+        span = 60
+        while (due := self.after(t - span)) is None or due > t:
+            if span > _SEARCH_YEARS * _YEAR:
+                return None
+            span = min(span * 32, _SEARCH_YEARS * _YEAR + 1)
+        # The result is between `due` and `t`. Bisect, because thousands of due times may be in between.
+        while (following := self.after(due)) is not None and following <= t:
+            middle = (following + t) / 2
+            later = self.after(middle)
+            due, t = (later, t) if later is not None and later <= t else (following, middle)
+        return due
+
+    def moment(self, due: float) -> datetime:
+        """Return `due` as an aware datetime in the timetable's zone."""
+        return datetime.fromtimestamp(due, self.zone)
+
+    def period(self, t: float) -> float:
+        """Return the number of seconds between the next two due times after `t`, or infinity if fewer than two
+        remain."""
+        first = self.after(t)
+        second = None if first is None else self.after(first)
+        return math.inf if first is None or second is None else round(second - first, 3)
+
+    def oversized_step(self) -> str:
+        """Describe a cron step that exceeds its field, as in `0 */48 * * *`. Return "" if none does."""
+        for text, (field, size) in zip(str(self.when).split(), _FIELDS.items(), strict=False):
+            if any(int(step) > size for step in re.findall(r"/(\d+)", text)):
+                return (
+                    f"The step in {text!r} exceeds the {size} values of the {field} field, so it matches only the "
+                    "first value. For a longer period, pass an interval in seconds."
+                )
+        return ""
+
+    def path(self, name: str) -> str:
+        """Return the config key that stores this schedule for the job `name`."""
+        digest = hashlib.sha256(f"{self.when} {self.tz}".encode()).hexdigest()
+        return f"{SCHEDULES}{name}/{digest[:12]}"
+
+
+def period_key(due: float) -> str:
+    """Return the period key of the run at `due`, such as `2026-03-29T01:00:00+00:00`. Keys sort by time."""
+    moment = datetime.fromtimestamp(round(due, 3), timezone.utc)
+    return moment.isoformat(timespec="milliseconds" if moment.microsecond else "seconds")
+
+
+def _multiple(interval: float, t: float, ahead: int) -> float:
+    """Round `t` down to a multiple of `interval`, and add `ahead * interval`."""
+    # Whole milliseconds, so that an instant is the same float in every timetable.
+    step, count = round(interval * 1000), round(t / interval)
+    if count * step / 1000 > t:
+        count -= 1
+    return (count + ahead) * step / 1000
+
+
+def _cron_after(expression: str, start: datetime) -> float | None:
+    t = start.timestamp()
+    minute, hour, *_ = expression.split()
+    if not minute.startswith("*") and not hour.startswith("*"):
+        # cronsim applies Debian's rules for fixed times. It ignores `fold`, so it may return times that have passed.
+        return next((due for due in map(datetime.timestamp, CronSim(expression, start)) if due > t), None)
+    # In the first pass of a repeated hour, earlier local times will come again.
+    repeated = timedelta(seconds=start.replace(fold=1).timestamp() - t)
+    found = (next((due for due in _matches(expression, local) if due > t), None) for local in {start, start - repeated})
+    return min((due for due in found if due is not None), default=None)
+
+
+def _matches(expression: str, start: datetime) -> Iterator[float]:
+    """Yield the timestamps that match `expression` in local time, starting after the local time of `start`."""
+    # Given a zone, cronsim's results depend on `start` where clocks change at midnight or within an hour.
+    for local in CronSim(expression, start.replace(tzinfo=None)):
+        if local.year > start.year + _SEARCH_YEARS:
+            return
+        first, second = (local.replace(tzinfo=start.tzinfo, fold=fold).timestamp() for fold in (0, 1))
+        if first <= second:  # otherwise the clocks skip this local time
+            yield from (first, second)
+
+
+def _check_expression(when: str) -> str:
+    expression = " ".join(plain(when).split())
+    expression = _ALIASES.get(expression, expression)
+    # cronsim also accepts six fields, but then skips or repeats fixed times when the clocks change.
+    if len(expression.split()) != 5:
+        problem = "It must have five fields"
+    elif len(expression) > _EXPRESSION_LENGTH_MAX:
+        problem = f"It has more than {_EXPRESSION_LENGTH_MAX} characters"
+    else:
+        try:
+            CronSim(expression, datetime.fromtimestamp(_RECENT, timezone.utc))
+        except CronSimError as error:
+            problem = str(error)
+        else:
+            return expression
+    raise ConfigurationError(
+        f"when={plain(when)!r:.100} is not a valid cron expression. {problem}. Pass minute, hour, day of the month, "
+        "month and weekday, such as '0 2 * * *', or a number for an interval in seconds."
+    )
+
+
+def _check_interval(when: object) -> float:
+    if isinstance(when, bool) or not isinstance(when, int | float) or not _INTERVAL_MIN <= when <= _INTERVAL_MAX:
+        raise ConfigurationError(
+            f"when={when!r:.100} is not a valid interval. Pass a number of seconds from {_INTERVAL_MIN} to "
+            f"{_INTERVAL_MAX} (ten years), or a cron expression such as '0 2 * * *'."
+        )
+    seconds = round(float(when), 3)
+    return int(seconds) if seconds.is_integer() else seconds
+
+
+def _load_zone(tz: object) -> tzinfo:
+    if tz == "UTC":  # needs no database
+        return timezone.utc
+    if isinstance(tz, str) and _ZONE_NAME.fullmatch(tz):
+        if zone := _find_zone(tz):
+            return zone
+        if not _find_zone("Etc/UTC"):
+            raise ConfigurationError(
+                f"tz={tz!r} cannot be loaded. This system has no time zone database. Install the tzdata package: "
+                "pip install tzdata"
+            )
+    raise ConfigurationError(
+        f"tz={tz!r:.100} is not the name of a known time zone. Pass a string from the IANA database, such as "
+        "'Europe/Berlin' or 'UTC'."
+    )
+
+
+def _find_zone(name: str) -> ZoneInfo | None:
+    try:
+        return ZoneInfo(name)
+    except (ZoneInfoNotFoundError, ValueError, OSError):  # the last two: another kind of file, or a directory
+        return None

@@ -1,0 +1,34 @@
+"""The interface between a coordinator and its backend, which connects it to a group.
+
+`coord._backends` implements the backends.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from coord._features.calls.status import Status
+from coord.health import Health
+
+
+class Backend(Protocol):
+    """Connects a coordinator to its group. It gives the `Caller` a running loop and a view of the group's state.
+
+    Each method implements the public method of the same name.
+    """
+
+    @property
+    def stop_seconds(self) -> float:
+        """The time that `stop` has for closing if it has no timeout and no work is running."""
+        ...
+
+    @property
+    def home(self) -> str | None: ...
+
+    def start(self, timeout: float) -> None: ...
+
+    def stop(self, timeout: float | None) -> None: ...
+
+    def status(self) -> Status: ...
+
+    def health(self) -> Health: ...

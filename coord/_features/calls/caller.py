@@ -1,0 +1,486 @@
+"""The request path shared by all handles: the caller's thread sends a request, waits, and interprets the response."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import os
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, MutableSet
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from typing import Any, Literal, NoReturn, Protocol
+
+from coord._client.conditions import RESPONSE_SECONDS
+from coord._client.loop import Loop
+from coord._client.proposals import EXPIRED, WITHDRAWN, Maker
+from coord._client.view import ConfigReader, GroupView
+from coord._consensus.machine.commands import WINDOW
+from coord._features.calls import steps
+from coord._features.calls.config_writes import check_max_age, check_revision
+from coord._features.calls.serving import Serving
+from coord._features.calls.status import Status
+from coord._platform import forks
+from coord._platform.clock import clock
+from coord._platform.threads import copy_error
+from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, QueueFull, Unavailable, Unsupported
+from coord.options import Options
+
+Feature = Literal["cluster", "registers", "transactions"]
+
+
+class Registration(Protocol):
+    """A handle or callback that keeps per-run state. A run lasts from the coordinator's start until it stops.
+
+    A `coord.open` handle starts a new run in each forked child and after each restart.
+    """
+
+    def _carry_over(self, forked: bool) -> None:
+        """Drop the state of the previous run, and pass any work that must resume to `Caller.when_started`.
+
+        forked: true in a child's fork hook, and false after a stop. In the fork hook, locks of other threads may be
+            held forever, so the method must not block or call the application.
+        """
+
+
+class Starter(Protocol):
+    """Starts a restartable coordinator. See `coord._features.calls.lifecycle`."""
+
+    def start_if_waiting(self, seconds: float) -> bool:
+        """Start the coordinator if it is waiting for its first use, and wait up to `seconds` until it is running.
+
+        Returns False if it is still starting after that time. Raises ClosedError if it was stopped, and any error of
+        the start.
+        """
+
+    def attach_soon(self) -> None:
+        """Start connecting in the background if this is a forked child that has not connected yet. Never blocks."""
+
+    def expect_start(self) -> None:
+        """Warn later if this process should serve, but has still not started the coordinator. Never blocks."""
+
+    def continue_in_child(self) -> None:
+        """Prepare the coordinator to run in a forked child, if it is configured to do so. Called by the fork hook."""
+
+
+class Jobs:
+    """The currently running jobs of `coord._features.jobs.once`, and the state of `coord._features.finishing`."""
+
+    def __init__(self) -> None:
+        #: Guards the other attributes.
+        self.condition = threading.Condition()
+        #: The ids of the threads that are running jobs.
+        self.threads: list[int] = []
+        #: For each run, the name of its lock, and the thread or task that executes its function.
+        self.executing: set[tuple[str, object]] = set()
+        #: The coordinator is stopping, so no new job may start.
+        self.stopping = False
+        #: The candidates that were closed for the stop, each with its term.
+        self.closing: list[tuple[Any, Any]] = []
+        #: The stop has already waited as long as it may.
+        self.timed_out = False
+
+    @contextmanager
+    def awaited(self) -> Iterator[None]:
+        """Make `stop` wait for the current thread until the `with` block ends."""
+        thread = threading.get_ident()
+        with self.condition:
+            self.threads.append(thread)
+        try:
+            yield
+        finally:
+            with self.condition:
+                self.threads.remove(thread)
+                self.condition.notify_all()
+
+
+class Caller:
+    """Sends requests to the group on behalf of a coordinator's handles, and stores their shared state."""
+
+    #: The view through which handles read the group's state. Set once there is a loop.
+    view: GroupView
+    #: On a client, the function that sends a write inline. See `coord._features.calls.inline_caller`.
+    inline_write: steps.InlineWrite | None = None
+
+    def __init__(
+        self, name: str, group: str, options: Options, status: Callable[[], Status], owner: str | None = None
+    ) -> None:
+        """Create a caller.
+
+        status: returns the coordinator's status.
+        owner: the name of the session's owner. Defaults to `name`.
+        """
+        self.group = group
+        self.options = options
+        self.default_timeout = options.default_timeout
+        self.status = status
+        #: Features that the backend lacks, each with the message of its error.
+        self.unsupported: Mapping[Feature, str] = {}
+        #: The backend has one write in flight at a time, so a burst of writes delays all later ones.
+        self.writes_serially = False
+        self.rename(name, owner if owner is not None else name)
+        self.starter: Starter | None = None
+        #: The next use starts the coordinator, or waits for the thread that is starting it.
+        self.start_pending = False
+        self._registrations: forks.WeakOrderedSet[Registration] = forks.WeakOrderedSet()
+        self._kept: set[Registration] = set()
+        #: The jobs that the application has defined, so that their metrics exist before their first run.
+        self.job_names: dict[str, None] = {}
+        #: The declared schedules by name: see `coord._features.jobs.schedule`.
+        self.schedules: dict[str, Any] = {}
+        #: The handles of shards that have a function, by name: see `coord._features.recipes.shards.handle`.
+        self.shards: dict[str, Any] = {}
+        #: False inside `coord.testing.in_memory`, where a scheduled job runs only when it is called.
+        self.runs_schedules = True
+        #: False inside `coord.testing.in_memory`, where background recovery must not connect to the databases.
+        self.runs_recovery = True
+        self.serving = Serving()
+        self._reset()
+
+    def rename(self, name: str, owner: str) -> None:
+        """Set the coordinator's name and its session owner's name. Call this only before the coordinator starts."""
+        self.name, self.owner = name, owner
+
+    def register(self, registration: Registration, *, keep: bool = False) -> None:
+        """Keep `registration` active after each restart and fork. It is referenced weakly unless `keep` is true."""
+        self._registrations.add(registration)
+        if keep:
+            self._kept.add(registration)
+
+    def reset_run(self, forked: bool) -> None:
+        """Reset to the unstarted state after a stop or fork, and carry the registrations over to the next run."""
+        registrations = self._registrations.all()
+        self._reset()
+        for registration in registrations:
+            registration._carry_over(forked)
+
+    def _reset(self) -> None:
+        self.pid = os.getpid()
+        self.loop: Loop | None = None
+        #: Functions to call once there is a loop, each with its `activity` and `served`.
+        self._waiting_for_start: deque[tuple[Callable[[Loop], None], str, bool]] = deque()
+        self.serving.reset()
+        #: The candidates that are campaigning or leading, by election name.
+        self.elections: dict[str, list[Any]] = {}
+        #: Shared by the recipes of one coordinator: its memberships in parties, by key, and the numbers for its seats.
+        self.memberships: dict[str, Any] = {}
+        self.seats = itertools.count(1)
+        #: The double barriers that wait for their shared renewal timer; None while that timer is not set.
+        self.double_barriers: MutableSet[Any] | None = None
+        self.jobs = Jobs()
+        #: See `coord._features.jobs.timer`; None until a schedule is declared and the coordinator has started.
+        self.schedule_timer: Any = None
+        #: See `coord._features.recipes.shards.worker`.
+        self.shard_workers: list[Any] = []
+        #: See `coord._features.transactions.ledger`.
+        self.ledgers: dict[Loop, Any] = {}
+
+    def when_started(self, act: Callable[[Loop], None], activity: str = "", *, served: bool = False) -> None:
+        """Call `act` with the background loop as soon as the coordinator is running. Does not block.
+
+        activity: names the work, such as "election 'leader'", if it must run even when the application makes no calls.
+            A forked child attaches in the background for such work.
+        served: the work runs only in a process that serves. See `coord._features.calls.serving`.
+        """
+        if self.loop is not None and not self.start_pending:
+            act(self.running_loop())
+            return
+        self._waiting_for_start.append((act, activity, served))
+        if self.loop is not None and not self.start_pending:
+            self.started()  # another thread has started it meanwhile
+        elif self.starter is not None:
+            self.starter.attach_soon()
+            if served:
+                self.starter.expect_start()
+
+    def activities(self, *, served: bool) -> list[str]:
+        """Return the names of the activities that are waiting for the coordinator to start. See `when_started`."""
+        return sorted({name for _, name, kind in self._waiting_for_start.copy() if name and kind == served})
+
+    def at_each_start(self, act: Callable[[Loop], None], activity: str = "", *, served: bool = False) -> None:
+        """Call `act` like `when_started`, and again after each restart and in each forked child."""
+        self.when_started(act, activity, served=served)
+        self.register(_AtEachStart(self, act, activity, served), keep=True)
+
+    @property
+    def is_deferred(self) -> bool:
+        """Whether the next call may block while it starts the coordinator, as with `lazy=True` or after a fork."""
+        return self.start_pending or self.pid != os.getpid()
+
+    def try_start(self, timeout: float | None) -> tuple[bool, float | None]:
+        """Start the coordinator if its startup was deferred until first use. Every call with a timeout does this first.
+
+        Returns whether it started in time, and what is left of `timeout`. The special timeouts 0 and -1 are returned
+        unchanged. After a timeout, the start continues in the background. Raises the error of a failed start.
+        """
+        if os.getpid() != self.pid:
+            forks.run_missed_hooks()
+        if not self.start_pending or self.starter is None:
+            return True, timeout
+        seconds, started_at = math.inf if timeout == -1 else self._seconds(timeout), clock()
+        started = self.starter.start_if_waiting(max(seconds, RESPONSE_SECONDS))
+        left = max(0.01, round(seconds - (clock() - started_at), 2))  # rounded for error messages
+        return started, timeout if seconds in (0, math.inf) else left
+
+    def await_start(self, timeout: float | None) -> float | None:
+        """Like `try_start`, but return only the remaining timeout, and raise Unavailable if the start takes longer."""
+        if not self.start_pending and self.pid == os.getpid():
+            return timeout
+        started, left = self.try_start(timeout)
+        if not started:
+            raise self.still_starting()
+        return left
+
+    def still_starting(self) -> Unavailable:
+        return Unavailable(
+            f"The call timed out and had no effect, because {self.name!r} is still starting. Its member may be paused, "
+            "or may be loading its data. The start continues in the background. Retry, or call start() first."
+        )
+
+    def start_if_waiting(self) -> None:
+        """Like `await_start` with the default timeout, but also raise ClosedError if the coordinator was stopped."""
+        self.await_start(None)
+        if self.starter is not None:
+            self.starter.start_if_waiting(0.0)
+
+    def keep_running(self) -> None:
+        """Keep the coordinator running even if the application drops all references to it.
+
+        Call this when the coordinator's session owns state that must persist.
+        """
+        self.when_started(lambda loop: setattr(loop, "keep_alive", self))
+
+    def started(self) -> None:
+        """Call the functions that were waiting for startup. Called once the loop is running."""
+        self.start_pending = False
+        loop = self.running_loop()
+        while self._waiting_for_start:
+            with suppress(IndexError):  # another thread has taken the last one
+                self._waiting_for_start.popleft()[0](loop)
+
+    def running_loop(self) -> Loop:
+        """Return the loop. Raises ForkedError or ClosedError if there is no usable loop."""
+        if self.start_pending or self.loop is None or os.getpid() != self.pid:
+            self.start_if_waiting()
+            if os.getpid() != self.pid:
+                raise self._forked()
+        if self.loop is None:
+            raise ClosedError(f"Coordinator {self.name!r} is not started. Call start(), or use it in a with statement.")
+        return self.loop
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            f"{self.name!r} and its handles belong to this process and cannot be pickled or copied. Pass names or "
+            "Hold.sequencer instead, and create a separate coordinator in the other process."
+        )
+
+    def _release_in_child(self) -> None:
+        """Release the loop in a forked child, after which `loop.check` raises ForkedError.
+
+        The child inherits all file descriptors but no background thread, and must not keep the port bound after the
+        parent exits.
+        """
+        loop = self.loop
+        if loop is not None:
+            loop.disown(self._forked())
+        if self.starter is not None:
+            self.starter.continue_in_child()
+
+    def _forked(self) -> ForkedError:
+        return ForkedError(
+            f"{self.name!r} was created in process {self.pid} and is used in its forked child {os.getpid()}, which "
+            "has no background thread; nothing was sent. Use coord.open(..., on_fork='attach'), or start a coordinator "
+            "in each child, for example in gunicorn's post_fork hook or Celery's worker_process_init."
+        )
+
+    def require(self, feature: Feature) -> None:
+        """Raise Unsupported if the backend lacks `feature`."""
+        if feature in self.unsupported:
+            raise Unsupported(self.unsupported[feature])
+
+    def deadline(self, loop: Loop, timeout: float | None) -> float:
+        return loop.clock() + self._seconds(timeout)
+
+    def read_deadline(self, loop: Loop, timeout: float | None) -> float:
+        """Return the deadline for a linearizable read.
+
+        A sole voter can confirm a read without another process, so it gets time to respond even with `timeout=0`.
+        """
+        return loop.clock() + max(self._seconds(timeout), RESPONSE_SECONDS if loop.engine.is_sole_voter else 0.0)
+
+    def require_time(self, timeout: float | None) -> None:
+        """Raise Unavailable if the timeout is 0, which leaves no time to wait for the outcome of a request."""
+        if self._seconds(timeout) == 0:
+            self.await_start(timeout)
+            self.running_loop().check()
+            raise self.no_answer(True, 0.0)
+
+    def await_session(self, deadline: float) -> None:
+        """Wait until the next attempt to open the session succeeds or fails. Do nothing if it is already open.
+
+        A command that is sent before then takes effect if a later attempt succeeds, so it could not be reported as
+        refused. Returns immediately if no leader is known, and at `deadline` if there is no outcome.
+
+        Raises QuotaExceeded if the group rejects the session.
+        """
+        loop = self.running_loop()
+        own = loop.engine.own
+        if own.is_open:
+            return
+        previous = own.refusal
+        loop.when(lambda: own.is_open or own.refusal is not previous or not self.view.is_ready() or None, deadline)
+        if (refusal := own.refusal) is not None:
+            raise copy_error(refusal)
+
+    def _seconds(self, timeout: float | None) -> float:
+        seconds = self.default_timeout if timeout is None else timeout
+        is_number = type(seconds) is float or (isinstance(seconds, int | float) and not isinstance(seconds, bool))
+        if not is_number or not seconds >= 0:
+            raise ValueError(
+                f"timeout={timeout!r} is invalid. Pass a non-negative number of seconds, or None for the default of "
+                f"{self.default_timeout:g} s."
+            )
+        return seconds
+
+    def config(self) -> ConfigReader:
+        """Return a reader for default (non-linearizable) reads of the config map."""
+        # Skip `running_loop`, whose `getpid` call takes longer than the read itself. In a forked child, `check` raises
+        # ForkedError. A `starter` may have to run first.
+        loop = self.loop if self.starter is None else None
+        (loop or self.running_loop()).check()
+        return self.view.config
+
+    def config_as_of(
+        self,
+        linearizable: bool,
+        timeout: float | None,
+        max_age: float | None = None,
+        min_revision: int | None = None,
+    ) -> ConfigReader:
+        """Return a config reader that meets the given consistency options. See `ConfigMap.get` for the options."""
+        if not linearizable and timeout is None and max_age is None and min_revision is None and not self.start_pending:
+            return self.config()
+        timeout, loop = self.await_start(timeout), self.running_loop()
+        self.deadline(loop, timeout)
+        loop.check()
+        if max_age is not None:
+            check_max_age(max_age)
+        if min_revision is not None:
+            check_revision(min_revision)
+        return self.view.config_as_of(linearizable, timeout, max_age, min_revision)
+
+    def propose(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> Any:
+        """Send a command and return the state machine's reply.
+
+        Raises Unavailable if the command will never take effect, and OutcomeUnknown if it was sent but timed out.
+        """
+        timeout, loop = self.await_start(timeout), self.running_loop()
+        replies: list[Any] = []
+        steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.inline_write, False))
+        return replies[-1]
+
+    def write(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> Any:
+        """Propose a config write. If undecided transactions have locked its keys, wait for them and retry the write."""
+        timeout, loop = self.await_start(timeout), self.running_loop()
+        replies: list[Any] = []
+        steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.inline_write))
+        return replies[-1]
+
+    def propose_async(
+        self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None, convert: Callable[[Any], Any]
+    ) -> Future[Any]:
+        """Propose a command and return a future. `convert` runs on the loop's thread and turns the reply into the
+        result."""
+        timeout, loop = self.await_start(timeout), self.running_loop()
+        future, seconds = loop.future(), self._seconds(timeout)
+        done = _Completion(self, future, convert, timeout)
+        if (refusal := loop.engine.own.refusal) is not None:
+            loop.check()
+            done(refusal)
+        elif loop.propose(maker, arguments, done, seconds, loop.clock() + seconds) is None:
+            raise self.queue_full()
+        return future
+
+    def confirm_reads(self, timeout: float | None) -> None:
+        """Wait until the local state includes every write that was committed before this call."""
+        loop = self.running_loop()
+        # A leader's lease makes most of these reads immediate, so they skip even the generator.
+        if loop.clock() >= loop.engine.reads_until:
+            steps.run(steps.confirm_reads(self, loop, timeout, loop.waiter))
+
+    def no_answer(self, unsent: bool, timeout: float | None) -> CoordError:
+        """Return the exception for a call that got no response. `unsent` means that it definitely had no effect."""
+        error = self.view.no_answer(unsent, self.default_timeout if timeout is None else timeout)
+        if timeout == 0 and isinstance(error, Unavailable) and self.view.is_ready():
+            return Unavailable(_NO_TIME, leader=error.leader)
+        refusal = None if self.loop is None else self.loop.engine.own.refusal
+        if refusal is not None and isinstance(error, OutcomeUnknown):
+            return OutcomeUnknown(f"{error}. {refusal}", leader=error.leader)
+        return error
+
+    def queue_full(self) -> QueueFull:
+        """Return the exception for a write that exceeds this process's limit on pending writes."""
+        waiting, max_pending = self.running_loop().engine.unanswered, self.options.max_pending
+        limit = (
+            f"max_pending={max_pending}"
+            if max_pending <= WINDOW
+            else f"{WINDOW}, counted from the oldest pending write"
+        )
+        return QueueFull(
+            f"The write was refused and had no effect. This process has {waiting} pending writes, and the limit is "
+            f"{limit}. Retry when some writes have completed."
+        )
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class _Completion:
+    """Completes a future with a reply, on the loop's thread.
+
+    This is one object where a `partial` would be four, which reduces garbage collection time when many writes are in
+    flight.
+    """
+
+    caller: Caller
+    future: Future[Any]
+    convert: Callable[[Any], Any]
+    timeout: float | None
+
+    def __call__(self, reply: Any) -> None:
+        try:
+            if reply is EXPIRED or reply is WITHDRAWN:
+                raise self.caller.no_answer(reply is WITHDRAWN, self.timeout)
+            if isinstance(reply, CoordError):
+                raise copy_error(reply)
+            result = self.convert(reply)
+        except Exception as error:
+            self.future.set_exception(error)
+        else:
+            self.future.set_result(result)
+
+
+@dataclass(eq=False, repr=False)
+class _AtEachStart:
+    caller: Caller
+    act: Callable[[Loop], None]
+    activity: str
+    served: bool
+
+    def _carry_over(self, forked: bool) -> None:
+        self.caller.when_started(self.act, self.activity, served=self.served)
+
+
+class HasCaller(Protocol):
+    """The part of a coordinator that its handles use."""
+
+    @property
+    def _caller(self) -> Caller: ...
+
+
+def caller_of(coordinator: HasCaller | Caller) -> Caller:
+    """Return the `Caller` of `coordinator`. Handles that create other handles pass the `Caller` itself."""
+    return coordinator if isinstance(coordinator, Caller) else coordinator._caller
+
+
+_NO_TIME = "No time is left to wait for a response from the group. The call had no effect. Retry with a longer timeout."

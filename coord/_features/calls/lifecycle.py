@@ -1,0 +1,275 @@
+"""The lifecycle of a `coord.open` handle: lazy startup, restarts, and continuing in a forked child.
+
+A run lasts from a start to a stop, in one process. A restart and a fork both prepare the next run with
+`Caller.reset_run`.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Protocol
+
+from coord._features.calls import serving
+from coord._features.calls.caller import Caller
+from coord._platform import forks
+from coord._platform.clock import clock
+from coord._platform.logs import Log
+from coord._platform.threads import Bell, start_thread, wait_for, wait_in_slices
+from coord.errors import ClosedError, Unavailable
+
+_log = Log("coord.host")
+
+#: The timeout in seconds for a stop that was requested during a start.
+_STOP_SECONDS = 5.0
+#: Seconds after which a forked child attaches in the background. A child that exits or calls exec sooner starts
+#: nothing, and a server has time to set up its worker: to change the user, close files, or apply gevent's patches.
+_ATTACH_DELAY = 1.0
+#: The longest pause between two attempts to attach in the background, in seconds.
+_RETRY_MAX = 30.0
+
+
+class RestartableBackend(Protocol):
+    """The part of a backend that starts and stops each run of a coordinator."""
+
+    def begin_run(self, timeout: float) -> None:
+        """Start a run, and call `Caller.started`. If startup fails, leave nothing running."""
+
+    def end_run(self, timeout: float | None) -> None:
+        """Stop the current run, if there is one. Idempotent."""
+
+    def forget_run(self, forked: bool) -> None:
+        """Drop the state of the previous run, and take a new identity."""
+
+
+class _DeferredStart:
+    """One attempt to start a coordinator on first use. All calls that arrive meanwhile wait for it."""
+
+    thread: threading.Thread
+
+    def __init__(self) -> None:
+        self.has_ended, self.ended = False, Bell()
+        self.error: Exception | None = None
+        #: The latest deadline of those calls. An error after that time would go unnoticed, so it is logged.
+        self.awaited_until = 0.0
+
+
+class Lifecycle:
+    """Decides when a coordinator runs. Implements `coord._features.calls.caller.Starter`."""
+
+    def __init__(self, caller: Caller, runs: RestartableBackend, *, lazy: bool, attach: bool, timeout: float) -> None:
+        """Set up the lifecycle.
+
+        lazy: start the coordinator on first use.
+        attach: keep a running coordinator running in forked children.
+        timeout: the seconds after which a start on first use fails.
+        """
+        self._caller, self._runs, self._attaches, self._timeout = caller, runs, attach, timeout
+        #: `stop` was called, and `start` has not been called since.
+        self._stopped = False
+        #: The parent of this forked child had started the coordinator, so the application treats it as running.
+        self._inherited = False
+        self._forget_threads()
+        caller.starter, caller.start_pending = self, lazy
+        forks.register(caller)
+
+    def _forget_threads(self) -> None:
+        #: The id of the thread that is starting the coordinator, or 0.
+        self._starting = 0
+        self._attaching = self._expecting = False
+        #: The start on first use that is in progress, if any. A dict, so that `setdefault` picks one atomically.
+        self._deferred: dict[None, _DeferredStart] = {}
+        #: One item for each call of `stop` in progress.
+        self._stops: list[None] = []
+        self._stop_ended = Bell()
+        #: The lock for starts, which its first user creates: gevent may patch `threading` after a fork.
+        self._locks: dict[str, threading.RLock] = {}
+
+    @contextmanager
+    def _startup_lock(self, timeout: float) -> Iterator[float]:
+        """Take the startup lock, so that only this thread can start the coordinator.
+
+        Yields the deadline at which the timeout expires.
+        """
+        deadline, lock = clock() + timeout, self._locks.setdefault("start", threading.RLock())
+        if not wait_in_slices(partial(lock.acquire, True), min(max(0.0, timeout), threading.TIMEOUT_MAX)):
+            raise self._busy("starting", timeout)
+        try:
+            yield deadline
+        finally:
+            lock.release()
+
+    def start(self, timeout: float) -> None:
+        """Start or restart the coordinator, unless it is running."""
+        forks.run_missed_hooks()
+        self._caller.serving.inherited = False
+        with self._startup_lock(timeout) as deadline:
+            if self._stopped and not self._starting:
+                if not self._stop_ended.wait_for(lambda: not self._stops, deadline - clock()):
+                    raise self._busy("stopping", timeout)
+                self._begin(deadline, restart=True)
+            elif self._caller.loop is None and not self._starting:
+                self._begin(deadline)
+        self._caller.running_loop().check()
+
+    def start_if_waiting(self, seconds: float) -> bool:
+        caller = self._caller
+        if caller.start_pending and self._starting != threading.get_ident() and not self._await_deferred(seconds):
+            return False
+        if self._stopped and caller.loop is None:
+            raise ClosedError(f"{caller.name!r} has been stopped. Call start(), or use it in a with statement.")
+        return True
+
+    def _await_deferred(self, seconds: float) -> bool:
+        """Start the coordinator on another thread, so that calls with short timeouts do not abort each attempt."""
+        deadline, new, name = clock() + seconds, _DeferredStart(), self._caller.name
+        new.thread = threading.Thread(target=self._run_deferred, args=(new,), name=f"coord-start-{name}", daemon=True)
+        try:
+            if (start := self._deferred.setdefault(None, new)) is new:
+                start_thread(new.thread, min(deadline, clock() + self._timeout))
+        except BaseException:
+            if self._deferred.get(None) is new:
+                self._deferred.pop(None, None)
+            raise
+        start.awaited_until = max(start.awaited_until, deadline)
+        if not wait_for(start.ended, lambda: start.has_ended, deadline - clock()):
+            return False
+        start.thread.join()
+        if start.error is not None:
+            raise start.error
+        return True
+
+    def _run_deferred(self, start: _DeferredStart) -> None:
+        try:
+            self._start_if_pending()
+        except Exception as error:
+            start.error = error
+            if clock() > start.awaited_until > 0 and not self._stopped:
+                _log.warning("%s: cannot start, and will try again at its next use: %s", self._caller.name, error)
+        finally:
+            if self._deferred.get(None) is start:
+                self._deferred.pop(None, None)
+            start.has_ended = True
+            start.ended.ring()
+
+    def _start_if_pending(self) -> None:
+        with self._startup_lock(self._timeout) as deadline:
+            if self._caller.start_pending and not self._stopped:
+                self._begin(deadline)
+
+    def stop(self, timeout: float | None) -> None:
+        """Stop the coordinator. If another thread is starting it, return immediately and let that thread stop it."""
+        forks.run_missed_hooks()
+        caller = self._caller
+        if os.getpid() != caller.pid:
+            return  # it belongs to the parent
+        self._stops.append(None)
+        try:
+            self._stopped, self._inherited = True, False
+            if self._starting and caller.start_pending:
+                return
+            caller.start_pending = False
+            self._runs.end_run(timeout)
+            if caller.loop is None:
+                caller.reset_run(forked=False)  # ends the watches that were waiting for the start
+        finally:
+            self._stops.pop()
+            self._stop_ended.ring()
+
+    def _begin(self, deadline: float, *, restart: bool = False) -> None:
+        """Start a run. If startup fails, restore the previous state and keep the registrations pending."""
+        caller = self._caller
+        was_pending, was_stopped = caller.start_pending, self._stopped
+        self._starting, caller.start_pending = threading.get_ident(), True
+        self._stopped = False
+        try:
+            # Renew only after setting the flags, so that a concurrent `stop` defers to this thread and leaves the new
+            # run intact.
+            if restart:
+                self._reset_run(forked=False)
+            self._runs.begin_run(round(max(0.0, deadline - clock()), 2))  # rounded for error messages
+        except BaseException:
+            if caller.start_pending:
+                caller.loop, caller.start_pending = None, was_pending
+            self._stopped |= was_stopped or caller.loop is not None
+            raise
+        finally:
+            self._starting = 0
+            if self._stopped:
+                self.stop(_STOP_SECONDS)
+
+    def _reset_run(self, forked: bool) -> None:
+        self._inherited = False  # so that carrying a registration over does not count as a use
+        self._runs.forget_run(forked)
+        self._caller.reset_run(forked)
+
+    def _busy(self, what: str, timeout: float) -> Unavailable:
+        return Unavailable(f"Another call is still {what} {self._caller.name!r} after {timeout:g} s. Retry later.")
+
+    # -- in a forked child
+
+    def continue_in_child(self) -> None:
+        caller = self._caller
+        self._forget_threads()
+        running = caller.loop is not None and not caller.start_pending and not self._stopped
+        if running and not self._attaches:
+            return
+        inherited = running or self._inherited
+        self._reset_run(forked=True)
+        caller.start_pending = (caller.start_pending or running) and not self._stopped
+        self._inherited = caller.serving.inherited = inherited
+        forks.register(caller)
+        if inherited and (caller.activities(served=True) or caller.activities(served=False)):
+            forks.call_later_in_child(_ATTACH_DELAY, self._resume_activities)
+
+    def attach_soon(self) -> None:
+        if self._inherited and self._caller.start_pending and not self._attaching:
+            self._attaching = True
+            threading.Thread(target=self._attach, name=f"coord-attach-{self._caller.name}", daemon=True).start()
+
+    def expect_start(self) -> None:
+        # Elsewhere a handle that is never used is normal, as in a script that only imports the application.
+        if not self._expecting and serving.is_under_gunicorn():
+            self._expecting = True
+            forks.call_later_in_child(serving.UNSERVED_SECONDS, self._warn_if_unstarted)
+
+    def _warn_if_unstarted(self) -> None:
+        caller = self._caller
+        work = caller.activities(served=True)
+        if work and not (self._inherited or self._starting or self._stopped) and serving.gunicorn_worker() is not None:
+            _log.warning(
+                "%s declares %s, but runs none of this work, because its coordinator has not started. Call start() "
+                "when the application is loaded, or remove lazy=True.",
+                *(caller.name, ", ".join(work)),
+            )
+
+    def _resume_activities(self) -> None:
+        caller = self._caller
+        if not caller.start_pending:
+            return
+        serves = bool(caller.activities(served=True)) and caller.serving.exemption() is None
+        others = caller.activities(served=False)
+        if serves or (others and not forks.is_multiprocessing_child()):
+            self.attach_soon()
+        elif others and not self._starting:
+            # Such a child usually does a task for its parent. It should not become a leader or run the member unasked.
+            _log.warning(
+                "%s: background work is paused until this multiprocessing child uses its coord.open handle: %s. "
+                "Call start() in the child to resume the work, or stop() if the child does not need it.",
+                *(caller.name, ", ".join(others)),
+            )
+
+    def _attach(self) -> None:
+        caller, pause = self._caller, _ATTACH_DELAY
+        while caller.start_pending and not self._stopped:
+            try:
+                self._start_if_pending()
+            except Exception as error:
+                if not self._stopped:
+                    _log.warning("%s: cannot attach after the fork, retrying in %g s: %s", caller.name, pause, error)
+                    time.sleep(pause)
+                    pause = min(2 * pause, _RETRY_MAX)

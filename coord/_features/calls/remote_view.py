@@ -1,0 +1,622 @@
+"""A client's view of the group's state, which serves reads by querying the attached member.
+
+The view tracks the highest log index that it has seen. Reads are therefore monotonic even if the client switches
+members, and include the client's own writes. The member pushes changes under the cached prefixes, so those keys are
+read locally.
+
+`coord._client.remote.queries` sends the queries, `coord._client.remote.subscriptions` maintains the cached copies, and
+`coord._client.remote.caches` decides when a copy may be read.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import os
+import weakref
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+from coord._client.remote.caches import Caches
+from coord._client.remote.connection import NEVER
+from coord._client.remote.engine import Remote
+from coord._client.remote.queries import Query
+from coord._client.remote.subscriptions import BEGINNING, KeyMirror, KeySubscription, WatchSink
+from coord._client.view import (
+    Answered,
+    ConfigReader,
+    HoldName,
+    Later,
+    LeaderInfo,
+    LockFacts,
+    PrefixCopy,
+    leader_info_of,
+    timeout_error,
+    too_stale,
+)
+from coord._client.watches import Watch
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.commands import FIRST_VERSION, KEY_BYTES_MAX
+from coord._consensus.machine.lock_table import HoldRecord, Waiting
+from coord._consensus.machine.records import KeyRecord
+from coord._consensus.machine.transaction_rows import Row
+from coord._consensus.paxos.operations import UNSENT, WRITES
+from coord._consensus.security.permissions import not_allowed
+from coord._consensus.wire.client_messages import (
+    COMPACTED,
+    DENIED,
+    LATE,
+    LIMITS,
+    NOT_LEADER,
+    OK,
+    REFUSED,
+    KeyRow,
+    QueryResponse,
+    WatchPosition,
+)
+from coord._consensus.wire.frame import may_be_same_group
+from coord._features.calls.caller import Caller
+from coord._features.calls.inline_caller import inline_call, inline_write
+from coord._member.membership_requests import FORCE, LEARNER
+from coord._platform.threads import copy_error
+from coord.errors import (
+    AuthenticationError,
+    CoordError,
+    HandshakeFailed,
+    IdentityError,
+    MembershipError,
+    OutcomeUnknown,
+    QueueFull,
+    Unavailable,
+)
+
+if TYPE_CHECKING:
+    from coord._client.loop import Loop
+
+T = TypeVar("T")
+
+#: The maximum number of attempts at a range read whose revision is compacted before the read finishes.
+_RANGE_TRIES = 10
+#: The maximum delay between attempts to reach the leader, in seconds.
+_RETRY_SECONDS = 0.1
+
+
+class Position(NamedTuple):
+    """The position of a watch at the time of a fork."""
+
+    cluster_id: str
+    stream: KeySubscription
+
+
+class RemoteView:
+    """Implements `coord._client.view.View` for a client, by querying the attached member."""
+
+    def __init__(self, caller: Caller, loop: Loop, caches: Sequence[str]) -> None:
+        """Create the view. It must not be used before the loop is running."""
+        self._caller = caller
+        self._loop = loop
+        caller.inline_write = inline_write
+        self.caches = Caches(caches, loop.post)
+        self.config: ConfigReader = RemoteReader(self, None)
+        self._tickets = itertools.count(1)
+        #: The stream number of each watch. Only the loop's thread accesses this.
+        self._numbers: weakref.WeakKeyDictionary[Watch, int] = weakref.WeakKeyDictionary()
+
+    @property
+    def remote(self) -> Remote:
+        remote: Any = self._loop.engine
+        assert isinstance(remote, Remote)
+        return remote
+
+    def begin(self) -> None:
+        """Start maintaining the caches. Called once, on the loop's thread."""
+        self.caches.begin(self.remote)
+
+    # -- queries
+
+    def query(
+        self,
+        query_name: str,
+        *arguments: Any,
+        timeout: float | None = None,
+        deadline: float | None = None,
+        linearizable: bool = False,
+        min_index: int = 0,
+        once: bool = False,
+        optional: bool = False,
+    ) -> QueryResponse:
+        """Query the attached member and block until it responds. Raises Unavailable on timeout.
+
+        once: never resend the request. Raises OutcomeUnknown if it was sent but got no response.
+        optional: return an answer of None, instead of raising, if the member does not support the query.
+        """
+        caller, loop = self._caller, self._loop
+        if os.getpid() != caller.pid:
+            caller.running_loop()  # which raises ForkedError
+        loop.check()
+        remote = self.remote
+        _check_arguments(arguments)
+        if deadline is None:
+            deadline = caller.deadline(loop, timeout)
+        if remote.queries.full:
+            raise QueueFull(
+                f"The request was refused and had no effect. This process has {len(remote.queries)} pending queries, "
+                f"and the limit is max_pending={caller.options.max_pending}. Retry later."
+            )
+        waiter = loop.waiter()
+        query = Query(
+            query_name,
+            arguments,
+            waiter.done,
+            linearizable=linearizable,
+            min_index=max(min_index, remote.seen.value),
+            expires_at=deadline,
+            once=once,
+        )
+        if (answer := inline_call(loop, query, deadline)) is None:
+            loop.post(partial(remote.queries.add, query))
+            try:
+                waiter.wait(deadline - loop.clock())
+            finally:
+                query.abandoned = True
+            answer = waiter.answer
+        if answer is None or (isinstance(answer, QueryResponse) and answer.status == LATE):
+            raise caller.no_answer(not once or query.sent is None, timeout)
+        if isinstance(answer, CoordError):
+            raise copy_error(answer)
+        assert isinstance(answer, QueryResponse)
+        if answer.status == DENIED:
+            raise not_allowed(answer.value)
+        if answer.status not in (OK, COMPACTED, NOT_LEADER, REFUSED) and not optional:
+            raise CoordError(
+                f"Member {remote.connection.member_name!r} cannot answer the {query_name!r} query (status: "
+                f"{answer.status}), because it runs an older release than this client."
+            )
+        return answer
+
+    def query_leader(self, query_name: str, *arguments: Any, timeout: float | None = None) -> QueryResponse:
+        """Send a request to the leader, to be executed at most once. The response has the status OK or REFUSED."""
+        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
+        while True:
+            answer = self.query(query_name, *arguments, timeout=timeout, deadline=deadline, once=True)
+            if answer.status != NOT_LEADER:
+                return answer
+            if loop.clock() + _RETRY_SECONDS >= deadline:
+                raise Unavailable("the group's leader could not be reached in time. Nothing was changed. Try again.")
+            if answer.value:
+                loop.post(partial(self.remote.connection.go_to, answer.value))
+            loop.back_off(_RETRY_SECONDS)
+
+    # -- the config map
+
+    def config_as_of(
+        self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
+    ) -> ConfigReader:
+        min_index = min_revision or 0
+        if max_age is not None and not linearizable and self.age() > max_age:
+            deadline = self._caller.deadline(self._loop, timeout)
+            min_index = max(min_index, self._fresh_revision(max_age, timeout, deadline))
+            timeout = max(0.0, deadline - self._loop.clock())
+        return RemoteReader(self, timeout, linearizable=linearizable, min_index=min_index)
+
+    def _fresh_revision(self, max_age: float, timeout: float | None, deadline: float) -> int:
+        """Return a revision that includes every write older than `max_age` seconds.
+
+        If the attached member's copy may be older, wait up to `max_age` seconds for the leader to confirm it, then
+        raise TooStale.
+        """
+        loop = self._loop
+        started_at = loop.clock()
+        revision, nanoseconds = self.query("revision", timeout=timeout, deadline=deadline).value
+        age = nanoseconds / NANOSECONDS if nanoseconds < NEVER else math.inf
+        if age > max_age and self.leader() is not None:
+            with suppress(Unavailable):
+                deadline = min(deadline, loop.clock() + max_age)
+                revision, age = self.query("revision", deadline=deadline, linearizable=True).value[0], 0.0
+        if age > max_age:
+            raise too_stale(age, max_age)
+        loop.post(partial(self.remote.connection.confirm, revision, started_at - age))
+        return int(revision)
+
+    def age(self) -> float:
+        now = self._loop.clock()
+        return max(self.remote.connection.age(now), now - self.caches.fresh_at())
+
+    def group_time(self) -> int:
+        return self.remote.cluster_time
+
+    def local_member(self) -> str | None:
+        connection = self.remote.connection
+        return connection.member_name if (connection.selector.attached_address or "").startswith("ipc://") else None
+
+    def saw(self, revision: int) -> None:
+        self.caches.saw(revision)
+
+    # -- watching
+
+    def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
+        if not is_valid_key_text(watch.prefix):
+            return  # no valid key has this prefix
+        waiter = self._loop.waiter()
+
+        def on_started(error: CoordError | None) -> None:
+            if error is not None:
+                waiter.done(error)
+                return
+            # Earlier changes may have no event, so plain reads must include them. `seen` does after this loop
+            # iteration.
+            self.remote.defer(self.caches.doubt)
+            self.remote.defer(waiter.done, None)
+
+        place = BEGINNING
+        if from_revision is not None:
+            watch.begin_at(from_revision)
+            place = (from_revision - 1, "", False)
+        if self.remote.connection.selector.awaits_group:
+            # Applications open watches at startup, which must not fail while the group forms. All keys are new then.
+            self._loop.post(partial(self._subscribe, watch, place, True, None))
+            return
+        self._loop.post(partial(self._subscribe, watch, place, initial, on_started))
+        if not waiter.wait(self._caller.default_timeout):
+            raise self._caller.no_answer(True, None)
+        if isinstance(waiter.answer, CoordError):
+            raise copy_error(waiter.answer)
+
+    def detach(self, watch: Watch) -> Position | None:
+        """Detach `watch` from the parent's client in a forked child. Return its position, or None if it has none."""
+        stream = self.remote.subscriptions.detach(self._numbers.pop(watch, 0))
+        return None if stream is None else Position(self.remote.identity.cluster_id, stream)
+
+    def resume(self, watch: Watch, position: Position) -> None:
+        """Resume `watch` from `position`, in the same way as after switching members. Does not block."""
+
+        def begin() -> None:
+            if not may_be_same_group(position.cluster_id, self.remote.identity.cluster_id):
+                watch.end(IdentityError("The group has been recreated since this process forked. Open a new watch."))
+            else:
+                self._subscribe(watch, position.stream.place, False, None, position.stream)
+
+        self._loop.post(begin)
+
+    def _subscribe(
+        self,
+        watch: Watch,
+        place: WatchPosition,
+        initial: bool,
+        on_started: Callable[[CoordError | None], None] | None,
+        previous: KeySubscription | None = None,
+    ) -> None:
+        """Open the subscription for `watch`. Runs on the loop's thread."""
+        loop, subscriptions = self._loop, self.remote.subscriptions
+        number = 0
+
+        def lost() -> None:
+            if loop.running:
+                loop.post(partial(subscriptions.drop, number))
+
+        stream = subscriptions.watch(watch.prefix, place, WatchSink(watch, initial, watch.conflates, on_started, lost))
+        if stream is not None:
+            number = self._numbers[watch] = stream.number
+            if previous is not None:
+                stream.continue_from(previous)
+
+    def unwatch(self, watch: Watch) -> None:
+        def end() -> None:
+            number = self._numbers.pop(watch, None)
+            if number is not None:
+                self.remote.subscriptions.drop(number)
+
+        if self._loop.running:
+            self._loop.post(end)
+
+    def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
+        return _RemoteFollowing(self.remote, prefix, changed, ended)
+
+    def observe(
+        self, name: str, on_change: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
+    ) -> Callable[[], None]:
+        return self.remote.subscriptions.observe(name, on_change, ended)
+
+    # -- locks
+
+    def lock(self, name: str, timeout: float | None = None) -> LockFacts:
+        answer = self.query("lock", name, timeout=timeout)
+        time, ready, permits, holders, queue, delays, _, waiting, *cached = answer.value
+        return LockFacts(
+            time,
+            ready,
+            permits,
+            [HoldRecord(*row) for row in holders],
+            [Waiting(*row) for row in queue],
+            {slot: (not_before, shared, owner) for slot, not_before, shared, owner in delays},
+            waiting - len(queue),
+            tuple(cached),
+        )
+
+    def lock_names(self, prefix: str) -> list[str]:
+        found: list[str] = []
+        more = True
+        while more:
+            names, more = self.query("locks", prefix, found[-1] if found else "").value
+            found += names
+        return found
+
+    def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
+        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
+        return [(name, self.lock(name, max(0.0, deadline - loop.clock()))) for name in names]
+
+    def leader_info(self, name: str) -> LeaderInfo | None:
+        return leader_info_of(self.query("leader", name).value)
+
+    def is_held(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:
+        if not is_valid_key_text(hold.name):
+            return False
+        answer = self.query(
+            "hold",
+            hold.name,
+            hold.session,
+            hold.request,
+            hold.token,
+            hold.shared,
+            timeout=timeout,
+            linearizable=linearizable,
+        )
+        identity = self.remote.identity
+        return hold.cluster == identity.cluster_id and bool(answer.value)
+
+    # -- two-phase commit
+
+    def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
+        return tuple(self.query("pins", name, optional=True).value or ())
+
+    def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
+        stem, version = self.query("stem", session, timeout=timeout, optional=True).value or (None, FIRST_VERSION)
+        return stem, version
+
+    def transaction(self, id: str, timeout: float) -> Row:
+        return tuple(self.query("transaction", id, timeout=timeout, linearizable=True).value)
+
+    def transactions(self, after: str, timeout: float) -> Sequence[Row]:
+        return tuple(self.query("transactions", after, timeout=timeout, linearizable=True).value)
+
+    def await_decision(self, id: str, deadline: float) -> bool:
+        try:
+            self.query("decided", id, deadline=deadline)
+        except Unavailable:
+            return False
+        return True
+
+    # -- registers
+
+    def operate(self, kind: int, key: str, value: bytes, number: int, deadline: float) -> tuple[Answered | None, Later]:
+        ticket = next(self._tickets)
+
+        def later(until: float) -> Answered | None:
+            try:
+                return tuple(self.query("outcome", ticket, deadline=until).value)
+            except Unavailable:
+                return None
+
+        try:
+            arguments = ticket, kind, key, value, number
+            reply = self.query("register", *arguments, deadline=deadline, once=kind in WRITES, optional=True)
+            answer = reply.value if reply.status == OK else None  # an older member rejects unknown operations
+        except OutcomeUnknown:
+            return None, later
+        except Unavailable:
+            answer = None
+        return answer or (UNSENT, 0, b"", 0), later
+
+    # -- the group
+
+    def leader(self) -> str | None:
+        return self.remote.connection.leader or None
+
+    def is_ready(self) -> bool:
+        return self.remote.connection.selector.attached_address is not None and bool(self.remote.connection.leader)
+
+    def lacks_majority(self) -> bool:
+        return self.is_rejected
+
+    @property
+    def is_rejected(self) -> bool:
+        """Whether all addresses have failed to connect, and at least one of them rejected this client.
+
+        A rejection means that the address belongs to another group, or that CURVE authentication failed.
+        """
+        connection = self.remote.connection
+        return (
+            connection.selector.attached_address is None
+            and connection.selector.round_failed
+            and bool(connection.foreign_addresses or connection.denied)
+        )
+
+    def no_answer(self, unsent: bool, seconds: float) -> CoordError:
+        connection, name, group = self.remote.connection, self._caller.name, self._caller.group
+        leader = connection.leader or None
+        if connection.selector.attached_address is None:
+            if unsent and connection.denied and self.is_rejected:
+                return AuthenticationError(
+                    f"client {name!r} and the members do not trust each other's keys: {connection.selector.report()}"
+                )
+            if unsent and self.is_rejected:
+                return IdentityError(
+                    f"client {name!r} expects group {group!r}, but every member that responds belongs to another group "
+                    f"or to a new group with that name: {connection.selector.report()}. Check group= and the addresses."
+                )
+            why = f"no member of group {group!r} can be reached: {connection.selector.report()}"
+            if unsent and connection.interrupted:
+                return HandshakeFailed(*timeout_error(unsent, seconds, why, leader).args, leader=leader)
+        elif leader is None:
+            why = (
+                f"member {connection.member_name!r} has no known leader; "
+                "an election is in progress or there is no quorum"
+            )
+        else:
+            why = f"member {connection.member_name!r} has not answered"
+            if self.remote.shed_reason:
+                why += (
+                    f", and refused an earlier request ({LIMITS.get(self.remote.shed_reason, self.remote.shed_reason)})"
+                )
+        return timeout_error(unsent, seconds, why, leader)
+
+    def transfer(self, to: str | None, timeout: float | None) -> None:
+        answer = self.query_leader("transfer", to or "", timeout=timeout)
+        if answer.status == REFUSED:
+            raise Unavailable(f"leadership was not handed over: {answer.value}", leader=self.leader())
+
+    def change(self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | None) -> None:
+        flags = LEARNER * learner | FORCE * force
+        answer = self.query_leader("change", kind, name, address, flags, timeout=timeout)
+        if answer.status == REFUSED and answer.value:
+            raise MembershipError(str(answer.value))
+
+    def history(self, timeout: float | None) -> list[tuple[float | None, int, str, str]]:
+        rows = self.query("history", timeout=timeout).value
+        return [(None if ago < 0 else ago / NANOSECONDS, term, leader, reason) for ago, term, leader, reason in rows]
+
+
+class RemoteReader:
+    """Implements `coord._client.view.ConfigReader` by querying the attached member, except for cached keys."""
+
+    def __init__(
+        self, view: RemoteView, timeout: float | None, *, linearizable: bool = False, min_index: int = 0
+    ) -> None:
+        self._view = view
+        self._timeout = timeout
+        self._linearizable = linearizable
+        self._min_index = min_index
+
+    @property
+    def revision(self) -> int:
+        revision = int(self._query("revision").value[0])
+        self._view.caches.saw(revision)
+        return revision
+
+    def __len__(self) -> int:
+        count = int(self._query("count", "").value)
+        self._view.caches.doubt()
+        return count
+
+    def value(self, key: str) -> bytes | None:
+        record = self.get(key)
+        return None if record is None else record.value
+
+    def get(self, key: str) -> KeyRecord | None:
+        if not key or not is_valid_key_text(key):
+            return None
+        if (mirror := self._cached(key)) is not None:
+            return self._record_read(mirror.copy.get(key), mirror)
+        row = self._query("get", key).value
+        if row is None:
+            self._view.caches.doubt()
+            return None
+        self._view.caches.saw(row[2])
+        return _record(row)
+
+    def range(self, prefix: str = "") -> tuple[int, list[tuple[str, KeyRecord]]]:
+        if (mirror := self._cached(prefix)) is not None:
+            return self._record_read(mirror.copy.range(prefix), mirror)
+        return self._range(prefix, values=True)
+
+    def keys(self, prefix: str = "") -> list[str]:
+        if (mirror := self._cached(prefix)) is not None:
+            return self._record_read(mirror.copy.keys(prefix), mirror)
+        return [key for key, _ in self._range(prefix, values=False)[1]]
+
+    def _record_read(self, found: T, mirror: KeyMirror) -> T:
+        """Record the revision of `mirror`, the cache that served a read. Return `found` unchanged.
+
+        This keeps later reads from other caches from returning older data.
+        """
+        self._view.caches.saw(mirror.changed_at)
+        return found
+
+    def _range(self, prefix: str, *, values: bool) -> tuple[int, list[tuple[str, KeyRecord]]]:
+        """Read a range from the attached member. If `values` is false, the records have empty values."""
+        if not is_valid_key_text(prefix):
+            return self.revision, []
+        for _ in range(_RANGE_TRIES):
+            found = self._pages(prefix, values)
+            if found is not None:
+                self._view.caches.saw(found[0])
+                return found
+        raise Unavailable(
+            f"the keys under {prefix!r} change faster than they can be read at one revision. Use a longer prefix."
+        )
+
+    def _pages(self, prefix: str, values: bool) -> tuple[int, list[tuple[str, KeyRecord]]] | None:
+        """Read a range in pages at a single revision. Return None if the member has compacted that revision."""
+        found: list[tuple[str, KeyRecord]] = []
+        after, revision, left = "", 0, 1
+        while left:
+            answer = self._query("range", prefix, after, revision, values)
+            if answer.status == COMPACTED:
+                return None
+            revision, left, rows = answer.value
+            found += [(row[0], _record(row)) for row in rows]
+            if rows:
+                after = rows[-1][0]
+            elif left:
+                return None
+        return revision, found
+
+    def _cached(self, text: str) -> KeyMirror | None:
+        if self._linearizable:
+            return None
+        self._view._loop.check()
+        return self._view.caches.copy_of(text, self._min_index)
+
+    def _query(self, query_name: str, *arguments: Any) -> QueryResponse:
+        return self._view.query(
+            query_name,
+            *arguments,
+            timeout=self._timeout,
+            linearizable=self._linearizable,
+            min_index=self._min_index,
+        )
+
+
+class _RemoteFollowing:
+    """A client's cached copy of the keys that a recipe watches. Used only on the loop's thread."""
+
+    def __init__(
+        self, remote: Remote, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]
+    ) -> None:
+        self._remote = remote
+        self._mirror = mirror = KeyMirror(lambda: remote.defer(changed), ended)
+        self._stream = remote.subscriptions.watch(prefix, BEGINNING, mirror)
+
+    @property
+    def store(self) -> ConfigReader | None:
+        return self._mirror.store
+
+    def includes(self, revision: int) -> bool:
+        return self._mirror.includes(revision)
+
+    def close(self) -> None:
+        if self._stream is not None:
+            self._remote.subscriptions.drop(self._stream.number)
+
+
+def is_valid_key_text(text: str) -> bool:
+    """Return whether `text` is valid UTF-8 and short enough to be a key, a lock name or a prefix."""
+    try:
+        return isinstance(text, str) and len(text) <= KEY_BYTES_MAX and len(text.encode()) <= KEY_BYTES_MAX
+    except UnicodeEncodeError:
+        return False
+
+
+def _check_arguments(arguments: Sequence[Any]) -> None:
+    """Validate query arguments on the caller's thread, where an error can still be raised to the caller."""
+    for argument in arguments:
+        if isinstance(argument, str) and not is_valid_key_text(argument):
+            raise ValueError(f"{argument!r:.100} is longer than {KEY_BYTES_MAX} bytes in UTF-8 or is invalid Unicode")
+
+
+def _record(row: KeyRow) -> KeyRecord:
+    _, value, revision, created, version, session, expires_at = row
+    assert value is not None, "a range must not contain a deleted key"
+    return KeyRecord(value, revision, created, version, session, expires_at, 0)

@@ -1,0 +1,159 @@
+"""The steps that make up writes and linearizable reads. Threads and asyncio tasks use the same steps.
+
+A procedure that waits is a generator. It yields a `WaitStep`, and receives whether the answer came in time; or it
+yields a function that may block, and receives its result. `run` drives it on a thread, and `coord.aio.bridge` in a
+task. A driver that is interrupted closes the generator, which then withdraws its request.
+
+These are hot paths. A thread waits without yielding, and no generator returns a value, which would cost an exception.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Generic, Protocol, TypeVar
+
+from coord._client.loop import Loop
+from coord._client.proposals import EXPIRED, WITHDRAWN, Maker, Proposal
+from coord._client.reads import Read
+from coord._client.view import GroupView
+from coord._consensus.machine.replies import DENIED, intent_in
+from coord._platform.threads import Waiter, copy_error
+from coord.errors import CoordError
+
+
+class ResponseWaiter(Protocol):
+    """A waiter for a thread or a task. `done` delivers the response."""
+
+    answer: Any
+
+    def done(self, answer: Any) -> None: ...
+
+
+W = TypeVar("W", bound=ResponseWaiter)
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class WaitStep(Generic[W]):
+    """An instruction to wait up to `seconds` for a waiter to receive its response."""
+
+    waiter: W
+    seconds: float
+
+
+Steps = Generator[Any, Any, None]
+#: Sends a write from the calling thread, and returns the reply; None if the loop has taken the write over.
+InlineWrite = Callable[[Loop, Proposal, float], Any]
+
+
+class RequestSender(Protocol):
+    """The part of `coord._features.calls.caller.Caller` that these steps use."""
+
+    view: GroupView
+    default_timeout: float
+
+    def deadline(self, loop: Loop, timeout: float | None) -> float: ...
+    def read_deadline(self, loop: Loop, timeout: float | None) -> float: ...
+    def require_time(self, timeout: float | None) -> None: ...
+    def await_session(self, deadline: float) -> None: ...
+    def no_answer(self, unsent: bool, timeout: float | None) -> CoordError: ...
+    def queue_full(self) -> CoordError: ...
+
+
+def run(steps: Steps) -> None:
+    """Run the steps on the current thread."""
+    try:
+        step = next(steps, None)
+        while step is not None:
+            step = steps.send(step.waiter.wait(step.seconds) if type(step) is WaitStep else step())
+    except StopIteration:
+        return
+    except BaseException:
+        steps.close()
+        raise
+
+
+def write(
+    caller: RequestSender,
+    loop: Loop,
+    maker: Maker,
+    arguments: tuple[Any, ...],
+    timeout: float | None,
+    replies: list[Any],
+    new_waiter: Callable[[], ResponseWaiter],
+    inline: InlineWrite | None = None,
+    retry: bool = True,
+) -> Steps:
+    """Send a command, and append the state machine's reply to `replies`.
+
+    Raises Unavailable if the command will never take effect, and OutcomeUnknown if it was sent but timed out.
+
+    retry: while undecided transactions lock the command's keys, wait for their decision and resend the command. The
+        last reply is the result.
+    """
+    deadline = caller.deadline(loop, timeout)
+    if not (caller.default_timeout if timeout is None else timeout):
+        caller.require_time(timeout)
+    while True:
+        if not loop.engine.own.is_open:
+            yield partial(caller.await_session, deadline)
+            if loop.clock() >= deadline:
+                raise caller.no_answer(True, timeout)
+        waiter = new_waiter()
+        proposal = (loop.propose if inline is None else loop.begin)(maker, arguments, waiter.done, 0.0)
+        if proposal is None:
+            proposal = yield partial(_propose_when_there_is_room, loop, maker, arguments, waiter, deadline)
+            if proposal is None:
+                raise caller.queue_full()
+            inline = None  # the loop sends it
+        try:
+            reply = None if inline is None else inline(loop, proposal, deadline)
+            if reply is not None:
+                answered = True
+            elif type(waiter) is Waiter:
+                answered = waiter.wait(deadline - loop.clock())
+            else:
+                answered = yield WaitStep(waiter, deadline - loop.clock())
+        except BaseException:
+            loop.give_up(proposal)
+            raise
+        unsent = not answered and loop.give_up(proposal)
+        reply = reply or waiter.answer  # it may have come just after the timeout
+        if reply is None or reply is EXPIRED or reply is WITHDRAWN:
+            raise caller.no_answer(unsent or reply is WITHDRAWN, timeout)
+        if isinstance(reply, CoordError):
+            raise copy_error(reply)
+        replies.append(reply)
+        if not retry or reply[0] != DENIED:
+            return
+        if not (yield partial(caller.view.await_decision, intent_in(reply), deadline)) or loop.clock() >= deadline:
+            return
+
+
+def _propose_when_there_is_room(
+    loop: Loop, maker: Maker, arguments: tuple[Any, ...], waiter: ResponseWaiter, deadline: float
+) -> Proposal | None:
+    # The proposal expires by itself, because a task that is cancelled during this wait cannot withdraw it.
+    return loop.propose(maker, arguments, waiter.done, deadline - loop.clock(), deadline)
+
+
+def confirm_reads(
+    caller: RequestSender, loop: Loop, timeout: float | None, new_waiter: Callable[[], ResponseWaiter]
+) -> Steps:
+    """Wait until the local state includes every write that the group had committed when this was called."""
+    if loop.clock() < loop.engine.reads_until:
+        return
+    deadline = caller.read_deadline(loop, timeout)
+    waiter = new_waiter()
+    read = Read(waiter.done)
+    loop.read(read)
+    try:
+        left = deadline - loop.clock()
+        answered = waiter.wait(left) if type(waiter) is Waiter else (yield WaitStep(waiter, left))
+    finally:
+        read.abandoned = True
+    if not answered:
+        raise caller.no_answer(True, timeout)
+    if waiter.answer is not None:
+        raise copy_error(waiter.answer)

@@ -1,0 +1,53 @@
+"""Argument checks shared by several handles and commands. This module has very few imports."""
+
+from __future__ import annotations
+
+from coord._platform.strings import plain
+from coord.errors import ConfigurationError
+
+FOREVER = float("inf")
+#: The maximum size of the name of a job, counter, party or barrier, in UTF-8 bytes.
+NAME_BYTES_MAX = 200
+
+
+def check_name(name: object, kind: str, max_bytes: int) -> str:
+    """Return `name` as a plain str. Raises TypeError or ConfigurationError if it is invalid, empty or too long."""
+    if not isinstance(name, str):
+        raise TypeError(f"the {kind} name must be a str, not {type(name).__name__}")
+    name = plain(name)
+    try:
+        length = len(name.encode())
+    except UnicodeEncodeError as error:
+        raise ConfigurationError(
+            f"The {kind} name is invalid Unicode. It contains a lone surrogate at index {error.start}."
+        ) from error
+    if not 0 < length <= max_bytes:
+        raise ConfigurationError(
+            f"The {kind} name has {length} bytes in UTF-8, but it must have 1 to {max_bytes} bytes."
+        )
+    return name
+
+
+def check_number(name: str, value: object, low: int, high: int) -> None:
+    if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
+        raise ConfigurationError(f"{name}={value!r} is invalid. Pass an integer from {low} to {high}.")
+
+
+def check_ttl(ttl: object) -> None:
+    """Validate the TTL of a lock or leadership."""
+    if ttl is not None and (not isinstance(ttl, int | float) or isinstance(ttl, bool) or not 0.1 <= ttl < 1e9):
+        raise ConfigurationError(
+            f"ttl={ttl!r} is invalid. Pass None, or a number of seconds that is at least 0.1 and less than a billion."
+        )
+
+
+def timeout_seconds(timeout: object, default: float) -> float:
+    """Validate a timeout and return it in seconds: infinity for -1, and `default` for None."""
+    if timeout is None:
+        return default
+    if not isinstance(timeout, int | float) or isinstance(timeout, bool) or not (timeout >= 0 or timeout == -1):
+        raise ValueError(
+            f"timeout={timeout!r} is invalid. Pass a non-negative number of seconds, -1 to wait forever, or None for "
+            "the default."
+        )
+    return FOREVER if timeout == -1 else timeout

@@ -1,0 +1,584 @@
+"""`coordinator.config`: the user's handle on the replicated map.
+
+Reads access the coordinator's view of the state (`coord._client.view`) on the caller's thread. Writes are encoded on
+that thread too, then sent as commands (`coord._features.calls.caller`) and applied by `coord._consensus.machine`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from concurrent.futures import Future
+from types import MappingProxyType, TracebackType
+from typing import TYPE_CHECKING, Any
+
+from coord._client.watches import Event, Watch
+from coord._consensus.machine import commands
+from coord._consensus.machine.config_store import STRIDE, ConfigStore
+from coord._consensus.machine.replies import OK
+from coord._consensus.machine.values import Value, decode_value, encode_value
+from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.calls.config_writes import (
+    Entry,
+    check_prefix,
+    check_revision,
+    delete_arguments,
+    entry_of,
+    outcome,
+    prefix_arguments,
+    put_arguments,
+    renew_arguments,
+)
+from coord._features.hold import give_up, requirement
+from coord._features.lock import Lock
+from coord._features.watching import watch_keys
+from coord._platform.callbacks import check_result, check_sync
+from coord._platform.gil import yield_gil
+from coord._platform.logs import blocking_logger
+from coord.errors import (
+    Conflict,
+    CoordError,
+    Unavailable,
+)
+
+if TYPE_CHECKING:
+    from coord._features.hold import Hold
+
+_log = blocking_logger("coord.config")
+
+#: Pass this as the `revision` of `compare_and_set` or `require_revision` to require that the key does not exist.
+ABSENT = commands.ABSENT
+
+#: Callers of `update` queue on a lock. Its name is this prefix plus the end of the key, cut so that it always fits.
+_QUEUE, _QUEUE_KEY_LENGTH = "update:", 62
+#: Seconds after which a caller stops waiting in that queue and writes anyway, because the holder may be dead.
+_QUEUE_WAIT_SECONDS = 1.0
+#: After a conflict, `update` queues immediately for that key for this many seconds. At most this many keys are tracked.
+_CONTESTED_SECONDS, _CONTESTED_KEYS_MAX = 10.0, 100
+#: The minimum timeout, in seconds, for reading the current entry after a conflict.
+_REREAD_SECONDS = 0.1
+
+
+class ConfigMap(MutableMapping[str, Any]):
+    """A replicated dict with string keys. Values can be None, bool, int, float, str, bytes, or lists and dicts of
+    these.
+
+    Plain reads are monotonic and include this coordinator's own writes, but may lag the group by `age()` seconds. A
+    member reads its local copy, and blocks only at startup until it has data. A client queries a member, except for
+    cached keys. With `linearizable=True`, a read first contacts a quorum. Writes block until a quorum has stored them
+    on disk.
+
+    A write that times out raises `Unavailable` if it definitely had no effect, and `OutcomeUnknown` if it may have
+    taken effect. Writes can also raise `QuotaExceeded` and `QueueFull`. Any call can raise `ClosedError`, `ForkedError`
+    or `StorageError`.
+    """
+
+    def __init__(self, coordinator: HasCaller | Caller) -> None:
+        self._caller = caller_of(coordinator)
+        #: Keys with a recent conflict, mapped to the time until which `update` queues for them immediately.
+        self._contested: dict[str, float] = {}
+
+    # -- reading
+
+    def __getitem__(self, key: str) -> Any:
+        encoded = self._caller.config().value(key)
+        if encoded is None:
+            raise KeyError(key)
+        return decode_value(encoded)
+
+    def __contains__(self, key: object) -> bool:
+        return isinstance(key, str) and self._caller.config().value(key) is not None
+
+    def __len__(self) -> int:
+        return len(self._caller.config())
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.keys())
+
+    def get(
+        self,
+        key: str,
+        default: Any = None,
+        *,
+        linearizable: bool = False,
+        timeout: float | None = None,
+        max_age: float | None = None,
+        min_revision: int | None = None,
+    ) -> Any:
+        """Return the value of `key`, or `default` if the key does not exist. By default the read may be slightly stale.
+
+        linearizable: include every write that finished before this call started. The call may block, and raises
+            Unavailable without a quorum.
+        max_age: include every write that finished more than this many seconds before the call. If `age()` is higher,
+            the read waits up to `max_age` seconds for the leader to confirm the local copy, then raises TooStale.
+        min_revision: wait until the local copy includes this revision. Raises Unavailable on timeout.
+        """
+        encoded = self._caller.config_as_of(linearizable, timeout, max_age, min_revision).value(key)
+        return default if encoded is None else decode_value(encoded)
+
+    def entry(
+        self,
+        key: str,
+        *,
+        linearizable: bool = False,
+        timeout: float | None = None,
+        max_age: float | None = None,
+        min_revision: int | None = None,
+    ) -> Entry | None:
+        """Return the `Entry` of `key`, with its value and revision, or None. See `get` for the arguments."""
+        record = self._caller.config_as_of(linearizable, timeout, max_age, min_revision).get(key)
+        if record is None:
+            return None
+        return entry_of(key, record, self._caller.view.group_time() if record.expires_at else 0)
+
+    def entries(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[Entry]:
+        """Return the `Entry` of each key that starts with `prefix`, sorted by key and read at a single revision.
+
+        See `get` for `linearizable` and `timeout`.
+        """
+        records = self._caller.config_as_of(linearizable, timeout).range(check_prefix(prefix))[1]
+        now = self._caller.view.group_time()
+        found: list[Entry] = []
+        for key, record in records:
+            found.append(entry_of(key, record, now))
+            if len(found) % STRIDE == 0:
+                yield_gil()
+        return found
+
+    def keys(  # type: ignore[override]
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
+    ) -> list[str]:
+        """Return the sorted keys that start with `prefix`. See `get` for `linearizable` and `timeout`."""
+        return self._caller.config_as_of(linearizable, timeout).keys(check_prefix(prefix))
+
+    def items(  # type: ignore[override]
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
+    ) -> list[tuple[str, Any]]:
+        """Return a (key, value) pair for each key that starts with `prefix`, sorted and read at a single revision.
+
+        See `get` for `linearizable` and `timeout`.
+        """
+        found: list[tuple[str, Any]] = []
+        for chunk in self._chunks(check_prefix(prefix), linearizable, timeout):
+            found += chunk
+        return found
+
+    def values(  # type: ignore[override]
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
+    ) -> list[Any]:
+        """Return the values of the keys that start with `prefix`, sorted by key. See `items` for the arguments."""
+        return [value for _, value in self.items(prefix, linearizable=linearizable, timeout=timeout)]
+
+    def snapshot(self) -> Mapping[str, Any]:
+        """Return a read-only copy of the whole map at a single revision."""
+        found: dict[str, Any] = {}
+        for chunk in self._chunks("", False, None):
+            found.update(chunk)
+        return MappingProxyType(found)
+
+    @property
+    def revision(self) -> int:
+        """The revision of the latest change in the local copy, or 0 before the first change. It never decreases."""
+        return self._caller.config().revision
+
+    def age(self) -> float:
+        """Return the maximum staleness of default (non-linearizable) reads, in seconds. Never blocks.
+
+        A read that starts now includes every write that finished more than this many seconds ago. The result is
+        infinite until the leader has first confirmed the local copy.
+        """
+        self._caller.running_loop().check()
+        return self._caller.view.age()
+
+    # -- writing
+
+    def __setitem__(self, key: str, value: Value) -> None:
+        self.put(key, value)
+
+    def __delitem__(self, key: str) -> None:
+        if not self.delete(key):
+            raise KeyError(key)
+
+    def put(
+        self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None, timeout: float | None = None
+    ) -> int:
+        """Set `key` to `value` and return the new revision.
+
+        ephemeral: delete the key when this coordinator's session ends.
+        ttl: delete the key after at least this many seconds of cluster time. A put without `ttl` clears an earlier TTL.
+
+        Raises Conflict if the key is ephemeral and belongs to another live session.
+        """
+        return self._write(commands.put, prepare_put(self._caller, key, value, ephemeral, ttl), timeout)[1]
+
+    def compare_and_set(
+        self,
+        key: str,
+        value: Value,
+        *,
+        revision: int,
+        ephemeral: bool = False,
+        ttl: float | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Set `key` only if it is at `revision`, and return the new revision.
+
+        Pass `coord.ABSENT` to require that the key does not exist. On a mismatch, raises Conflict with the current
+        entry.
+        """
+        arguments = (*prepare_put(self._caller, key, value, ephemeral, ttl), check_revision(revision))
+        return self._write(commands.put, arguments, timeout)[1]
+
+    def delete(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> bool:
+        """Delete `key` and return whether it existed. Raises Conflict if `revision` is set and does not match."""
+        return bool(self._write(commands.delete, delete_arguments(key, revision), timeout)[2])
+
+    def delete_prefix(self, prefix: str, *, timeout: float | None = None) -> int:
+        """Atomically delete all keys that start with `prefix`, and return how many were deleted.
+
+        Raises ValueError for an empty prefix. If more than 10,000 keys match, raises QuotaExceeded and deletes nothing.
+        """
+        return self._write(commands.delete_prefix, prefix_arguments(prefix), timeout)[2]
+
+    def renew(self, key: str, ttl: float, *, revision: int | None = None, timeout: float | None = None) -> None:
+        """Make `key` expire `ttl` seconds from now, which may extend or shorten its TTL.
+
+        The value and revision do not change, and watches get no event. Raises Conflict if the key does not exist, is
+        not at `revision`, or is ephemeral and belongs to another live session.
+        """
+        self._write(commands.renew_key, renew_arguments(key, ttl, revision), timeout)
+
+    def update(  # type: ignore[override]
+        self, key: str, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | None = None
+    ) -> Any:
+        """Atomically set `key` to `fn(value)` and return the new value. `fn` receives `default` if the key is absent.
+
+        `fn` is called again after a concurrent write, so it must have no side effects. Callers that update the same key
+        wait in a queue, which prevents starvation. Raises Unavailable if other writers keep changing the key until the
+        timeout expires.
+        """
+        commands.check_key(key)
+        check_sync(fn, "update")
+        self._caller.require_time(timeout)
+        timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
+        deadline = self._caller.deadline(loop, timeout)
+        queue = Lock(self._caller, _QUEUE + key[-_QUEUE_KEY_LENGTH:], fenced=True)
+        update_lock: Hold | None = None
+        try:
+            if loop.clock() < self._contested.get(key, 0.0):
+                update_lock = self._acquire_update_lock(queue, deadline)
+            entry = self.entry(key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
+            while True:
+                value = check_result(fn(default if entry is None else entry.value), "update")
+                revision = ABSENT if entry is None else entry.revision
+                left = deadline - loop.clock()
+                if left <= 0:
+                    raise Unavailable(
+                        f"Could not update {key!r} in time, because other writers kept changing it. Try again."
+                    )
+                try:
+                    self.compare_and_set(key, value, revision=revision, timeout=left)
+                    return value
+                except Conflict:
+                    # A plain read sees the conflicting write, because it is never older than the last response.
+                    entry = self._entry_by(key, deadline)
+                    if entry is not None and entry.revision == revision:
+                        raise  # no other write came first: the key belongs to another session
+                if len(self._contested) >= _CONTESTED_KEYS_MAX:
+                    self._contested.clear()
+                self._contested[key] = loop.clock() + _CONTESTED_SECONDS
+                if update_lock is None:
+                    update_lock = self._acquire_update_lock(queue, deadline)
+                    entry = self._entry_by(key, deadline)
+        finally:
+            if update_lock is not None:
+                give_up(update_lock)
+
+    def transaction(self, *, timeout: float | None = None) -> Transaction:
+        """Start a transaction, whose changes apply atomically at one revision: `with cfg.transaction() as t: ...`."""
+        return Transaction(self, timeout)
+
+    def pop(self, key: str, *default: Any) -> Any:
+        """Delete `key` and return its value. Only one of several concurrent callers gets the value.
+
+        If the key does not exist, returns `default`, or raises KeyError if no default was passed.
+        """
+        if len(default) > 1:
+            raise TypeError(f"pop expected at most 2 arguments, got {1 + len(default)}")
+        while (entry := self.entry(key) or self.entry(key, linearizable=True)) is not None:
+            try:
+                self.delete(key, revision=entry.revision)
+                return entry.value
+            except Conflict:
+                continue
+        if default:
+            return default[0]
+        raise KeyError(key)
+
+    def setdefault(self, key: str, default: Any = None) -> Any:
+        """Return the value of `key`. If the key does not exist, set it to `default` first."""
+        try:
+            self.compare_and_set(key, default, revision=ABSENT)
+            return default
+        except Conflict as conflict:
+            return self[key] if conflict.entry is None else conflict.entry.value
+
+    def popitem(self) -> tuple[str, Any]:
+        """Delete the first key and return it with its value. Raises KeyError if the map is empty."""
+        while keys := self.keys() or self.keys(linearizable=True):
+            try:
+                return keys[0], self.pop(keys[0])
+            except KeyError:
+                continue
+        raise KeyError("the config map is empty")
+
+    def clear(self) -> None:
+        """Raise TypeError. Clearing the map is not allowed, because it would delete the config of every process.
+
+        Delete keys individually instead.
+        """
+        raise TypeError("clear() would delete the whole group's config. Delete keys one by one, or in a transaction.")
+
+    # -- writing, without waiting
+
+    def put_async(
+        self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None, timeout: float | None = None
+    ) -> Future[int]:
+        """Start a `put`, and return a future that resolves to the new revision. Calls from one thread apply in order.
+
+        Blocks only while too many writes are in flight. If a two-phase commit has locked the key, the future raises
+        Unavailable instead of waiting, because later writes would otherwise overtake this one.
+        """
+        return self._caller.propose_async(
+            commands.put, prepare_put(self._caller, key, value, ephemeral, ttl), timeout, self._revision_in
+        )
+
+    def compare_and_set_async(
+        self,
+        key: str,
+        value: Value,
+        *,
+        revision: int,
+        ephemeral: bool = False,
+        ttl: float | None = None,
+        timeout: float | None = None,
+    ) -> Future[int]:
+        """Start a `compare_and_set`, and return a future that resolves to the new revision."""
+        arguments = (*prepare_put(self._caller, key, value, ephemeral, ttl), check_revision(revision))
+        return self._caller.propose_async(commands.put, arguments, timeout, self._revision_in)
+
+    def delete_async(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> Future[bool]:
+        """Start a `delete`, and return a future that resolves to True if the key existed."""
+        return self._caller.propose_async(commands.delete, delete_arguments(key, revision), timeout, self._existed)
+
+    # -- watching
+
+    def watch(
+        self,
+        prefix: str = "",
+        *,
+        from_revision: int | None = None,
+        initial: bool = True,
+        conflate: bool = True,
+        timeout: float | None = None,
+        callback: Callable[[Event], object] | None = None,
+        exact: bool = False,
+        on_end: Callable[[CoordError | None], object] | None = None,
+    ) -> Watch:
+        """Watch the keys that start with `prefix`. Returns an iterator of events in revision order, without gaps.
+
+        initial: first report the existing keys as put events, then the changes.
+        conflate: if true, a slow reader gets only the latest change of each key. If the member had to catch up from a
+            snapshot, the reader gets only the resulting differences. If false, the watch delivers every change, or
+            raises `Compacted` if it cannot.
+        from_revision: report the changes from this revision on (inclusive) instead of the existing keys. Raises
+            `Compacted` if that history is no longer available.
+        timeout: end the iteration after this many seconds without an event.
+        callback: called with each event, one at a time, on a callback thread. Exceptions are logged and the watch
+            continues.
+        exact: watch only the key `prefix` itself.
+        on_end: called once on the callback thread when the watch has ended, after the last `callback`. It receives
+            None after `close`, or when a watch without a `callback` is garbage-collected. Otherwise it receives the
+            error, such as `Compacted` or `ClosedError`. It is not called if `watch` itself raises.
+        """
+        return watch_keys(
+            self._caller,
+            prefix,
+            from_revision=from_revision,
+            initial=initial,
+            conflate=conflate,
+            timeout=timeout,
+            callback=callback,
+            exact=exact,
+            on_end=on_end,
+        )
+
+    # -- internal
+
+    def _chunks(self, prefix: str, linearizable: bool, timeout: float | None) -> Iterator[list[tuple[str, Any]]]:
+        """Yield the keys with `prefix` and their values in chunks, all at one revision.
+
+        Decoding a million keys takes seconds, so the GIL is yielded between chunks.
+        """
+        reader = self._caller.config_as_of(linearizable, timeout)
+        if isinstance(reader, ConfigStore):
+            encoded = reader.values(prefix)
+        else:
+            records = reader.range(prefix)[1]
+            encoded = (
+                [(key, record.value) for key, record in records[start : start + STRIDE]]
+                for start in range(0, len(records), STRIDE)
+            )
+        done = 0
+        for chunk in encoded:
+            yield [(key, decode_value(value)) for key, value in chunk]
+            done += len(chunk)
+            if done >= STRIDE:
+                done = 0
+                yield_gil()
+
+    def _entry_by(self, key: str, deadline: float) -> Entry | None:
+        """Return the entry of `key`, using a non-linearizable read. `deadline` determines the read's timeout."""
+        return self.entry(key, timeout=max(_REREAD_SECONDS, deadline - self._caller.running_loop().clock()))
+
+    def _acquire_update_lock(self, queue: Lock, deadline: float) -> Hold | None:
+        """Acquire the lock that serializes updates of one key. Return None if it is not granted in time.
+
+        The queue only reduces retries, and correctness depends on revisions alone. A caller therefore still writes if
+        it cannot get the lock, for example because the holder is dead or the queue is full.
+        """
+        left = deadline - self._caller.running_loop().clock()
+        seconds = min(_QUEUE_WAIT_SECONDS, left / 2)  # leaves time for the write
+        try:
+            return queue.acquire(timeout=seconds) if seconds > 0 else None
+        except CoordError as error:
+            _log.info("Could not acquire the update lock %r: %s", queue.name, error)
+            return None
+
+    def _write(
+        self, maker: Callable[..., bytes], arguments: tuple[Any, ...], timeout: float | None
+    ) -> tuple[int, int, int]:
+        """Send a write, and return (OK, revision, keys changed)."""
+        reply: tuple[int, int, int] = self._caller.write(maker, arguments, timeout)
+        return reply if reply[0] == OK else outcome(reply, self._caller.view.config)
+
+    def _revision_in(self, reply: Any) -> int:
+        return outcome(reply, self._caller.view.config)[1]
+
+    def _existed(self, reply: Any) -> bool:
+        return bool(outcome(reply, self._caller.view.config)[2])
+
+
+def prepare_put(
+    caller: Caller, key: str, value: Value, ephemeral: bool, ttl: float | None
+) -> tuple[str, bytes, bool, int]:
+    """Return the arguments of a put command.
+
+    Writing an ephemeral key keeps the coordinator running even if the application no longer references it.
+    """
+    if ephemeral:
+        caller.keep_running()
+    return put_arguments(key, value, ephemeral, ttl)
+
+
+class Transaction:
+    """A set of changes that apply atomically at one revision. It can hold up to 128 changes, one per key.
+
+    A `with` statement commits at the end, unless the block raised an exception. The commit raises Conflict if a
+    requirement on a key is not met, and LockLost or LeadershipLost if a required hold has ended.
+    """
+
+    def __init__(self, config: ConfigMap, timeout: float | None) -> None:
+        self._config = config
+        self._timeout = timeout
+        self._compares: list[Any] = []
+        self._operations: dict[str, Any] = {}
+        #: The revision of the changes, or None before the commit.
+        self.revision: int | None = None
+        self._done = False
+
+    def require_revision(self, key: str, revision: int) -> None:
+        """Require that `key` is at `revision`. Pass `coord.ABSENT` to require that the key does not exist."""
+        commands.check_key(key)
+        self._require(commands.compare_revision(key, check_revision(revision)))
+
+    def require_exists(self, key: str) -> None:
+        """Require that `key` exists, with any value."""
+        commands.check_key(key)
+        self._require(commands.compare_exists(key))
+
+    def require_value(self, key: str, value: Value) -> None:
+        """Require that `key` has the value `value`.
+
+        The encoded values are compared, so 1, 1.0 and True differ, as do dicts whose keys are in a different order. A
+        value that was read from the key always matches.
+        """
+        commands.check_key(key)
+        self._require(commands.compare_value(key, encode_value(value, f'config["{key}"]')))
+
+    def require_empty(self, prefix: str) -> None:
+        """Require that no key begins with `prefix`."""
+        commands.check_key(prefix)
+        self._require(commands.compare_empty(prefix))
+
+    def require(self, hold: Hold) -> None:
+        """Require that `hold` is still valid at commit time. `hold` is a held lock or a leadership.
+
+        The group checks the hold when it applies the changes, so a holder that lost the lock while paused or
+        partitioned cannot write. If the hold has ended, this call or the commit raises LockLost or LeadershipLost.
+        """
+        self._require(requirement(hold))
+
+    def put(self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None) -> None:
+        """Set `key`. See `ConfigMap.put` for the arguments."""
+        arguments = prepare_put(self._config._caller, key, value, ephemeral, ttl)
+        self._add(key, commands.put_operation(*arguments))
+
+    def delete(self, key: str) -> None:
+        """Delete `key` if it exists."""
+        commands.check_key(key)
+        self._add(key, commands.delete_operation(key))
+
+    def commit(self) -> int:
+        """Apply the changes and return the revision.
+
+        Raises the errors of `ConfigMap.put`, Conflict if a requirement is not met, and LockLost or LeadershipLost if a
+        required hold has ended.
+        """
+        self.revision = self._config._write(commands.transaction, changes_of(self), self._timeout)[1]
+        return self.revision
+
+    def __enter__(self) -> Transaction:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if kind is None and not self._done:
+            self.commit()
+
+    def _add(self, key: str, operation: Any) -> None:
+        self._check_open()
+        if key in self._operations:
+            raise ValueError(f"The transaction changes {key!r} twice. Each key can be changed only once.")
+        if len(self._operations) >= commands.OPERATIONS_MAX:
+            raise ValueError(
+                f"A transaction can have at most {commands.OPERATIONS_MAX} changes. Use several smaller transactions."
+            )
+        self._operations[key] = operation
+
+    def _require(self, compare: Any) -> None:
+        self._check_open()
+        if len(self._compares) >= commands.COMPARES_MAX:
+            raise ValueError(f"A transaction can have at most {commands.COMPARES_MAX} requirements.")
+        self._compares.append(compare)
+
+    def _check_open(self) -> None:
+        if self._done:
+            raise RuntimeError("this transaction has been committed or rolled back. Start a new one.")
+
+
+def changes_of(transaction: Transaction) -> tuple[Any, ...]:
+    """Close the transaction to further changes, and return the arguments of its command."""
+    transaction._check_open()
+    transaction._done = True
+    return tuple(transaction._compares), tuple(transaction._operations.values())

@@ -1,0 +1,625 @@
+"""The coordinator: the user's handle on a group, and the factory for all other handles."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from types import TracebackType
+from typing import Any, Literal, TypeVar, overload
+
+from coord._features import election as elections
+from coord._features import lock as locks
+from coord._features import register as registers
+from coord._features.backend import Backend
+from coord._features.calls.caller import Caller
+from coord._features.calls.status import Status
+from coord._features.checks import timeout_seconds
+from coord._features.cluster import Cluster
+from coord._features.config_map import ConfigMap
+from coord._features.election import Election
+from coord._features.jobs import once as jobs
+from coord._features.jobs import schedule as schedules
+from coord._features.jobs.once import Job
+from coord._features.lock import Lock
+from coord._features.recipes.barrier import Barrier, DoubleBarrier
+from coord._features.recipes.counter import Counter
+from coord._features.recipes.party import Party
+from coord._features.recipes.shards.handle import Shards
+from coord._features.register import Decisions, Register
+from coord._features.session import Session
+from coord._features.transactions.registry import Transactions
+from coord._features.transactions.retry import run_transaction
+from coord._features.transactions.three_phase import ThreePhaseTransaction
+from coord._features.transactions.transaction import DistributedTransaction
+from coord._platform import forks
+from coord.errors import ClosedError, ConfigurationError
+from coord.health import Health
+from coord.options import Options
+
+T = TypeVar("T")
+CoordinatorT = TypeVar("CoordinatorT", bound="Coordinator")
+
+
+class Coordinator:
+    """A thread-safe handle on a group, and the base class of `coord.Node` and `coord.Client`.
+
+    It provides `config`, `lock()`, `election()`, `session`, `cluster`, `status()` and the recipes.
+
+    A forked child has no background thread, so every call there raises `ForkedError`. The exception is a coordinator
+    from `coord.open(on_fork="attach")`.
+    """
+
+    def __init__(self, caller: Caller | None = None) -> None:
+        """Create the coordinator's handles.
+
+        `Node` and `Client` pass a `caller`. A coordinator without a `caller` cannot start.
+        """
+        forks.install_hooks()
+        if caller is None:
+            caller = Caller("", "coord", Options(), self.status)
+        self._caller = caller
+        self._backend: Backend | None = None
+        #: The replicated config map.
+        self.config = ConfigMap(caller)
+        #: The group's membership.
+        self.cluster = Cluster(caller)
+        #: This coordinator's session.
+        self.session = Session(caller)
+        #: Inspection and recovery of database transactions.
+        self.transactions = Transactions(caller)
+        self._decisions = Decisions(caller)
+
+    @property
+    def name(self) -> str:
+        """The name that identifies this coordinator to other processes."""
+        return self._caller.name
+
+    @property
+    def group(self) -> str:
+        return self._caller.group
+
+    @property
+    def options(self) -> Options:
+        return self._caller.options
+
+    @property
+    def default_timeout(self) -> float:
+        """The timeout in seconds for calls that do not specify one. This property is writable."""
+        return self._caller.default_timeout
+
+    @default_timeout.setter
+    def default_timeout(self, seconds: float) -> None:
+        if not _is_number(seconds) or seconds < 0:
+            raise ValueError(f"default_timeout={seconds!r} is invalid. Pass a non-negative number of seconds.")
+        self._caller.default_timeout = seconds
+
+    def start(self: CoordinatorT, timeout: float = 30.0) -> CoordinatorT:
+        """Start the background thread and return this coordinator. Raises Unavailable after `timeout` seconds.
+
+        A `Node` opens its data directory, recovers its state and starts listening. It does not wait for other members.
+        Instead, later calls wait for them within their own timeouts. A single-member group is ready on return. Raises
+        ConfigurationError, IdentityError or StorageError.
+
+        A `Client` attaches to a member. If that times out, the Unavailable error lists the addresses tried and why each
+        one failed. Raises IdentityError if the members belong to another group, and AuthenticationError if either side
+        rejects the other's key. A wrong shared secret raises HandshakeFailed, but only at the timeout.
+
+        A client from `coord.open` also raises the errors of a `Node`. It is the only coordinator that can be restarted
+        after `stop`, and it ignores this call while it is running.
+        """
+        backend_of(self).start(bounded_timeout(timeout))
+        return self
+
+    def stop(self, timeout: float | None = None) -> None:
+        """Finish the running work, end the session and close all connections. Idempotent.
+
+        First, `stopping` is set for leader hooks and shard functions, and no more jobs start. A member that runs in
+        this process then transfers its leadership and stops. With `coord.open`, another process on the host takes over
+        the member. With `voters=`, stopping the last process on a host also removes the member from the group.
+
+        timeout: how many seconds to wait for running jobs, hooks and shard functions. The call returns at most about a
+            second after that. With None, the work gets 20 s, and closing up to 5 s more, or with `voters=` the rest of
+            the 20 s if that is longer.
+
+        Waiting calls raise an error, and later calls raise `ClosedError`. Locks that are still held are released, so
+        first stop the work that they protect.
+        """
+        backend_of(self).stop(None if timeout is None else bounded_timeout(timeout))
+
+    def __enter__(self: CoordinatorT) -> CoordinatorT:
+        if self._caller.loop is None or self._caller.starter is not None:
+            self.start()
+        self._caller.running_loop().check()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.stop()
+
+    def status(self) -> Status:
+        """Return the state of this coordinator and its group. Raises Unavailable after `default_timeout`.
+
+        A member reports its own state. A client reports the state of the member that it is attached to, with its own
+        `name`, `loop_lag` and `started_at` and the role "client". With `coord.open`, the process that runs the member
+        reports the member's role. On etcd, the indexes are etcd's revision, and there is no leader or member list.
+        """
+        return backend_of(self).status()
+
+    def health(self) -> Health:
+        """Return the health checks for probes.
+
+        `alive()`, `ready()` and `leads()` each return within about a second: "" on success, or the reason for the
+        failure.
+        """
+        return backend_of(self).health()
+
+    def wait_ready(self, timeout: float | None = None) -> bool:
+        """Block until this coordinator can use the group. Returns False if that takes longer than `timeout` seconds.
+
+        The coordinator is ready when the group has a known leader, reads are up to date, and the group has not rejected
+        the session (see `max_sessions`). `timeout=0` returns the current state.
+        """
+        started, timeout = self._caller.try_start(timeout)
+        if not started:
+            return False
+        loop = self._caller.running_loop()
+        loop.check()
+        view, own = self._caller.view, loop.engine.own
+        deadline = self._caller.deadline(loop, timeout)
+        # Waits for the session too: a refusal arrives one round trip after the leader is known.
+        if timeout != 0 and loop.when(lambda: (own.is_open and view.is_ready()) or None, deadline):
+            return True
+        return view.is_ready() and own.refusal is None
+
+    def wait(self, timeout: float | None = -1) -> bool:
+        """Block until this coordinator has stopped.
+
+        Returns True once another thread or a signal handler has called `stop`, and False if the coordinator is still
+        running after `timeout` seconds. A timeout of -1 waits forever, and None uses `default_timeout`.
+
+        If the coordinator stopped because of an error, raises that error. Raises ClosedError if it was never started.
+        """
+        started, timeout = self._caller.try_start(timeout)
+        if not started:
+            return False
+        loop, seconds = self._caller.running_loop(), timeout_seconds(timeout, self.default_timeout)
+        if not loop.wait_stopped(None if seconds == float("inf") else seconds):
+            return False
+        with suppress(ClosedError):
+            loop.check()
+        return True
+
+    @overload
+    def transaction(
+        self, *, protocol: Literal["2pc"] = "2pc", timeout: float | None = None
+    ) -> DistributedTransaction: ...
+
+    @overload
+    def transaction(
+        self, *, protocol: Literal["3pc"], participants: Sequence[str], timeout: float | None = None
+    ) -> ThreePhaseTransaction: ...
+
+    def transaction(
+        self, *, protocol: str = "2pc", participants: Sequence[str] = (), timeout: float | None = None
+    ) -> DistributedTransaction | ThreePhaseTransaction:
+        """Update databases and the config map atomically: `with here.transaction() as tx: tx.enlist(...)`.
+
+        protocol: with "2pc", the outcome is recorded in the group's log. With "3pc", this member and the members named
+            in `participants` decide the outcome, and the config map cannot take part. Raises ConfigurationError if
+            those members cannot run a three-phase commit.
+        timeout: how many seconds the first `enlist` and the commit wait for the group. None uses `default_timeout`.
+        """
+        if protocol != "2pc" or participants:
+            self._caller.require("transactions")
+        if protocol == "3pc":
+            return ThreePhaseTransaction(self._caller, self.transactions, participants, timeout)
+        if protocol != "2pc" or participants:
+            raise ConfigurationError(
+                f'Invalid combination of protocol={protocol!r} and participants. Use "3pc" with participants, or "2pc" '
+                "without participants."
+            )
+        return DistributedTransaction(self._caller, self.config, self.transactions, timeout)
+
+    def run_transaction(
+        self, fn: Callable[[DistributedTransaction], T], attempts: int = 5, *, timeout: float | None = None
+    ) -> T:
+        """Call `fn(tx)` inside a new transaction, commit the transaction, and return the function's result.
+
+        If the transaction fails for a transient reason, it is rolled back and `fn` is called again with a new one. `fn`
+        must therefore enlist its resources and do its reads itself, and must have no side effects outside the
+        transaction.
+
+        It retries after a `TransactionAborted` that is `retryable`; after a database's deadlock, serialization failure,
+        timeout or lost connection in `fn`; and if the commit of the map alone raises Conflict, Unavailable or
+        QueueFull. It never retries if any part may have committed. Other errors, and the error of the last attempt,
+        are raised unchanged.
+
+        attempts: the maximum number of calls of `fn`. The delay between them is random: up to 0.1 s at first, then up
+            to twice as long each time, and at most 2 s.
+        timeout: as for `transaction`, for each attempt.
+
+        Raises ConfigurationError for invalid `attempts`, and TypeError for a coroutine or generator function.
+        """
+        return run_transaction(self._caller, partial(self.transaction, timeout=timeout), fn, attempts)
+
+    # -- registers
+
+    def register(self, name: str) -> Register:
+        """Return a handle on the register `name`, without sending a request.
+
+        A register stores one value. It can be read and written even while the group has no leader.
+        """
+        self._caller.require("registers")
+        return Register(self._caller, name)
+
+    def registers(self, prefix: str = "", *, decisions: bool = False, timeout: float | None = None) -> list[str]:
+        """Return the sorted names of the registers that start with `prefix`. Set `decisions` to list decisions instead.
+
+        The names are read from a majority in pages, so the result may or may not reflect concurrent writes.
+        """
+        self._caller.require("registers")
+        return registers.names(self._caller, prefix, decisions, timeout)
+
+    def decide(self, name: str, value: Any, *, ttl: float | None = None, timeout: float | None = None) -> Any:
+        """Propose `value`, and return the value decided for `name`. The first proposal wins.
+
+        The call is idempotent, and raises the same errors as `Register`.
+
+        ttl: if this proposal wins, the decision is removed after this many seconds, at least 0.1, and never earlier.
+            With None, it stays until `forget`, and each process caches a value of up to 4 KiB for a minute.
+        """
+        self._caller.require("registers")
+        return self._decisions.decide(name, value, timeout, ttl)
+
+    def decided(self, name: str, default: Any = None, *, timeout: float | None = None) -> Any:
+        """Return the value decided for `name`, or `default`, without proposing a value."""
+        self._caller.require("registers")
+        return self._decisions.decided(name, default, timeout)
+
+    def forget(self, name: str, *, timeout: float | None = None) -> bool:
+        """Remove a decision, and return whether it existed.
+
+        Other processes may keep returning the cached value for a minute, so do not reuse the name until then.
+        """
+        self._caller.require("registers")
+        return self._decisions.forget(name, timeout)
+
+    # -- locks and elections
+
+    def lock(
+        self,
+        name: str,
+        *,
+        shared: bool = False,
+        permits: int = 1,
+        priority: int = 0,
+        lock_delay: float | None = None,
+        fenced: bool = False,
+        reclaim: bool = False,
+        timeout: float | None = -1,
+        ttl: float | None = None,
+        cached: bool = False,
+    ) -> Lock:
+        """Return a handle on the lock `name`. No request is sent until `acquire` is called.
+
+        A handle is not re-entrant. Two handles exclude each other, even within one process.
+
+        shared: take a shared lock, which admits other shared holders but no exclusive holder.
+        permits: the number of concurrent holders, as in a semaphore. Each holder gets a numbered slot with its own
+            sequence of tokens. All users of the lock must pass the same number.
+        priority: a number from -1000 to 1000. Requests with a higher priority are granted first.
+        lock_delay: how long the lock stays unavailable after its holder is lost without releasing it, from 0 to 60
+            seconds. Defaults to the smaller of `session_ttl` and `ttl`, or to 0 if `fenced` is true.
+        fenced: declare that every protected resource checks fencing tokens, so no lock-delay is needed.
+        reclaim: skip a lock-delay that was caused by the loss of a holder with this coordinator's name.
+        timeout: how many seconds a `with` statement waits for the lock before it raises LockTimeout. -1 waits forever,
+            and None uses `default_timeout`.
+        ttl: the hold expires after this many seconds (at least 0.1) unless you call `hold.renew()`. Like every hold,
+            it also ends when the session ends.
+        cached: keep an uncontended lock for up to a second after its release, so that this process can acquire it
+            again without the network, and with the same token. Another request recalls it. If this host is lost
+            meanwhile, other callers wait as if the lock had been held. Cannot be combined with `permits` or `ttl`.
+
+        Raises ConfigurationError for an invalid name or number.
+        """
+        return Lock(
+            self._caller,
+            name,
+            shared=shared,
+            permits=permits,
+            priority=priority,
+            lock_delay=lock_delay,
+            fenced=fenced,
+            reclaim=reclaim,
+            timeout=timeout,
+            ttl=ttl,
+            cached=cached,
+        )
+
+    def locked(
+        self,
+        name: str | Callable[..., str],
+        *,
+        timeout: float | None = -1,
+        on_busy: Literal["wait", "skip", "raise"] = "wait",
+        shared: bool = False,
+        permits: int = 1,
+        priority: int = 0,
+        lock_delay: float | None = None,
+        fenced: bool = False,
+        reclaim: bool = False,
+        ttl: float | None = None,
+        cached: bool = False,
+    ) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
+        """Decorate a function so that each call holds the lock. A parameter named `hold` receives the `Hold`.
+
+        name: a literal name, or a function of the call's arguments: `lambda customer: f"customer/{customer}"`.
+        on_busy: what to do if the lock is taken. "wait" waits up to `timeout` seconds (-1 waits forever) and then
+            raises LockTimeout. "skip" returns None without calling the function. "raise" raises LockTimeout. "skip"
+            and "raise" wait only if `timeout` is set.
+
+        The other arguments are the same as for `lock`. A call raises LockLost if the lock was lost while it ran. Raises
+        TypeError for a coroutine or generator function, or if the function returns an awaitable or a generator.
+        """
+        return locks.locked(
+            self._caller,
+            name,
+            timeout=timeout,
+            on_busy=on_busy,
+            shared=shared,
+            permits=permits,
+            priority=priority,
+            lock_delay=lock_delay,
+            fenced=fenced,
+            reclaim=reclaim,
+            ttl=ttl,
+            cached=cached,
+        )
+
+    def once(
+        self,
+        name: str | Callable[..., str],
+        *,
+        key: str | Callable[[], str | None],
+        on_busy: Literal["skip", "wait"] = "skip",
+        timeout: float | None = -1,
+        attempts: int | None = None,
+        retry: float = 60.0,
+        keep: float = 172_800.0,
+        time_limit: float | None = None,
+        lock_delay: float | None = None,
+        fenced: bool = False,
+    ) -> Callable[[Callable[..., T]], Job[T]]:
+        """Decorate a function as a job that runs once per period, no matter how many workers call it.
+
+        A call runs the function unless the job has already completed for the period key. If a worker dies after doing
+        the work but before the group has recorded it, the job runs again. Make the job idempotent, or pass
+        `attempts=1`.
+
+        A call returns the function's result, or None if it did not run. `job.run(...)` returns a `JobRun` with the
+        reason. `job(key="...")` runs another period, as for a backfill. Parameters named `key` and `hold` receive the
+        period's key and the `Hold` of the job's lock.
+
+        name: the job's name, or a function of the call's arguments that returns it. A string is never formatted.
+        key: the period key, such as "2026-12-20", or a function that returns it. The function may return None to skip
+            the call. A period key has 1 to 200 bytes in UTF-8, and must not be reused after a different key.
+        on_busy: what to do while another worker runs the job: "skip" the call, or "wait" up to `timeout` seconds (-1
+            waits forever).
+        attempts: the maximum number of starts per period, including those of workers that died. None means no limit.
+        retry: seconds to wait after a failed run before the job may start again. The caller gets the exception.
+        keep: seconds for which the records of explicit keys and of the last 1,000 periods are kept. The current
+            period's record does not expire.
+        time_limit: seconds after which a run loses the job's lock and is recorded as failed. The function is not
+            interrupted, so a later run may overlap it. The call raises LockLost when the function returns.
+        lock_delay: seconds that the job's lock stays unavailable after its worker is lost. See `lock`.
+        fenced: the job's writes are protected by `hold.token`, so its lock needs no lock-delay. See `lock`.
+
+        Raises TypeError if the function or `key` is a coroutine or generator function, or returns an awaitable or a
+        generator. A call raises LockLost if this process was paused or partitioned for longer than its lease. The
+        function has then run, but another worker will run it again. Unavailable, QuotaExceeded and similar errors
+        raised before the function is called mean that the job did not start.
+        """
+        return jobs.once(
+            self._caller,
+            name,
+            key=key,
+            on_busy=on_busy,
+            timeout=timeout,
+            attempts=attempts,
+            retry=retry,
+            keep=keep,
+            time_limit=time_limit,
+            lock_delay=lock_delay,
+            fenced=fenced,
+        )
+
+    def schedule(
+        self,
+        name: str,
+        when: str | float,
+        *,
+        tz: str = "UTC",
+        grace: float | None = None,
+        attempts: int | None = None,
+        retry: float | None = None,
+        time_limit: float | None = None,
+        lock_delay: float | None = None,
+        fenced: bool = False,
+    ) -> Callable[[Callable[..., T]], Job[T]]:
+        """Decorate a function to run on a schedule. Each run happens in one of the serving processes that declare it.
+
+        Does not block, and takes effect once the coordinator has started. Each run has its own thread, and works like a
+        call of `once` with the due time as its period key. Runs never overlap, only the latest due time runs, and
+        exceptions are logged.
+
+        Parameters named `due` and `hold` receive the due time, as an aware datetime in `tz`, and the `Hold` of the
+        job's lock. To run the job manually, call `job()` for the latest due time or `job(due=...)` for an older one. A
+        due time that has already completed does not run again.
+
+        when: a five-field cron expression, or an interval of at least 1 second, aligned to the Unix epoch.
+        tz: the IANA name of the time zone, such as "Europe/Berlin".
+        grace: how many seconds after a due time a run or retry may still start. None means until the next due time.
+        attempts: the maximum number of starts per due time, including those of workers that died. None means no limit.
+        retry: seconds to wait after a failed run before the job may start again. None starts at one minute, and doubles
+            with each attempt, up to one hour.
+        time_limit: seconds after which a run loses the job's lock and is recorded as failed. Its thread cannot be
+            killed, so a later run may overlap it.
+        lock_delay: seconds that the job's lock stays unavailable after its worker is lost. See `lock`.
+        fenced: the job's writes are protected by `hold.token`, so its lock needs no lock-delay. See `lock`.
+
+        Raises ConfigurationError for an invalid argument, or if this coordinator has another schedule with that name.
+        Raises TypeError if the function has other required parameters, or is a coroutine or generator function.
+        """
+        return schedules.schedule(
+            self._caller,
+            name,
+            when,
+            tz=tz,
+            grace=grace,
+            attempts=attempts,
+            retry=retry,
+            time_limit=time_limit,
+            lock_delay=lock_delay,
+            fenced=fenced,
+        )
+
+    def check_sequencer(self, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
+        """Return whether the lock acquisition identified by `text` (see `Hold.sequencer`) is still valid.
+
+        With `linearizable`, the check goes through a quorum and is up to date. Otherwise it uses the local copy, which
+        may lag. In both cases the hold may end right after the check. Only the resource itself can reject a late write,
+        by checking the fencing token.
+
+        Raises ValueError if `text` is not a sequencer.
+        """
+        return locks.check_sequencer(self._caller, text, linearizable=linearizable, timeout=timeout)
+
+    def election(
+        self,
+        name: str,
+        *,
+        value: Any = None,
+        priority: int = 0,
+        stop_timeout: float = 20.0,
+        on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
+        lock_delay: float | None = None,
+        ttl: float | None = None,
+    ) -> Election:
+        """Return a candidate for the election `name`. It does not campaign until you call `volunteer`, `run` or `lead`.
+
+        value: a value to publish while this candidate is the leader (see `Election.leader`). It can be any config
+            value of up to 4096 bytes.
+        priority: candidates with a higher priority are elected first, but never preempt the current leader.
+        stop_timeout: how many seconds the leader's work has to stop after `leadership.stopping` is set.
+        on_stuck: what to do if the work is still running `stop_timeout` seconds after leadership was lost: "log" an
+            error, "abort" the process, or call the given function.
+        lock_delay, ttl: as for `lock`. A leader that does not call `leadership.renew()` within `ttl` seconds loses
+            leadership and campaigns again.
+        """
+        return Election(
+            self._caller,
+            name,
+            value=value,
+            priority=priority,
+            stop_timeout=stop_timeout,
+            on_stuck=on_stuck,
+            lock_delay=lock_delay,
+            ttl=ttl,
+        )
+
+    def leader_only(
+        self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | None = None
+    ) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
+        """Decorate a function so that it runs only in the process that leads the election `name`.
+
+        In all other processes a call returns None, or raises NotHeld if `otherwise` is "raise". A parameter named
+        `leadership` receives the `Leadership`.
+
+        The first call starts a campaign, unless the process already has a candidate, and waits up to 5 s for a leader
+        to be elected. For a job that must run once per period, use `once` instead.
+
+        `lock_delay` is the same as for `lock`. Raises TypeError in the same cases as `locked`.
+        """
+        return elections.leader_only(self._caller, name, otherwise=otherwise, lock_delay=lock_delay)
+
+    def on_leader(self, fn: Callable[..., T]) -> Callable[..., T]:
+        """Campaign in the election named "leader", and call `fn(leadership)` each time this process is elected.
+
+        Use this method as a decorator. Only a process that serves campaigns. Several functions run one after another,
+        so give each long-running loop its own `election`. Raises TypeError for a coroutine or generator function.
+        """
+        return elections.on_leader(self._caller, fn)
+
+    # -- recipes
+
+    def shards(
+        self,
+        name: str,
+        *,
+        count: int | None = None,
+        prefix: str | None = None,
+        stop_timeout: float = 20.0,
+        on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
+        lock_delay: float | None = None,
+    ) -> Shards:
+        """Return a handle that distributes items among the live workers. Sends no request. See `coord.Shards`.
+
+        name: the name of the shard set. It must be 1 to 100 bytes in UTF-8, and must not contain "/".
+        count: use the numbers 0 to `count - 1` as the items. The limit is 1,024.
+        prefix: use the config keys with this prefix as the items. If there are more than 1,024 keys, the excess keys
+            get no owner and an error is logged.
+        stop_timeout, on_stuck, lock_delay: the same as for `election`, applied to each item.
+
+        Raises ConfigurationError for an invalid argument, or unless exactly one of `count` and `prefix` is set.
+        """
+        return Shards(
+            self._caller,
+            name,
+            count=count,
+            prefix=prefix,
+            stop_timeout=stop_timeout,
+            on_stuck=on_stuck,
+            lock_delay=lock_delay,
+        )
+
+    def party(self, name: str, value: Any = None, *, member: str | None = None) -> Party:
+        """Return a handle on a named set of live processes. See `coord.Party`."""
+        return Party(self._caller, name, value, member=member)
+
+    def barrier(self, name: str) -> Barrier:
+        """Return a barrier that blocks processes until it is removed. See `coord.Barrier`."""
+        return Barrier(self._caller, name)
+
+    def double_barrier(self, name: str, count: int) -> DoubleBarrier:
+        """Return a barrier that makes `count` participants start and finish together. See `coord.DoubleBarrier`."""
+        return DoubleBarrier(self._caller, name, count)
+
+    def counter(self, name: str, default: int = 0) -> Counter:
+        """Return a shared counter that any process can increment. See `coord.Counter`."""
+        return Counter(self._caller, name, default)
+
+
+def _is_number(value: object) -> bool:
+    return isinstance(value, int | float) and not isinstance(value, bool) and not math.isnan(value)
+
+
+def bounded_timeout(timeout: float) -> float:
+    """Validate a start or stop timeout, and clamp it to a range that the operating system supports."""
+    if not _is_number(timeout):
+        raise ValueError(f"timeout={timeout!r} is invalid. Pass a number of seconds.")
+    return min(max(0.0, timeout), 1e6)
+
+
+def backend_of(coordinator: Coordinator) -> Backend:
+    """Return the coordinator's backend. Raises ClosedError for a bare `Coordinator()`, which has none."""
+    if coordinator._backend is None:
+        raise ClosedError("This coordinator has no group. Create one with coord.open, coord.connect or coord.Node.")
+    return coordinator._backend
+
+
+def set_backend(coordinator: Coordinator, backend: Backend) -> None:
+    """Set the backend of a coordinator that is not running."""
+    coordinator._backend = backend

@@ -1,0 +1,511 @@
+"""The `Hold` object that `acquire` returns, which tracks whether a lock is still held. `Leadership` extends it.
+
+A hold is valid as long as its session's lease and, if it has a TTL, its own lease. The calling thread compares these
+with the clock, so a hold expires on time even if no message arrives and no other thread runs.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from types import TracebackType
+from typing import TYPE_CHECKING, Any
+
+from coord._client.lease import REVOKED, TTL, HoldLease
+from coord._client.lock_request import BORROWED, OVER, LockRequest, ignore, refusal
+from coord._consensus.machine import commands, replies
+from coord._features import blocks
+from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.calls.inline_caller import send_release
+from coord._features.checks import FOREVER, check_ttl
+from coord._platform.callbacks import check_ignored, check_sync
+from coord._platform.logs import Log
+from coord._platform.scopes import Scope, calling_frame
+from coord._platform.threads import BRIEF_WAIT_SECONDS, copy_error, is_awaited
+from coord.errors import (
+    AlreadyHeld,
+    ConfigurationError,
+    CoordError,
+    ForkedError,
+    LockLost,
+    NotHeld,
+    OutcomeUnknown,
+)
+
+if TYPE_CHECKING:
+    from coord._client.lease import Lease
+    from coord._client.loop import Loop
+
+_log = Log("coord.locks")
+
+#: The ways in which a hold can end. The state is "" while it is held or still being acquired.
+RELEASED, LOST, GIVEN_UP = "released", "lost", "given up"
+
+#: The message for each loss reason that callbacks receive.
+_LOSS_MESSAGES = {
+    "expired": "its session expired, because no renewal reached the group in time or the session was ended manually",
+    "superseded": "another process started under this member's name and took over its session",
+    "closed": "its member was stopped",
+    "stopped": "its member has stopped",
+    "lapsed": "the group did not respond within session_grace, so the session was abandoned",
+    "gone": "the group no longer lists this process as the holder",
+    "suspended": "its lease ran out, because the group did not acknowledge a renewal",
+    REVOKED: "an operator or the time_limit of its job revoked it",
+    TTL: "its ttl ran out before the group acknowledged a renew() call",
+}
+#: The maximum duration of a TTL timer, in seconds. Timers cannot be cancelled, and keep a released hold in memory.
+_TIMER_SECONDS = 5.0
+
+
+class Hold:
+    """A held lock, as returned by `acquire`. It is thread-safe, and a `with` statement releases it on exit.
+
+    The hold expires with its session's lease. `held()` returns False from that moment, even if other threads hang. This
+    does not stop a write that is already in flight. Send `token` with each write, and make the resource reject any
+    token that is lower than the newest it has seen.
+    """
+
+    #: The exception raised after the hold is lost, and the noun used in messages.
+    _lost_error: type[CoordError] = LockLost
+    _kind = "lock"
+
+    def __init__(
+        self,
+        coordinator: HasCaller | Caller,
+        loop: Loop,
+        notify: Callable[[LockRequest], None],
+        name: str,
+        ttl: float | None = None,
+        **arguments: Any,
+    ) -> None:
+        """Create a `Hold` before its lock is requested. `ttl` is in seconds. See `LockRequest` for other arguments."""
+        self._caller = caller_of(coordinator)
+        self._loop = loop
+        self._pid = os.getpid()
+        self._request = LockRequest(name, notify=notify, lost=self._was_lost, **arguments)
+        if ttl is not None:
+            self._request.own_lease = HoldLease(ttl, loop.clock(), loop.engine.options)
+            self._request.notify = partial(self._notify_with_ttl, notify)
+        #: The due time of the current TTL timer. Timers that were set for another time do nothing.
+        self._timer_due = FOREVER
+        #: How the hold ended. The first `setdefault` wins. A mutex could block the loop's thread if a signal handler
+        #: interrupted the thread that holds it.
+        self._end: dict[str, list[str]] = {}
+        self._reason = ""
+        self._callbacks: deque[Callable[[str], object]] = deque()
+        #: Set when the hold is lost. A normal release does not set it.
+        self.lost: threading.Event = loop.event()
+
+    @property
+    def name(self) -> str:
+        return self._request.name
+
+    @property
+    def shared(self) -> bool:
+        return self._request.shared
+
+    @property
+    def slot(self) -> int:
+        """The zero-based index of the permit that this holder occupies."""
+        return self._request.slot
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which is greater than the token of every earlier exclusive holder of this lock.
+
+        Tokens never exceed 2**63 - 1. Holders that share the lock have the same token, and so may consecutive holds
+        of a cached lock in one process. Raises LockLost if the lock is not held.
+        """
+        self.check()
+        return self._request.token
+
+    @property
+    def sequencer(self) -> str:
+        """A string that identifies this acquisition. Other processes can verify it with `Coordinator.check_sequencer`.
+
+        Raises LockLost if the lock is not held.
+        """
+        token, request, identity = self.token, self._request, self._loop.engine.identity
+        request.cached = False  # the sequencer must become invalid at the release
+        mode = "s" if request.shared else "x"
+        return f"v1:{identity.cluster_id}:{mode}:{token}:{request.session:x}:{request.id}:{request.name}"
+
+    def held(self) -> bool:
+        """Return whether the lock is still held, by checking the lease against the local clock. Never blocks."""
+        lease, now = self._request.lease, self._loop.clock()
+        is_valid = not self._ended and lease is not None and lease.is_valid(now) and now < self._request.until
+        return is_valid and os.getpid() == self._pid
+
+    def remaining(self) -> float:
+        """Return how many seconds the lock would remain held if the group stopped responding now.
+
+        Returns 0 if the lock is not held.
+        """
+        now = self._loop.clock()
+        return max(0.0, min(self._lease().remaining(now), self._request.until - now)) if self.held() else 0.0
+
+    def renew(self, ttl: float | None = None) -> None:
+        """Make the lock expire `ttl` seconds from now, unless the session ends first. None reuses the current TTL.
+
+        The token does not change. A shorter TTL applies immediately, and a longer one once the group has acknowledged
+        it. Blocks for at most `default_timeout`, and never past the hold's expiry.
+
+        Raises LockLost if the lock is not held or is lost during the call. Raises OutcomeUnknown on timeout, in which
+        case `held()` and `remaining()` are still accurate and a retry is safe. Raises ConfigurationError if the TTL is
+        invalid or missing.
+        """
+        self._check_process()
+        check_ttl(ttl)
+        request, loop = self._request, self._loop
+        seconds = ttl or (FOREVER if request.own_lease is None else request.own_lease.ttl)
+        if seconds == FOREVER:
+            raise ConfigurationError(
+                f"{self._kind} {self.name!r} has no ttl, so it lasts as long as its session. Pass a ttl to renew()."
+            )
+        self.check()
+        request.cached = False
+        waiter = loop.waiter()
+        loop.post(partial(self._renew, seconds, waiter.done))
+        waiter.wait(min(self._caller.default_timeout, seconds, request.until - loop.clock()))
+        answer = waiter.answer
+        self.check()
+        if answer is None:
+            raise OutcomeUnknown(
+                f"The renewal of {self._kind} {self.name!r} timed out. The lease is still valid for "
+                f"{self.remaining():.2f} s. Try again."
+            )
+        if isinstance(answer, CoordError):
+            raise copy_error(answer)
+        if answer[0] == replies.NOT_HELD:
+            raise self._lost_error(f"{self._kind} {self.name!r} was lost before it was renewed")
+        if answer[0] != replies.OK:
+            raise refusal(request, answer)
+
+    def check(self, min_remaining: float = 0.0) -> None:
+        """Raise LockLost unless the lock stays held for at least another `min_remaining` seconds. Never blocks."""
+        if not self.held():
+            raise self._why_not_held()
+        if self.remaining() < min_remaining:
+            raise self._lost_error(
+                f"{self._kind} {self.name!r} is valid for only {self.remaining():.2f} s, less than min_remaining="
+                f"{min_remaining:g}. The group has not acknowledged a recent renewal. Do not start work that would "
+                "outlast the lease."
+            )
+
+    def on_lost(self, fn: Callable[[str], object]) -> Callable[[str], object]:
+        """Call `fn(reason)` when the lock is lost, or immediately if it is already lost. A release does not call `fn`.
+
+        `fn` runs on the callback thread, and its exceptions are logged. `reason` is "expired", "superseded", "lapsed",
+        "closed", "stopped", "gone", "ttl" or "revoked". For a leadership it can also be "suspended".
+
+        Returns `fn`. Raises TypeError for a coroutine or generator function.
+        """
+        check_sync(fn, "on_lost")
+        self._callbacks.append(fn)
+        if self._ended == LOST:
+            self._call_back()
+        return fn
+
+    def release(self) -> None:
+        """Release the lock. Blocks until the group confirms the release, for at most `default_timeout`.
+
+        Raises NotHeld if the lock was already released or lost, and OutcomeUnknown on timeout. Even after an exception,
+        the hold has ended and the release continues in the background.
+        """
+        self._check_process()
+        if is_awaited():
+            # The garbage collector is running a finalizer on a thread that must not block.
+            give_up(self)
+            return
+        loop, request = self._loop, self._request
+        waiter, deadline = loop.waiter(), loop.clock() + self._caller.default_timeout
+        try:
+            was_held = self.held()
+            if not self._mark_ended(RELEASED):
+                raise NotHeld(f"{self._kind} {self.name!r} cannot be released: {self._explain_end()}")
+            request.cached &= was_held
+            if request.cached and loop.engine.requests.release_locally(request, loop.clock()):
+                return
+            if request.cached or not was_held:
+                loop.post(partial(loop.engine.requests.release, request, waiter.done))
+            elif send_release(loop, request, waiter.done, deadline):
+                return
+            waiter.wait(deadline - loop.clock())
+        except NotHeld:
+            raise
+        except BaseException:
+            # A KeyboardInterrupt may arrive before the release was posted. Posting it twice is safe.
+            self._mark_ended(RELEASED)
+            request.cached = False
+            loop.post(partial(loop.engine.requests.release, request, ignore))
+            raise
+        answer = waiter.answer
+        if answer is None:
+            raise OutcomeUnknown(
+                f"The group did not confirm the release of {self._kind} {self.name!r} within "
+                f"{self._caller.default_timeout:g} s. The release continues in the background, and will complete no "
+                "later than the end of the session."
+            )
+        if isinstance(answer, CoordError):
+            raise copy_error(answer)
+        if answer[0] == replies.NOT_HELD and not was_held:
+            raise NotHeld(f"{self._kind} {self.name!r} was lost before it was released: its lease had run out")
+
+    def downgrade(self) -> int:
+        """Atomically convert an exclusive lock to a shared lock, and return the new token.
+
+        Other shared requests may then be granted. Blocks for at most `default_timeout`. Raises OutcomeUnknown on
+        timeout, and NotHeld if the lock is not held.
+        """
+        self._check_process()
+        if self._request.permits != 1:
+            raise ConfigurationError(
+                f"lock {self.name!r} has permits={self._request.permits}. Only a lock with permits=1 can be shared."
+            )
+        if self._ended:
+            raise NotHeld(f"{self._kind} {self.name!r} cannot be downgraded: {self._explain_end()}")
+        if self.shared:
+            raise AlreadyHeld(f"{self._kind} {self.name!r} is already held in shared mode; nothing was changed")
+        self._request.cached = False
+        answer = self._send("downgrade", self._loop.engine.requests.downgrade)
+        if answer is None:
+            raise OutcomeUnknown(
+                f"The downgrade of lock {self.name!r} timed out. The lock is still held, but its mode may be either "
+                "exclusive or shared."
+            )
+        if answer[0] != replies.GRANTED:
+            raise NotHeld(f"{self._kind} {self.name!r} was lost before it was downgraded")
+        token: int = answer[1]
+        return token
+
+    def __enter__(self) -> Hold:
+        check_granted(self)
+        blocks.add(
+            blocks.LockBlock(self, (self._caller, self._request.name), Scope(calling_frame()), self), is_released
+        )
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            # All blocks on this object have the same hold, so it does not matter which one ends.
+            for block in blocks.of_handle(self)[-1:]:
+                blocks.remove(block)
+        finally:
+            leave(self, error)
+
+    def __repr__(self) -> str:
+        mode = "shared" if self.shared else "exclusive"
+        state = f"token {self._request.token}" if self.held() else self._ended or "not held"
+        return f"<coord.{type(self).__name__} {self.name!r}, {mode}, {state}>"
+
+    # -- internal
+
+    def _send(self, what: str, begin: Callable[[LockRequest, Callable[[Any], None]], None]) -> Any:
+        """Call `begin` with the request on the loop's thread, and return the reply, or None on timeout."""
+        waiter = self._loop.waiter()
+        self._loop.post(partial(begin, self._request, waiter.done))
+        if not waiter.wait(self._caller.default_timeout):
+            _log.info("%s: the %s of %s %r timed out", self._loop.name, what, self._kind, self.name)
+        if isinstance(waiter.answer, CoordError):
+            raise copy_error(waiter.answer)
+        return waiter.answer
+
+    def _notify_with_ttl(self, notify: Callable[[LockRequest], None], request: LockRequest) -> None:
+        notify(request)
+        self._set_timer()
+
+    def _renew(self, ttl: float, done: Callable[[Any], None]) -> None:
+        self._loop.engine.requests.renew(self._request, ttl, self._loop.clock(), done)
+        self._set_timer()
+
+    def _set_timer(self) -> None:
+        """Set a timer that notifies the holder when the TTL expires. Runs on the loop's thread."""
+        now, request = self._loop.clock(), self._request
+        if request.state != OVER and not self._ended and request.until < self._timer_due:
+            self._timer_due = min(request.until, now + _TIMER_SECONDS)
+            self._loop.later(max(BRIEF_WAIT_SECONDS, self._timer_due - now), partial(self._on_timer, self._timer_due))
+
+    def _on_timer(self, due: float) -> None:
+        if due == self._timer_due:
+            self._timer_due = FOREVER
+            self._loop.engine.requests.end_if_run_out(self._request, self._loop.clock())
+            self._set_timer()
+
+    def _was_lost(self, request: LockRequest, reason: str) -> None:
+        """Mark the lock as lost, and run the `on_lost` callbacks. Runs on the loop's thread."""
+        if self._ended:
+            return
+        self._reason = reason
+        if not self._mark_ended(LOST):
+            return
+        log = _log.info if reason in ("closed", "stopped") else _log.warning
+        arguments = self._loop.name, self._kind, self.name, _LOSS_MESSAGES.get(reason, reason)
+        log("%s: lost %s %r: %s", *arguments, lock=self.name, token=request.token, reason=reason)
+        self.lost.set()
+        self._call_back()
+
+    def _call_back(self) -> None:
+        with suppress(IndexError):
+            while True:
+                fn = self._callbacks.popleft()
+                self._loop.dispatcher.run(partial(_run_callback, fn, self._kind, self.name, self._reason))
+
+    @property
+    def _ended(self) -> str:
+        """RELEASED, LOST or GIVEN_UP, or "" while the lock is held or still being acquired."""
+        end = self._end
+        return end["how"][0] if end else ""
+
+    def _mark_ended(self, ended: str) -> bool:
+        """Record how this acquisition ended. Return False if it had already ended."""
+        own = [ended]
+        return self._end.setdefault("how", own) is own
+
+    def _lease(self) -> Lease:
+        lease = self._request.lease
+        assert lease is not None, "not granted"
+        return lease
+
+    def _check_process(self) -> None:
+        if os.getpid() != self._pid:
+            raise ForkedError(
+                f"{self._kind} {self.name!r} is held by process {self._pid}, not by its forked child {os.getpid()}; "
+                "nothing was sent. Create and start a coordinator in the child after the fork."
+            )
+
+    def _why_not_held(self) -> CoordError:
+        if os.getpid() != self._pid:
+            return self._lost_error(
+                f"{self._kind} {self.name!r} is held by process {self._pid}, not by its forked child {os.getpid()}"
+            )
+        return self._lost_error(f"{self._kind} {self.name!r} is not held: {self._explain_end()}")
+
+    def _explain_end(self) -> str:
+        if self._ended == LOST:
+            return f"it was lost, because {_LOSS_MESSAGES.get(self._reason, self._reason)}. Another process may hold it"
+        if self._ended == RELEASED:
+            return "it was already released"
+        if self._ended == GIVEN_UP or self._request.lease is None:
+            return "it was never granted, or was withdrawn"
+        if self._loop.clock() >= self._request.until:
+            return f"{_LOSS_MESSAGES[TTL]}. Another process may hold it"
+        return "its lease has run out, because the group did not acknowledge a renewal. Another process may hold it"
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Helpers for the modules that acquire and release holds.
+
+
+def request_of(hold: Hold) -> LockRequest:
+    return hold._request
+
+
+def lease_of(hold: Hold) -> Lease:
+    """Return the session lease of `hold`, whose lock must have been granted."""
+    return hold._lease()
+
+
+def end_of(hold: Hold) -> str:
+    """Return how `hold` ended: RELEASED, LOST or GIVEN_UP. Return "" if the lock is held or still being acquired."""
+    return hold._ended
+
+
+def is_released(hold: Hold | None) -> bool:
+    return hold is not None and hold._ended == RELEASED
+
+
+def reason_of(hold: Hold) -> str:
+    """Return why the lock was lost. See `Hold.on_lost` for the possible reasons."""
+    return hold._reason
+
+
+def why_not_held(hold: Hold) -> CoordError:
+    return hold._why_not_held()
+
+
+def requirement(hold: Hold) -> commands.Command:
+    """Return a transaction condition that requires `hold` to be valid. Raises LockLost if it has already ended."""
+    request = hold._request
+    request.cached = False  # a delayed transaction must fail after the release
+    return commands.compare_hold(request.name, request.session, request.id, hold.token)
+
+
+def give_up(hold: Hold) -> None:
+    """Withdraw the lock request in the background, or release the lock if it was already granted. Idempotent."""
+    hold._mark_ended(GIVEN_UP)
+    if hold._request.state != OVER:
+        hold._loop.post(partial(hold._loop.engine.requests.abandon, hold._request))
+
+
+def release_if_borrowed(hold: Hold) -> bool:
+    """Release a hold that came from the cache, and return True. Return False if the release would have to block."""
+    request, loop = hold._request, hold._loop
+    if not (
+        request.cached
+        and request.state == BORROWED
+        and hold.held()
+        and loop.engine.requests.release_locally(request, loop.clock())
+    ):
+        return False
+    hold._mark_ended(RELEASED)
+    return True
+
+
+def lapse(hold: Hold, reason: str) -> None:
+    """Mark `hold` as lost, even if the group still lists it. Call `give_up` to release the lock."""
+    Hold._was_lost(hold, hold._request, reason)
+
+
+def retire(hold: Hold) -> None:
+    """Mark `hold` as ended just before its lock is released."""
+    hold._mark_ended(RELEASED)
+    hold.lost.set()
+
+
+def check_granted(hold: Hold) -> None:
+    """Check that the lock is still held before a `with` block starts. If not, abandon `hold` and raise LockLost."""
+    hold._check_process()
+    if not hold.held():
+        error = hold._why_not_held()
+        give_up(hold)
+        raise error
+
+
+def leave(hold: Hold, error: BaseException | None) -> None:
+    """Release the lock at the end of a `with` block.
+
+    Raises LockLost if the lock was lost, unless the block raised its own exception, `error`.
+    """
+    held = False
+    try:
+        held = hold.held()
+        if hold._ended == LOST:
+            raise hold._why_not_held()
+        if not hold._ended:
+            hold.release()
+    except CoordError as problem:
+        if error is not None:
+            _log.warning("%s %r: %s", hold._kind, hold.name, problem)
+            return
+        if held or not isinstance(problem, NotHeld | OutcomeUnknown):
+            raise
+        raise hold._lost_error(
+            f"{hold._kind} {hold.name!r} was no longer held at the end of its block: {problem}"
+        ) from problem
+    except BaseException:
+        # A KeyboardInterrupt arrived before the release started.
+        give_up(hold)
+        raise
+
+
+def _run_callback(fn: Callable[[str], object], kind: str, name: str, reason: str) -> None:
+    try:
+        check_ignored(fn(reason), "on_lost")
+    except Exception:
+        _log.exception("the on_lost callback of %s %r raised an exception", kind, name)

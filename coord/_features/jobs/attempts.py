@@ -1,0 +1,50 @@
+"""The attempts that a job record describes: its latest attempt, and a few earlier ones of the same period."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from coord._consensus.wire.job_summary import INTERRUPTED, RUNNING, summarize, text_in
+
+#: A record keeps this many earlier attempts, and this many characters from the end of each traceback.
+EARLIER_MAX, TRACEBACK_LENGTH_MAX = 4, 2000
+#: The record fields that can be large. They are omitted if a quota leaves no room for them.
+DETAILS = "earlier", "traceback"
+_KEPT_FIELDS = "state", "tries", "by", "began", "ended", "error", "traceback", "triggered_by"
+
+
+class Attempt(NamedTuple):
+    """One start of a job. Times are Unix timestamps from the worker's clock."""
+
+    key: str
+    #: 1 for the first attempt of a period.
+    number: int
+    #: "running", "done", "failed" or "interrupted".
+    state: str
+    worker: str
+    began: float
+    ended: float | None
+    error: str
+    traceback: str
+    #: Who asked for the attempt, or "".
+    triggered_by: str
+
+
+def attempts_in(path: str, record: object) -> list[Attempt]:
+    """Return the attempts of the record at the config key `path`, oldest first. Malformed attempts are skipped."""
+    found = []
+    for fields in [*_earlier(record), record] if isinstance(record, dict) else ():
+        if (run := summarize(path, fields)) is not None:
+            state = INTERRUPTED if run.state == RUNNING and fields is not record else run.state
+            details = str(fields.get("traceback", ""))[-TRACEBACK_LENGTH_MAX:], text_in(fields.get("triggered_by"))
+            found.append(Attempt(run.key, run.tries, state, run.by, run.began, run.ended, run.error, *details))
+    return found
+
+
+def history_after(record: dict[str, Any]) -> list[Any]:
+    """Return the `earlier` field for the attempt that follows `record`."""
+    return [*_earlier(record), {field: record[field] for field in _KEPT_FIELDS if field in record}][-EARLIER_MAX:]
+
+
+def _earlier(record: dict[str, Any]) -> list[Any]:
+    return record["earlier"] if isinstance(record.get("earlier"), list) else []

@@ -1,0 +1,154 @@
+"""Deletes old job records when TTL expiry alone is too slow. Both the library and `coord once run` use this module.
+
+A job with short periods adds records faster than they expire. In addition, TTLs are measured in cluster time, which
+barely advances if short-lived processes run the group's only member.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from weakref import WeakKeyDictionary
+
+from coord._features.calls.config_writes import Entry, entry_of
+from coord._features.config_map import ConfigMap
+from coord._features.jobs import rules
+from coord._features.jobs.records import LOCK, NEWEST, RECORDS, RETRY_DELAYS, job_of, record_path
+from coord._features.jobs.rules import Period
+from coord._platform.logs import Log
+from coord.errors import Conflict, CoordError, QuotaExceeded
+
+if TYPE_CHECKING:
+    from coord._features.calls.caller import Caller, Jobs
+
+_log = Log("coord.jobs")
+
+T = TypeVar("T")
+
+#: How many records of superseded periods a job keeps, unless it has `attempts=1`: a deleted key could run again.
+PERIODS_MAX = 1000
+#: A cleanup lists all of the job's records, so on average it runs only once in this many periods.
+_PERIODS_PER_CLEANUP = 64
+#: Deletes per transaction. With their conditions, they must fit into etcd's limit on operations.
+_BATCH = 50
+_NAMES_MAX = 10_000
+
+#: For each start of a coordinator, the jobs that have run since.
+_has_run: WeakKeyDictionary[Jobs, set[str]] = WeakKeyDictionary()
+
+
+class _JobEntries(NamedTuple):
+    """The config entries of one job. The record for the upcoming run is not included."""
+
+    #: The least recently written first.
+    records: list[Entry]
+    #: The keys of retry delays, by the config key of their record.
+    delays: dict[str, Entry]
+
+
+def commit_start(caller: Caller, period: Period, commit: Callable[[], T], *, in_batch: bool = False) -> T:
+    """Call `commit` to record the start of `period`. If a cleanup is due, first delete the job's old records.
+
+    If the commit exceeds a quota, more records are deleted and the commit is retried. The caller must hold the job's
+    lock. A run in a batch skips the cleanup of a process's first run, whose reads would delay the other runs.
+    """
+    try:
+        _clean_up(caller, period, full=False, by_clock=not in_batch)
+    except CoordError as error:
+        _log.warning("Could not delete the old records of job %r: %s", period.name, error)
+    while True:
+        try:
+            return commit()
+        except QuotaExceeded as error:
+            if not _clean_up(caller, period, full=True):
+                raise QuotaExceeded(
+                    f"Job {period.name!r} was not started, because there is no room for its record: {error}. The job "
+                    "has no old records left that can be deleted. Lower its `keep` setting, use fewer job names, or "
+                    "raise the limit."
+                ) from None
+
+
+def _clean_up(caller: Caller, period: Period, *, full: bool, by_clock: bool = True) -> int:
+    """Delete expired records and excess periods, and return how many were deleted.
+
+    With `full`, half of the superseded periods count as excess. `period`, the current period, and explicit keys within
+    `keep` are never deleted.
+    """
+    if period.explicit and period.attempts == 1 and not full:
+        return 0  # The clock may have jumped, and a key whose record is deleted could run again.
+    host = _only_host(caller) if by_clock and _is_first_run(caller, period.name) else None
+    is_capped = not period.explicit and period.attempts != 1
+    is_due = is_capped and zlib.crc32(period.key.encode()) % _PERIODS_PER_CLEANUP == 0
+    if not (full or is_due or host):
+        return 0
+    newest = ConfigMap(caller).get(NEWEST + period.name, linearizable=True)
+    if newest is None and host is None:
+        return 0  # All keys are explicit, and there may be very many.
+    listing, now = _list(caller, period), caller.running_loop().wall_clock()
+    current = record_path(period.name, newest) if isinstance(newest, str) else None
+    expired, periods = [], []
+    for entry in listing.records:
+        if entry.key == current:
+            continue
+        if host and rules.has_expired(period, entry, host, now):
+            expired.append(entry)
+        elif current and rules.is_period(entry):
+            periods.append(entry)
+    room = len(periods) // 2 if full and not expired else len(periods)
+    if period.attempts != 1:
+        room = min(room, PERIODS_MAX)
+    doomed = expired + periods[: len(periods) - room]
+    kept = {entry.key for entry in listing.records} - {entry.key for entry in doomed}
+    _delete(caller, doomed + [delay for path, delay in listing.delays.items() if path not in kept])
+    return len(doomed)
+
+
+def _is_first_run(caller: Caller, name: str) -> bool:
+    names = _has_run.setdefault(caller.jobs, set())
+    if name in names:
+        return False
+    if len(names) >= _NAMES_MAX:
+        names.clear()
+    names.add(name)
+    return True
+
+
+def _only_host(caller: Caller) -> str | None:
+    """Return the name of this machine's member if it is the group's only member, and None otherwise.
+
+    In a larger group, members keep running and TTLs are reliable, whereas a single machine's clock may be wrong.
+    """
+    host = caller.view.local_member()
+    return host if host is not None and len(caller.status().members) == 1 else None
+
+
+def _list(caller: Caller, period: Period) -> _JobEntries:
+    # A client that has just started does not know the cluster time yet, but the answer about a lock includes it.
+    cluster_time = caller.view.lock(LOCK + period.name).time
+
+    def entries(prefix: str) -> dict[str, Entry]:
+        found = {}
+        for key, stored in caller.config().range(f"{prefix}{period.name}/")[1]:
+            path = RECORDS + key.removeprefix(prefix)
+            if job_of(path)[0] == period.name and path != period.path:
+                found[path] = entry_of(key, stored, cluster_time)
+        return found
+
+    return _JobEntries(sorted(entries(RECORDS).values(), key=lambda entry: entry.revision), entries(RETRY_DELAYS))
+
+
+def _delete(caller: Caller, entries: list[Entry]) -> None:
+    for start in range(0, len(entries), _BATCH):
+        batch = {entry.key: entry.revision for entry in entries[start : start + _BATCH]}
+        while batch:
+            try:
+                with ConfigMap(caller).transaction() as transaction:
+                    for key, revision in batch.items():
+                        transaction.require_revision(key, revision)
+                        transaction.delete(key)
+                break
+            except Conflict as conflict:
+                # The record has expired, or a host that is still in its period has renewed it.
+                if conflict.key is None or batch.pop(conflict.key, None) is None:
+                    raise

@@ -1,0 +1,165 @@
+"""The settings and runs of a scheduled job, and the config key that stores its timetable."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from coord._consensus.wire.job_summary import summarize
+from coord._consensus.wire.timetable import Timetable, period_key
+from coord._features.callables import Decorated
+from coord._features.checks import NAME_BYTES_MAX, check_name
+from coord._features.config_map import ConfigMap
+from coord._features.jobs import plan as rules
+from coord._features.jobs.once import JobSettings
+from coord._features.jobs.records import DONE, NEWEST, RAN, JobRun, check_due, check_duration, record_path
+from coord._features.jobs.rules import Put, Trigger, Update
+from coord._features.jobs.store import CoordinatorStore
+from coord._platform.logs import Log
+from coord.errors import Conflict, CoordError
+
+if TYPE_CHECKING:
+    from coord._features.calls.caller import Caller
+    from coord._features.hold import Hold
+    from coord._features.jobs.invocation import JobInvocation
+
+_log = Log("coord.jobs")
+
+T = TypeVar("T", bound="rules.StoredTimetable | None")
+
+
+class Schedule:
+    """The validated arguments of `Coordinator.schedule`, and the scheduled function.
+
+    It has no mutable state, so it keeps working after a fork or restart.
+    """
+
+    #: Set by `coord._features.jobs.schedule.declare`.
+    function: Decorated
+
+    def __init__(
+        self,
+        caller: Caller,
+        name: str,
+        when: str | float,
+        *,
+        tz: str,
+        grace: float | None,
+        retry: float | None,
+        **options: Any,
+    ) -> None:
+        """Validate the arguments. See `JobSettings` for the `options`."""
+        self.name = check_name(name, "job", NAME_BYTES_MAX)
+        self.timetable = Timetable(when, tz)
+        check_duration("grace", grace)
+        self.caller, self.grace, self.path = caller, grace, self.timetable.path(self.name)
+        options |= {"backoff": True} if retry is None else {"retry": retry}
+        self.job = JobSettings(caller, self.name, key="unused", keep=rules.keep_seconds(self.timetable), **options)
+        if problem := self.timetable.oversized_step():
+            _log.warning("Schedule %r may run more often than intended. %s", self.name, problem)
+
+    def can_run(self) -> bool:
+        """Return whether this process is able to call the function now."""
+        return True
+
+    def call(self, due: float, hold: Hold, run: JobInvocation) -> object:
+        """Call the scheduled function on behalf of the timer, and block until it has finished."""
+        return self.function.call((), {}, due=self.timetable.moment(due), hold=hold)
+
+    def new_run(self, due: float, store: CoordinatorStore) -> JobInvocation:
+        """Return the `JobInvocation` for the timer's run at `due`."""
+        return self.job.new_run(self.name, period_key(due), False, store)
+
+    def check_call(self, arguments: Sequence[object], keywords: Mapping[str, object], due: object) -> None:
+        """Raise TypeError if the arguments of a call do not fit the function."""
+        if due is None and arguments and isinstance(arguments[0], datetime):
+            # It would go to another parameter, and the call would use up the newest due time.
+            raise TypeError(
+                f"Schedule {self.name!r} was not run, because its first argument is a datetime and `due` is missing. "
+                "Pass the due time by keyword: due=..."
+            )
+        self.function.prepare(arguments, keywords)
+
+    def prepare_manual_run(self, moment: object) -> tuple[float, JobInvocation]:
+        """Prepare a manual run, and return its due time and its `JobInvocation`.
+
+        `moment` is the requested due time, which is validated here. None selects the most recent due time.
+        """
+        return self._prepare(check_due(self.name, moment), CoordinatorStore(self.caller), None)
+
+    def prepare_triggered_run(self, store: CoordinatorStore, trigger: Trigger) -> tuple[float, JobInvocation]:
+        """Like `prepare_manual_run`, but a time without a zone is in the schedule's time zone."""
+        moment = datetime.fromisoformat(trigger.due) if trigger.due else None
+        if moment is not None and moment.tzinfo is None:
+            moment = moment.replace(tzinfo=self.timetable.zone)
+        return self._prepare(moment, store, trigger)
+
+    def _prepare(
+        self, moment: datetime | None, store: CoordinatorStore, trigger: Trigger | None
+    ) -> tuple[float, JobInvocation]:
+        now = store.now()
+        requested = now if moment is None else moment.timestamp()
+        if requested > now:
+            raise ValueError(f"due={moment} is in the future, and the timer would skip it. Pass a past due time.")
+        due = self.timetable.latest(requested) if requested >= 0 else None
+        if due is None or (moment is not None and due != requested):
+            advice = "Pass a later time." if due is None else f"The previous due time is {self.timetable.moment(due)}."
+            raise ValueError(f"{moment or 'Now'} is not a due time of schedule {self.name!r}. {advice}")
+        # A backfill does not become the job's current period.
+        return due, self.job.new_run(self.name, period_key(due), due != self.timetable.latest(now), store, trigger)
+
+    def report_manual_run(self, due: float, report: JobRun) -> JobRun:
+        """Clear the overdue alert after a manual call has completed a run, and return `report`.
+
+        The timers may have given up on that run, in which case they would not clear the alert.
+        """
+        if report.outcome in (RAN, DONE):
+            try:
+                self.complete(CoordinatorStore(self.caller), due, ran=False)
+            except CoordError as error:
+                _log.warning("Schedule %r may be reported as overdue although it has run: %s", self.name, error)
+        return report
+
+    def complete(self, store: CoordinatorStore, due: float, *, ran: bool) -> None:
+        """Record in the timetable's config key that the run at `due` has completed.
+
+        `ran` is true if this process's timer performed the run.
+        """
+        self.update_key(store, lambda stored: rules.completed(self.timetable, stored, due, store.now(), ran=ran))
+
+    def was_replaced(self, stored: rules.StoredTimetable, due: float, now: float) -> bool:
+        """Return whether the run at `due` must be skipped, because another timetable has run in its place."""
+        config, prefix = ConfigMap(self.caller), self.path.rpartition("/")[0] + "/"
+        keys = config.items(prefix, linearizable=True)
+        # The prefix also matches the keys of a job such as NAME/part.
+        others = (rules.parse(value) for path, value in keys if "/" not in path.removeprefix(prefix))
+        if not rules.is_replaced(stored, others, due, now) or record_path(self.name, period_key(due)) in config:
+            return False
+        # A timetable that has not completed a run in this period, such as a withdrawn canary's, has replaced nothing.
+        newest, previous = str(config.get(NEWEST + self.name, "")), self.timetable.latest(due - 0.001) or 0.0
+        path = record_path(self.name, newest)
+        if (last := summarize(path, config.get(path))) is None or last.state != DONE or newest <= period_key(previous):
+            return False
+        _log.warning(
+            "Schedule %r skips its missed run for %s, because the job ran for %s under another schedule. To run it "
+            "anyway, use `coord job run`.",
+            *(self.name, period_key(due), newest),
+        )
+        return True
+
+    def update_key(self, store: CoordinatorStore, change: Callable[[rules.StoredTimetable | None], T]) -> T:
+        """Apply `change` to the stored timetable, and return the result. The key is written only if its value
+        changes."""
+        found, revision = store.read(self.path, False)
+        while True:
+            value = change(stored := rules.parse(found))
+            try:
+                if value is not None and value != stored:
+                    ttl = rules.key_ttl(value, store.now())
+                    store.commit(Update({self.path: revision}, [Put(self.path, value, ttl)]))
+                return value
+            except Conflict:
+                conflicted, (found, revision) = revision, store.read(self.path, True)
+                if revision == conflicted:
+                    raise  # No other write came first, so a retry cannot help.

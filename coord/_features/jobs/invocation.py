@@ -1,0 +1,364 @@
+"""The steps of a single job invocation, shared by `Coordinator.once` and `coord.aio`.
+
+A lock prevents a job's runs from overlapping. The start and the end of a run are recorded in transactions that require
+the hold, so a worker that was paused beyond its lease cannot record anything. `coord._features.jobs.rules` decides what
+is recorded.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from coord._client.lease import REVOKED
+from coord._client.lock_request import LockRequest
+from coord._features.hold import Hold, end_of, give_up, lapse, reason_of, request_of
+from coord._features.jobs import rules
+from coord._features.jobs.key_history import KeyHistory
+from coord._features.jobs.recorder import RunRecorder, record_cancellation
+from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, LOCK, RAN, RUNNING
+from coord._features.jobs.stacks import stack_of, traceback_of
+from coord._features.jobs.store import CoordinatorStore
+from coord._features.lock import Lock, gate_notice
+from coord._platform.logs import Log
+from coord._platform.threads import BRIEF_WAIT_SECONDS
+from coord.errors import (
+    AlreadyHeld,
+    ClosedError,
+    CoordError,
+    LockLost,
+    OutcomeUnknown,
+    QueueFull,
+    QuotaExceeded,
+    Unavailable,
+)
+
+if TYPE_CHECKING:
+    from coord._features.calls.caller import Caller, Jobs
+
+_log = Log("coord.jobs")
+
+#: Seconds that a new group may need before it grants locks.
+_READY_SECONDS = 1.0
+#: Seconds between attempts to record a success.
+_PAUSE_SECONDS = 1.0
+#: Higher than the limit on per-job metrics, because patterns may group several jobs.
+_DECLARED_MAX = 1000
+#: The longest timer for a time limit. Timers cannot be cancelled, and keep a finished run in memory.
+_TIMER_SECONDS = 5.0
+#: A placeholder thread id for `JobInvocation.move_to`. It lets `stop` wait for the run on any thread.
+NO_THREAD = 0
+_TRANSIENT = (Unavailable, OutcomeUnknown, QueueFull, QuotaExceeded)
+
+
+class JobInvocation:
+    """A single invocation of a job.
+
+    The steps are `is_done`, acquiring the lock `lock_name`, `enter`, `begin`, the job's function, and `finish`. The
+    caller acquires the lock and calls the function on its own thread or task, because these steps may take arbitrarily
+    long.
+
+    Steps may run on different threads. Unless stated otherwise, they block until the group responds.
+    """
+
+    #: Both are set by `enter`. A restart of the coordinator replaces its `Jobs`, so the run keeps the one it is in.
+    _hold: Hold
+    _jobs: Jobs
+
+    def __init__(
+        self,
+        caller: Caller,
+        store: CoordinatorStore,
+        period: rules.Period,
+        history: KeyHistory | None,
+        time_limit: float | None,
+    ) -> None:
+        """Create a run. `history` holds the period keys that the job's key function returned earlier."""
+        self.key = period.key
+        self.lock_name = LOCK + period.name
+        #: The value for `JobRun.outcome`, given the steps so far.
+        self.outcome = BUSY
+        #: Returns the coroutine of an async run, whose stack a time limit records.
+        self.coroutine: Callable[[], object] = lambda: None
+        #: Called on another thread if the run is cancelled before its function has returned. Set it before `begin`.
+        self.on_cancel: Callable[[], None] = lambda: None
+        self._caller, self._pid = caller, os.getpid()
+        self._store, self._period, self._time_limit = store, period, time_limit
+        self._recorder = RunRecorder(store, period, history)
+        #: A cancelled task calls `finish` while `begin` may be in flight on another thread.
+        self._begin_lock = threading.Lock()
+        #: Acquired permanently by the first of `finish`, `abandon` and a cancellation, which then ends the run.
+        self._end_lock = threading.Lock()
+        #: Set once a cancellation has been recorded.
+        self._cancellation: threading.Event | None = None
+        #: The thread under which `stop` sees this run, from `enter` until `finish`.
+        self._thread: int | None = None
+        self._started_at = 0.0
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether an operator or the time limit has ended the run. Valid after `enter`."""
+        return reason_of(self._hold) == REVOKED
+
+    def is_done(self) -> bool:
+        """Return whether the period is known to be done, without taking the lock. May renew its record."""
+        if done := self._recorder.is_done():
+            self.outcome = DONE
+        return done
+
+    def is_locked(self) -> bool:
+        """Return whether the job's lock has a holder or a lock-delay."""
+        facts = self._caller.view.lock(self.lock_name)
+        return bool(facts.holders or facts.delays_left(shared=False))
+
+    def obstacle(self) -> str | None:
+        """Return the reason why `begin` would not start the run, or None.
+
+        This method takes no lock and writes nothing, so many workers can poll it.
+        """
+        store, period = self._store, self._period
+        stored = store.read(period.path, False)
+        record = stored[0] if isinstance(stored[0], dict) else {}
+        reason = rules.obstacle(period, store.read, record, store.host, store.now())
+        if reason == GIVEN_UP and record.get("state") == RUNNING:
+            # The last attempt may be in progress. A run records its end before it releases the lock.
+            return None if store.holder(period.name) or store.read(period.path, True) != stored else GIVEN_UP
+        return reason
+
+    def grace(self) -> float:
+        """Return how many more seconds to wait after the job's lock was refused.
+
+        Return 0 if another worker is using the lock. Waiting can help because a new group
+        briefly refuses even free locks.
+        """
+        lock = Lock(self._caller, self.lock_name).describe()
+        return 0.0 if lock.holders or lock.waiting or lock.delay else _READY_SECONDS
+
+    def check_gate(self) -> None:
+        """Raise Unavailable if the lock was refused because the group does not grant locks yet. Never blocks.
+
+        Reporting BUSY would hide that no other worker is running the job either.
+        """
+        if notice := gate_notice(self._caller):
+            raise Unavailable(f"Job {self._period.name!r} was not started. {notice}")
+
+    def check_not_inside(self, owner: object, timeout: float | None) -> None:
+        """Raise AlreadyHeld if the job was called from inside itself and would deadlock.
+
+        `owner` is the calling thread or task.
+        """
+        if timeout == -1 and (self.lock_name, owner) in self._caller.jobs.executing:
+            raise AlreadyHeld(
+                f"Job {self._period.name!r} was called from its own function, and would wait for itself. A job runs "
+                "one period at a time. Run the other period after this run has finished."
+            )
+
+    def enter(self, hold: Hold, owner: object) -> None:
+        """Take ownership of `hold`, and make `stop` wait for this run. Raises ClosedError during shutdown.
+
+        Never blocks. Call `finish` or `abandon` afterwards, even after an exception. `owner` is the thread or task that
+        runs the function.
+        """
+        self._hold, self._owner, self._jobs = hold, owner, self._caller.jobs
+        self._store.hold = hold
+        with self._jobs.condition:
+            if self._jobs.stopping:
+                raise ClosedError(f"Job {self._period.name!r} was not started, because the coordinator is stopping.")
+            self._thread = threading.get_ident()
+            self._jobs.threads.append(self._thread)
+            self._jobs.executing.add((self.lock_name, owner))
+
+    def move_to(self, thread: int | None) -> None:
+        """Record which thread is executing the run. Pass None so that `stop` no longer waits for it. Never blocks.
+
+        A `stop` call on any other thread waits for the run. A `stop` call on `thread` does not, because it would
+        deadlock.
+        """
+        with self._jobs.condition:
+            if self._thread is None:
+                return
+            self._jobs.threads.remove(self._thread)
+            self._jobs.executing.discard((self.lock_name, self._owner))
+            self._thread = thread
+            if thread is not None:
+                self._jobs.threads.append(thread)
+            self._jobs.condition.notify_all()
+
+    def begin(self) -> bool:
+        """Record the start of the run. Return False if the function must not be called."""
+        with self._begin_lock:
+            self._hold.check()
+            self.outcome = self._recorder.begin()
+            if self.outcome == RAN:
+                self._started_at = self._store.clock()
+                self._watch_for_revocation()
+                if self._time_limit is not None:
+                    self._enforce(self._started_at + self._time_limit)
+            return self.outcome == RAN
+
+    def finish(self, error: BaseException | None) -> None:
+        """Record the end of the run if it has started, and release the lock. `error` is the run's exception, if any.
+
+        A failure gets one attempt to be recorded, and nothing is raised, because the caller is about to raise `error`.
+        A success is retried until the hold is lost, and then LockLost is raised.
+        """
+        if os.getpid() != self._pid:
+            # The function has forked, and this is the child. The run belongs to the parent.
+            if error is None:
+                self._hold.check()
+            return
+        with self._begin_lock:
+            if not self._end_lock.acquire(blocking=False):
+                if self._cancellation is not None:
+                    self._cancellation.wait(self._caller.default_timeout)
+                if error is None:
+                    self._hold.check()
+                return
+            try:
+                if self.outcome == RAN:
+                    self._count_run(failed=error is not None or self.is_cancelled)
+                    if error is None:
+                        self._record_success()
+                    elif not self.is_cancelled:
+                        self._record_failure(error)
+            finally:
+                self.move_to(None)
+                self._release()
+
+    def abandon(self) -> None:
+        """Release the lock in the background, and leave the record in the "running" state, as after a crash."""
+        if self._end_lock.acquire(blocking=False):
+            self.move_to(None)
+            give_up(self._hold)
+
+    def _watch_for_revocation(self) -> None:
+        """Avoid `Hold.on_lost`, because the callback thread may hang for the same reason as the job."""
+        request = request_of(self._hold)
+        mark_lost = request.lost
+
+        def lost(request: LockRequest, reason: str) -> None:
+            mark_lost(request, reason)
+            if reason == REVOKED:
+                self._on_own_thread(self._on_revoked)
+
+        request.lost = lost
+        if self.is_cancelled:
+            self._hold.check()
+
+    def _on_own_thread(self, function: Callable[[], None]) -> None:
+        thread = self._store.loop.executor("job-cancel")
+        thread.run(function)
+        thread.run(thread.close)
+
+    def _on_revoked(self) -> None:
+        """End a revoked run although its function may continue. The operator's command has recorded the failure."""
+        if self._end_lock.acquire(blocking=False):
+            _log.warning("Job %r was cancelled in period %r.", self._period.name, self.key)
+            self._count_run(failed=True)
+            self.move_to(None)
+            self.on_cancel()
+
+    def _enforce(self, deadline: float) -> None:
+        """Cancel the run if it has not ended by `deadline`. Never blocks."""
+        if self._end_lock.locked():
+            return
+        loop = self._store.loop
+        if (left := deadline - loop.clock()) > BRIEF_WAIT_SECONDS:
+            loop.later(min(left, _TIMER_SECONDS), partial(self._enforce, deadline))
+        else:
+            self._on_own_thread(self._exceed_limit)
+
+    def _exceed_limit(self) -> None:
+        self._cancellation = recorded = self._store.loop.event()
+        stack, name = stack_of(self._thread or NO_THREAD, self.coroutine()), self._period.name
+        if not self._end_lock.acquire(blocking=False):
+            recorded.set()
+            return
+        failure = rules.Failure(f"exceeded its time_limit of {self._time_limit:g} s", stack)
+        try:
+            self.move_to(NO_THREAD)
+            self._count_run(failed=True)
+            _log.error("Job %r %s in period %r, and was cancelled.", name, failure.error, self.key, stack=stack)
+            lapse(self._hold, REVOKED)
+            record_cancellation(self._store, self._period.path, self._recorder.record["began"], failure)
+        except CoordError as problem:
+            _log.warning("Job %r was cancelled, but that could not be recorded: %s", name, problem)
+        finally:
+            give_up(self._hold)
+            self.move_to(None)
+            self.on_cancel()
+            recorded.set()
+
+    def _count_run(self, *, failed: bool) -> None:
+        if failed:
+            count(self._caller, FAILED)
+        if (loop := self._caller.loop) is not None:
+            # Publishing the metrics after each of many simultaneous runs would take a quarter of their CPU time.
+            seconds, urgent = loop.clock() - self._started_at, not self._store.is_batched
+            loop.engine.counters.job_ran(self.lock_name, seconds, failed=failed, urgent=urgent)
+
+    def _record_success(self) -> None:
+        now = self._store.now()
+        while True:
+            try:
+                self._record_end(None, now)
+                return
+            except _TRANSIENT as problem:
+                _log.warning(
+                    "Job %r succeeded for period %r, but its success is not recorded yet: %s",
+                    self._period.name,
+                    self.key,
+                    problem,
+                )
+            except LockLost:
+                # A lease that has run out becomes valid again if the session survives.
+                if end_of(self._hold):
+                    raise
+            self._hold.lost.wait(_PAUSE_SECONDS)
+
+    def _record_failure(self, error: BaseException) -> None:
+        if isinstance(error, SystemExit) and error.code in (0, None):
+            _log.warning(
+                "Job %r called sys.exit(0) in period %r. The run counts as failed, because SIGTERM handlers exit in "
+                "the same way. Return from the function instead. For a click command, pass standalone_mode=False.",
+                self._period.name,
+                self.key,
+            )
+        try:
+            self._record_end(rules.Failure(repr(error), traceback_of(error)), self._store.now())
+        except CoordError as problem:
+            _log.warning(
+                "Job %r failed for period %r, and the failure could not be recorded: %s",
+                self._period.name,
+                self.key,
+                problem,
+            )
+
+    def _record_end(self, failure: rules.Failure | None, now: float) -> None:
+        self._hold.check()
+        self._recorder.end(failure, now)
+
+    def _release(self) -> None:
+        try:
+            self._hold.release()
+        except CoordError as error:
+            _log.info("Could not confirm that the lock of job %r was released: %s", self._period.name, error)
+            give_up(self._hold)
+
+
+def declare(caller: Caller, name: str) -> None:
+    """Register the job `name` so that it has metrics before its first run. Does not start the coordinator."""
+    if name not in caller.job_names and len(caller.job_names) < _DECLARED_MAX:
+        caller.job_names[name] = None
+        if (loop := caller.loop) is not None and loop.running:
+            loop.engine.counters.changed()
+
+
+def count(caller: Caller, outcome: str) -> None:
+    """Count a job invocation in the metrics."""
+    loop = caller.loop
+    if loop is not None:
+        loop.engine.counters.job_called(outcome)

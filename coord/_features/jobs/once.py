@@ -1,0 +1,249 @@
+"""`coordinator.once(...)`: a job that runs once per period, even though many workers schedule it.
+
+A call runs the job if no worker has completed it for the period key. A run that was missed during a deployment or an
+outage therefore still happens if the period is not over, and the next call takes over from a worker that died. If a
+worker dies after doing the work but before recording it, the job runs twice.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, fields
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from coord._features.callables import Decorated, Name
+from coord._features.checks import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
+from coord._features.jobs.controls import JobControls
+from coord._features.jobs.invocation import JobInvocation, count, declare
+from coord._features.jobs.key_history import KeyHistory
+from coord._features.jobs.records import (
+    KEEP_SECONDS,
+    NOT_NOW,
+    RECORDS,
+    RETRY_SECONDS,
+    JobRun,
+    check_duration,
+    check_key,
+    job_of,
+)
+from coord._features.jobs.rules import Period, Trigger
+from coord._features.jobs.store import CoordinatorStore
+from coord._features.lock import Lock, check_delay
+from coord._platform.callbacks import check_result, check_sync
+from coord.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from coord._features.calls.caller import Caller
+    from coord._features.config_map import ConfigMap
+    from coord._features.hold import Hold
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+_ATTEMPTS_MAX = 1_000_000
+
+
+class Job(Protocol[T_co]):
+    """A function decorated with `Coordinator.once` or `Coordinator.schedule`."""
+
+    def __call__(self, *arguments: Any, **keywords: Any) -> T_co | None:
+        """Run the job unless it has already completed for the current period.
+
+        Returns the function's result, or None if this call did not run the function. Pass `key="..."` to run a
+        different period.
+        """
+        ...
+
+    #: Like a call, but returns a `JobRun`.
+    run: Callable[..., JobRun]
+
+    def pause(self, duration: float | None = None, *, reason: str = "", name: str | None = None) -> None:
+        """Prevent new runs in all workers, for `duration` seconds or until `resume`. A run in progress continues.
+
+        The pause survives restarts. If the job's name is a function, pass the `name` to pause. Waits for the group, and
+        raises the errors of `ConfigMap.put`.
+        """
+        ...
+
+    def resume(self, *, name: str | None = None) -> bool:
+        """End a pause, and return whether the job was paused. Waits and raises like `pause`."""
+        ...
+
+    def trigger(self, *, due: datetime | None = None, again: bool = False, timeout: float | None = -1) -> JobRun:
+        """Have a serving worker run this schedule now, and wait for the run. The result has no return value.
+
+        The run starts even if the job is paused, is in its retry delay or has no attempts left.
+
+        due: a past due time. None means the latest due time.
+        again: repeat a completed run, instead of returning the outcome "done".
+        timeout: seconds to wait for the run. -1 waits forever, and None uses `default_timeout`. Withdrawing a request
+            that no worker has taken may add up to 2 s.
+
+        Raises CoordError if the run fails or no worker starts it within 15 s, and OutcomeUnknown if it is still running
+        at the timeout. Raises ConfigurationError if `due` is not a past due time, and TypeError for a `once` job.
+        """
+        ...
+
+
+class JobSettings:
+    """The validated arguments of `Coordinator.once`.
+
+    None of this state is tied to one call or one run of the coordinator, so a job keeps working after a fork or
+    restart.
+    """
+
+    def __init__(
+        self,
+        caller: Caller,
+        name: Name,
+        *,
+        key: str | Callable[[], Any],
+        on_busy: str = "skip",
+        timeout: float | None = -1,
+        attempts: int | None = None,
+        retry: float = RETRY_SECONDS,
+        keep: float = KEEP_SECONDS,
+        backoff: bool = False,
+        time_limit: float | None = None,
+        lock_delay: float | None = None,
+        fenced: bool = False,
+    ) -> None:
+        self.name = name if callable(name) else check_name(name, "job", NAME_BYTES_MAX)
+        if on_busy not in ("skip", "wait"):
+            raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "skip" or "wait".')
+        timeout_seconds(timeout, 0.0)
+        if attempts is not None:
+            check_number("attempts", attempts, 1, _ATTEMPTS_MAX)
+        for what, seconds in (("retry", retry), ("keep", keep)):
+            if not isinstance(seconds, int | float) or isinstance(seconds, bool) or not 0 <= seconds < 1e9:
+                raise ConfigurationError(
+                    f"{what}={seconds!r} is invalid. Pass a non-negative number of seconds that is less than a billion."
+                )
+        check_duration("time_limit", time_limit)
+        check_delay(lock_delay)
+        self.caller, self.controls = caller, JobControls(caller, self.name)
+        self._time_limit, self._lock_delay, self._fenced = time_limit, lock_delay, fenced
+        self.key = key if callable(key) else check_key(key)
+        self.waits = on_busy == "wait"
+        #: The timeout for acquiring the job's lock.
+        self.timeout = timeout if self.waits else 0
+        self._attempts, self._retry, self._keep, self._backoff = attempts, retry, keep, backoff
+        self._history = KeyHistory()
+        if isinstance(self.name, str):
+            declare(caller, self.name)
+
+    def new_run(
+        self,
+        name: str,
+        key: object,
+        explicit: bool,
+        store: CoordinatorStore | None = None,
+        trigger: Trigger | None = None,
+    ) -> JobInvocation:
+        """Validate a call's name and period key, and return its `JobInvocation`. `explicit` is true if the caller
+        passed the key."""
+        name = check_name(name, "job", NAME_BYTES_MAX)
+        period = Period(name, check_key(key), explicit, self._attempts, self._retry, self._keep, self._backoff, trigger)
+        is_own_key = not explicit and (callable(self.key) or key == self.key)
+        history = self._history if is_own_key else None
+        return JobInvocation(self.caller, store or CoordinatorStore(self.caller), period, history, self._time_limit)
+
+    def lock(self, run: JobInvocation) -> Lock:
+        return Lock(self.caller, run.lock_name, lock_delay=self._lock_delay, fenced=self._fenced)
+
+    def report(self, run: JobInvocation | None, result: Any = None) -> JobRun:
+        """Count the call in the metrics, and return its `JobRun`. `run` is None if there was no period key."""
+        report = JobRun(NOT_NOW, None) if run is None else JobRun(run.outcome, run.key, result)
+        count(self.caller, report.outcome)
+        return report
+
+
+def once(caller: Caller, name: Name, **options: Any) -> Callable[[Callable[..., T]], Job[T]]:
+    """Implement `Coordinator.once`."""
+    job = JobSettings(caller, name, **options)
+    if callable(job.key):
+        check_sync(job.key, "once(key=...)")
+
+    def decorate(fn: Callable[..., T]) -> Job[T]:
+        function = Decorated(fn, "once", ("key", "hold"), job.name)
+
+        def run(*arguments: Any, key: str | None = None, **keywords: Any) -> JobRun:
+            return _run(job, function, key, arguments, keywords)
+
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            return run(*arguments, **keywords).result
+
+        decorated: Job[T] = function.wrap(call, run, **job.controls.methods())
+        return decorated
+
+    return decorate
+
+
+def _run(
+    job: JobSettings, function: Decorated, key: str | None, arguments: tuple[Any, ...], keywords: dict[str, Any]
+) -> JobRun:
+    name, explicit = function.prepare(arguments, keywords), key is not None
+    if key is None:
+        key = check_result(job.key(), "once(key=...)") if callable(job.key) else job.key
+    run = None if key is None else job.new_run(name, key, explicit)
+    if run is None or run.is_done():
+        return job.report(run)
+    return execute(job, run, lambda hold: function.call(arguments, keywords, key=run.key, hold=hold))
+
+
+def execute(
+    job: JobSettings, run: JobInvocation, call: Callable[[Hold], Any], allowed: Callable[[], bool] = lambda: True
+) -> JobRun:
+    """Take the job's lock, call the job's function, and record the run.
+
+    The run is skipped if `allowed()` returns False once the lock is held.
+    """
+    run.check_not_inside(threading.get_ident(), job.timeout)
+    lock = job.lock(run)
+    hold = lock.acquire(timeout=job.timeout)
+    if hold is None and not job.waits and (grace := run.grace()):
+        hold = lock.acquire(timeout=grace)
+    if hold is None:
+        run.check_gate()
+        return job.report(run)
+    try:
+        run.enter(hold, threading.get_ident())
+        result = call(hold) if allowed() and run.begin() else None
+    except BaseException as error:
+        run.finish(error)
+        raise
+    run.finish(None)
+    return job.report(run, result)
+
+
+@dataclass(slots=True, frozen=True)
+class JobRecord:
+    """The stored state of a job for one period key."""
+
+    name: str
+    key: str
+    #: "running", "done" or "failed". A worker that died leaves "running".
+    state: str
+    #: The number of times the job was started.
+    tries: int
+    #: The coordinator that started the latest run.
+    by: str
+    #: Unix timestamps by that coordinator's clock. `ended` is None while the job is running.
+    began: float
+    ended: float | None
+    error: str
+    #: When the job last succeeded, and its unsuccessful runs since then. Older releases write neither.
+    last_success: float | None = None
+    failures: int | None = None
+
+
+def records(config: ConfigMap, name: str | None = None) -> list[JobRecord]:
+    """Return the records of one job, or of all jobs, sorted by name and period key."""
+    found, known = [], {field.name for field in fields(JobRecord)}
+    for path, value in config.items(RECORDS if name is None else f"{RECORDS}{name}/"):
+        job, key = job_of(path)
+        if name in (None, job):
+            found.append(JobRecord(job, key, **{field: value[field] for field in known & value.keys()}))
+    return found

@@ -1,0 +1,101 @@
+"""Records one run of a job according to `coord._features.jobs.rules`.
+
+The library and `coord once run` share this module.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from coord._consensus.wire.job_summary import job_of, number_in
+from coord._features.jobs import rules
+from coord._features.jobs.key_history import KeyHistory, KeyUse
+from coord._features.jobs.records import FAILED, RAN, RESTING, RETRY_SECONDS, RUNNING
+from coord._features.jobs.store import JobStore
+from coord.errors import Conflict
+
+
+class RunRecorder:
+    """Reads and writes the records of one call of a job. All methods block until the group responds."""
+
+    def __init__(self, store: JobStore, period: rules.Period, history: KeyHistory | None = None) -> None:
+        """Create a recorder. `history` holds the period keys that the job's key function returned earlier."""
+        self._store, self._period, self._history = store, period, history
+        self._key_use = KeyUse.NEW if history is None else history.observe(period.name, period.key)
+        #: The record that `begin` has committed; empty until then.
+        self.record: dict[str, Any] = {}
+
+    def is_done(self) -> bool:
+        """Return whether the period is known to be done, without taking the lock. May renew its record."""
+        check = self._check()
+        if self._history is not None and not check.key_reused:
+            self._history.accept(self._period.name, self._period.key)
+        if check.done:
+            self._renew(check)
+        return check.done
+
+    def begin(self) -> str:
+        """Record the start of the run and return RAN, or return why it must not start. Needs the job's lock."""
+        store, period, conflicted = self._store, self._period, None
+        while True:
+            start = rules.begin(period, store.read, store.name, store.now(), store.host)
+            if isinstance(start, str):
+                self._renew(self._check())
+                return start
+            try:
+                store.commit_start(period, start.update)
+                break
+            except Conflict:
+                if start.update.revisions == conflicted:
+                    raise  # No other write came first, so a retry cannot help.
+                conflicted = start.update.revisions
+        if start.record["state"] == FAILED:
+            store.warn(
+                f"Job {period.name!r} was interrupted {start.record['crashes']} times in period {period.key!r}, most "
+                f"recently in {start.record['by']}. The job may be crashing its process, for example by running out of "
+                f"memory. The next attempt can start in {start.record['retry']:g} s."
+            )
+            return RESTING
+        self.record = start.record
+        return RAN
+
+    def end(self, failure: rules.Failure | None, now: float, revision: int | None = None) -> None:
+        """Record that the run ended at the time `now`. Needs the job's lock, and is idempotent without `revision`."""
+        update = rules.end(self._period, self._store.read, self.record, failure, now)
+        if revision is not None:
+            update.revisions[self._period.path] = revision
+        self._store.commit(update, fenced=True)
+
+    def _check(self) -> rules.Check:
+        return rules.check(self._period, self._store.read, self._store.now(), self._key_use)
+
+    def _renew(self, check: rules.Check) -> None:
+        if check.key_reused and (self._history is None or self._history.reject(self._period.name, self._period.key)):
+            self._store.warn(rules.key_reused_warning(self._period))
+        if check.renewal is not None:
+            with suppress(*self._store.errors):  # the outcome stays the same, and the next call repeats the renewal
+                self._store.commit(check.renewal)
+
+
+def record_cancellation(store: JobStore, path: str, began: float, failure: rules.Failure) -> None:
+    """Record the attempt that started at `began` as failed, unless it has ended. `path` is its record's config key.
+
+    Call this before the job's lock is released. The next holder would otherwise repeat the run without a retry delay.
+    """
+    conflicted = None
+    while True:
+        record, revision = store.read(path, True)
+        if not isinstance(record, dict) or (record.get("state"), record.get("began")) != (RUNNING, began):
+            return
+        # An earlier release did not store its retry delay.
+        period = rules.Period(*job_of(path), retry=number_in(record.get("delay", RETRY_SECONDS)) or 0.0)
+        period = period._replace(keep=number_in(record.get("keep")) or period.keep)
+        update = rules.end(period, store.read, record, failure, store.now())
+        try:
+            store.commit(update._replace(revisions={path: revision}))
+            return
+        except Conflict:
+            if revision == conflicted:
+                raise
+            conflicted = revision

@@ -1,0 +1,84 @@
+"""The config keys, states and defaults of job records, shared by the library and `coord once`."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from coord._consensus.machine.job_usage import NEWEST as NEWEST
+from coord._consensus.machine.job_usage import RETRY_DELAYS as RETRY_DELAYS
+from coord._consensus.wire.job_summary import DONE as DONE
+from coord._consensus.wire.job_summary import FAILED as FAILED
+from coord._consensus.wire.job_summary import LOCK as LOCK
+from coord._consensus.wire.job_summary import RECORDS as RECORDS
+from coord._consensus.wire.job_summary import RUNNING as RUNNING
+from coord._consensus.wire.job_summary import job_of as job_of
+from coord._consensus.wire.job_summary import record_path as record_path
+from coord._platform.strings import plain
+from coord.errors import ConfigurationError
+
+#: The values of `JobRun.outcome`, besides DONE.
+RAN, BUSY, RESTING, GIVEN_UP, NOT_NOW, PAUSED = "ran", "busy", "resting", "given_up", "not_now", "paused"
+
+#: The defaults of `keep` and `retry`.
+KEEP_SECONDS, RETRY_SECONDS = 172_800.0, 60.0
+#: The maximum size of a period key, in UTF-8 bytes.
+_KEY_BYTES_MAX = 200
+
+
+@dataclass(slots=True, frozen=True)
+class JobRun:
+    """The result of calling a job."""
+
+    #: "ran" if this call ran the function. Otherwise, the reason why it did not. "done": the job has already completed
+    #: for this period key. "busy": another worker is running the job or holds its lock. "resting": the job failed less
+    #: than `retry` seconds ago. "given_up": the job was started `attempts` times without success. "not_now": the key
+    #: function returned None. "paused": the job is paused.
+    outcome: str
+    key: str | None
+    #: The function's return value; None if it was not called.
+    result: Any = None
+
+
+def retry_path(name: str, key: str) -> str:
+    """Return the config key that tracks the retry delay after a failed run. It exists until the delay is over."""
+    return RETRY_DELAYS + record_path(name, key).removeprefix(RECORDS)
+
+
+def timestamp() -> float:
+    """Return the current Unix timestamp, for CLI commands. A coordinator uses `Loop.wall_clock` instead."""
+    return time.time()
+
+
+def check_duration(what: str, seconds: object) -> None:
+    """Raise ConfigurationError unless the argument `what` is None or a positive number of seconds."""
+    if seconds is not None and (
+        not isinstance(seconds, int | float) or isinstance(seconds, bool) or not 0 < seconds < 1e9
+    ):
+        raise ConfigurationError(
+            f"{what}={seconds!r} is invalid. Pass None, or a positive number of seconds that is less than a billion."
+        )
+
+
+def check_due(name: str, due: object) -> datetime | None:
+    """Return the `due` argument for the schedule `name`. Raises TypeError or ValueError if it is invalid."""
+    if due is not None and not isinstance(due, datetime):
+        raise TypeError(f"due={due!r:.100} is not a datetime. Pass a time when {name!r} is due.")
+    if due is not None and due.utcoffset() is None:
+        raise ValueError(f"due={due} has no time zone. Pass an aware datetime.")
+    return due
+
+
+def check_key(key: object) -> str:
+    """Return the period key as a plain str. Raises ConfigurationError if it is invalid."""
+    key = plain(key)
+    with suppress(UnicodeEncodeError):  # a lone surrogate
+        if isinstance(key, str) and 0 < len(key.encode()) <= _KEY_BYTES_MAX:
+            return key
+    raise ConfigurationError(
+        f"key={key!r:.100} is invalid. Pass a string that names the period, such as '2026-12-20'. The string must be "
+        f"valid Unicode and have 1 to {_KEY_BYTES_MAX} bytes in UTF-8."
+    )

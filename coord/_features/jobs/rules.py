@@ -1,0 +1,383 @@
+"""The rules of `once`: when a job may run, and which records change. The library and `coord once run` share them.
+
+Each rule reads records through the function that it is given, and returns the transaction to commit. It does no I/O of
+its own and reads no clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from coord._consensus.wire.job_pause import pause_path, read_pause
+from coord._consensus.wire.job_summary import number_in, summarize
+from coord._features.jobs.attempts import DETAILS, TRACEBACK_LENGTH_MAX, history_after
+from coord._features.jobs.key_history import KeyUse
+from coord._features.jobs.records import (
+    DONE,
+    FAILED,
+    GIVEN_UP,
+    KEEP_SECONDS,
+    NEWEST,
+    PAUSED,
+    RESTING,
+    RETRY_SECONDS,
+    RUNNING,
+    record_path,
+    retry_path,
+)
+
+if TYPE_CHECKING:
+    from coord._features.calls.config_writes import Entry
+
+#: `read(path, linearizable)` returns the value and the revision of a config key, or `(None, 0)` if it is absent.
+Read = Callable[[str, bool], tuple[Any, int]]
+
+_ERROR_LENGTH_MAX = 200
+#: The config map rejects a TTL of 0.
+_TTL_MIN = 0.001
+#: A key counts as still in use if it is called again within this fraction of `keep` after it was superseded.
+_ABSENCE = 0.25
+#: A growing retry delay stops at this many seconds.
+_BACKOFF_SECONDS_MAX = 3600.0
+#: The TTL of the answer to a trigger, in case its requester has died.
+_ANSWER_SECONDS = 120.0
+_CRASHED = "interrupted: the worker died or lost the job's lock"
+
+
+class Put(NamedTuple):
+    key: str
+    value: Any
+    ttl: float | None = None
+
+
+class Update(NamedTuple):
+    """A transaction on the config map."""
+
+    #: The revisions that config keys must have; 0 means absent.
+    revisions: dict[str, int]
+    puts: list[Put]
+
+    def without_details(self) -> Update:
+        """Return the update without tracebacks and earlier attempts."""
+        puts = [
+            put._replace(value={field: put.value[field] for field in put.value if field not in DETAILS})
+            if isinstance(put.value, dict)
+            else put
+            for put in self.puts
+        ]
+        return self._replace(puts=puts)
+
+
+class Trigger(NamedTuple):
+    """A request to run a schedule now. See `coord._features.jobs.triggers`."""
+
+    path: str
+    revision: int
+    by: str
+    #: In ISO 8601, or "" for the latest due time.
+    due: str
+    #: Whether a completed run is repeated.
+    again: bool
+
+    def answer(self, **fields: object) -> Update:
+        """Return the update that replaces the request with its answer."""
+        return Update({self.path: self.revision}, [Put(self.path, fields, _ANSWER_SECONDS)])
+
+
+class Failure(NamedTuple):
+    error: str
+    traceback: str = ""
+
+
+class Period(NamedTuple):
+    """One period of a job, with the job's settings."""
+
+    name: str
+    key: str
+    #: The caller chose the key, as in a backfill, so it does not become the job's current period.
+    explicit: bool = False
+    attempts: int | None = None
+    retry: float = RETRY_SECONDS
+    keep: float = KEEP_SECONDS
+    #: Whether the retry delay doubles with each attempt.
+    backoff: bool = False
+    #: A triggered run starts despite a pause, a retry delay and `attempts`.
+    trigger: Trigger | None = None
+
+    def delay(self, tries: int) -> float:
+        """Return the retry delay in seconds if attempt number `tries` fails."""
+        return _backoff(self.retry, tries) if self.backoff else self.retry
+
+    @property
+    def path(self) -> str:
+        """The config key of the period's record."""
+        return record_path(self.name, self.key)
+
+    @property
+    def ttl(self) -> float:
+        """The TTL of a past period's record. It is at least the retry delay, so that the attempt count is not lost."""
+        return max(self.keep, self.retry, _TTL_MIN)
+
+
+class RunStart(NamedTuple):
+    """The decision to start a run. The job may run once `update` is committed. Pass `record` to `end` afterwards.
+
+    If the record's state is FAILED, the update records a repeated crash instead, and the job must not run.
+    """
+
+    record: dict[str, Any]
+    update: Update
+
+
+class Check(NamedTuple):
+    """The result of `check`: whether a period has completed, and how to renew its record."""
+
+    done: bool
+    #: Makes the period the current one again, so that its record does not expire. If the period is not done, commit it
+    #: only with the job's lock: a run in progress would overwrite it.
+    renewal: Update | None = None
+    #: The key has come back after a different one, so its record is not renewed.
+    key_reused: bool = False
+
+
+class _StoredRecord(NamedTuple):
+    """The value and revision of a config key that is expected to contain a job record."""
+
+    path: str
+    value: Any
+    revision: int
+
+
+def check(period: Period, read: Read, now: float, key_use: KeyUse = KeyUse.NEW) -> Check:
+    """Check whether the period is known to be done, and whether its record needs renewing.
+
+    The caller does not need to hold the job's lock.
+
+    A backfill from the command line, or a host whose clock is in another period, supersedes a period that is still in
+    use. If its renewal fails, the next call returns the renewal again.
+    """
+    record, revision = _read_record(period, read, linearizable=False)
+    done = record.get("state") == DONE
+    if period.explicit or not record:
+        return Check(done)
+    newest, newest_revision = read(NEWEST + period.name, False)
+    if newest == period.key:
+        return Check(done)
+    # A process that has just started does not know its earlier keys. One long absence may be due to a backfill between
+    # two rare calls, but a second one in a row means that the key recurs.
+    age, long = now - _last_change(record), _ABSENCE * period.ttl
+    was_absent = key_use is KeyUse.NEW and age > long
+    # If the record was superseded far in the future, the key has come back only because a clock was corrected.
+    if (key_use is KeyUse.REUSED and age > -long) or (was_absent and record.get("was_absent")):
+        return Check(done and not _has_lapsed(period, record, now), key_reused=True)
+    renewed = _touched(record, now) | {"was_absent": was_absent}
+    update = Update({period.path: revision, NEWEST + period.name: newest_revision}, [Put(period.path, renewed)])
+    _replace_newest(period, _read_newest(period, read, newest), update, now)
+    return Check(done, update)
+
+
+def key_reused_warning(period: Period) -> str:
+    """Return the warning to log when a job reuses an earlier period key."""
+    return (
+        f"Job {period.name!r} was not run, because its period key {period.key!r} was reused after a different key. The "
+        f"earlier record will expire within {period.ttl:g} s. Use period keys that never repeat, for example by "
+        "including the full date."
+    )
+
+
+def obstacle(period: Period, read: Read, record: dict[str, Any], host: str | None, now: float) -> str | None:
+    """Return the reason why the period must not run (DONE, PAUSED, RESTING or GIVEN_UP), or None if it may run.
+
+    `host` is the name of the member on the caller's machine, if any. `now` is a Unix timestamp.
+    """
+    if record.get("state") == DONE and not (period.trigger and period.trigger.again):
+        return DONE
+    if period.trigger is not None:
+        return None
+    if (pause := read_pause(path := pause_path(period.name), read(path, False)[0])) and pause.is_active(now):
+        return PAUSED
+    if record.get("state") == FAILED and _is_in_retry_delay(period, read, record, host, now):
+        return RESTING
+    return GIVEN_UP if period.attempts is not None and _tries(record) >= period.attempts else None
+
+
+def begin(period: Period, read: Read, by: str, now: float, host: str | None = None) -> RunStart | str:
+    """Decide whether the period may run. Return a `RunStart` if it may, or else the reason from `obstacle`.
+
+    `by` is the coordinator's name.
+
+    The caller holds the job's lock, and the transaction must require that hold. After a conflict, call this again:
+    renewals change records without the lock.
+    """
+    read = cache(read)  # the transaction must require the revisions that the decision was based on
+    # After this read, plain reads also include everything that earlier holders of the lock wrote.
+    previous, revision = _read_record(period, read, linearizable=True)
+    own = _StoredRecord(period.path, previous, revision)
+    is_lapsed = not period.explicit and _is_written_on(host, previous) and _has_lapsed(period, previous, now)
+    if is_lapsed and read(NEWEST + period.name, False)[0] != period.key:
+        previous = {}
+    if reason := obstacle(period, read, previous, host, now):
+        return reason
+    crashes = int(number_in(previous.get("crashes")) or 0) + (previous.get("state") == RUNNING)
+    if previous.get("state") == RUNNING and crashes > 1 and period.retry and period.trigger is None:
+        # One crash may have any cause. After more, the job itself may be killing each worker that takes it over.
+        delayed = period._replace(retry=_backoff(period.retry, crashes - 1), backoff=False)
+        update = end(delayed, read, previous | {"crashes": crashes, "host": host}, Failure(_CRASHED), now)
+        return RunStart(update.puts[-1].value, update)
+    newest, _ = read(NEWEST + period.name, False)
+    current = _read_newest(period, read, newest)
+    record = {"state": RUNNING, "tries": _tries(previous) + 1, "by": by, "began": now, "ended": None, "error": ""}
+    record |= _history(current if current is not None and current.revision > revision else own)
+    record |= {"explicit": period.explicit, "keep": period.ttl, "host": host, "delay": period.delay(_tries(record))}
+    if previous:
+        record |= {"crashes": crashes, "earlier": history_after(previous)}
+    ttl = period.ttl if period.explicit and newest != period.key else None
+    if period.trigger is None:
+        update = Update({pause_path(period.name): read(pause_path(period.name), False)[1]}, [])
+    else:
+        record["triggered_by"] = period.trigger.by
+        update = period.trigger.answer(key=period.key, tries=record["tries"])
+    update.revisions[period.path] = revision
+    update.puts.append(Put(period.path, record, ttl))
+    if not period.explicit and newest != period.key:
+        if current is not None and isinstance(current.value, dict) and current.value.get("was_absent"):
+            # Keys that recur supersede each other by renewals. A new run, such as a backfill, is not a sign of that.
+            current = current._replace(value=current.value | {"was_absent": False})
+        _replace_newest(period, current, update, now)
+    return RunStart(record, update)
+
+
+def end(period: Period, read: Read, record: dict[str, Any], failure: Failure | None, now: float) -> Update:
+    """Return the update that records the end of a run. `record` comes from `begin`, and `failure` is None on success.
+
+    The transaction must require the hold of the job's lock. It is idempotent.
+    """
+    puts = []
+    if failure is None:
+        ended = record | {"state": DONE, "error": "", "ended": now, "last_success": now, "failures": 0}
+    else:
+        # An exception's text may contain lone surrogates, as file names do.
+        error, traceback = (text.encode(errors="backslashreplace").decode() for text in failure)
+        delay, failures = period.delay(_tries(record)), int(number_in(record.get("failures")) or 0) + 1
+        ended = record | {"state": FAILED, "error": error[:_ERROR_LENGTH_MAX], "ended": now, "failures": failures}
+        ended |= {"retry": delay, "traceback": traceback[-TRACEBACK_LENGTH_MAX:]}
+        if delay:
+            puts.append(Put(retry_path(period.name, period.key), _tries(record), delay))
+    newest, _ = read(NEWEST + period.name, False)
+    puts.append(Put(period.path, ended, None if newest == period.key else period.ttl))
+    return Update({}, puts)
+
+
+def is_period(entry: Entry) -> bool:
+    """Return True if `entry` definitely records a regular period. A run with an explicit key is not regular."""
+    if not isinstance(entry.value, dict):
+        return False
+    if "explicit" in entry.value:
+        return entry.value["explicit"] is False
+    # Older releases write a record at the start and the end of each try, and again only when it is superseded.
+    return entry.version > 2 * max(1, _tries(entry.value))
+
+
+def has_expired(period: Period, entry: Entry, host: str, now: float) -> bool:
+    """Return whether the TTL of the record `entry` has passed. `now` is the current time on `host`."""
+    record = entry.value
+    if entry.expires is None or summarize(entry.key, record) is None or not _is_written_on(host, record):
+        return False
+    # Older releases do not store `keep`, and theirs may have been longer than the caller's.
+    keep = number_in(record.get("keep")) or max(period.ttl, entry.expires)
+    return now - _last_change(record) >= keep
+
+
+def _has_lapsed(period: Period, record: dict[str, Any], now: float) -> bool:
+    """Return whether a superseded record is past its retention time (`keep`).
+
+    This matters when the record's period key is used again. Such a record may still exist, because its TTL pauses while
+    no member is running. Also, if all of the job's keys recur, no new run starts that would delete the record.
+    """
+    keep = number_in(record.get("keep")) or period.ttl
+    return bool(record.get("was_absent")) and now - _last_change(record) >= keep
+
+
+def _is_in_retry_delay(period: Period, read: Read, record: dict[str, Any], host: str | None, now: float) -> bool:
+    """Return whether a failed run is still in its retry delay.
+
+    The delay ends when its key expires, regardless of wall clocks. That TTL pauses while no member is running, so the
+    host that recorded the failure also measures the delay with its own clock.
+    """
+    ended, retry = number_in(record.get("ended")), number_in(record.get("retry", period.retry))
+    # The difference is negative if the clock was set back. Waiting for it to catch up could take years.
+    if ended is not None and retry is not None and _is_written_on(host, record) and abs(now - ended) >= retry:
+        return False
+    return bool(read(retry_path(period.name, period.key), False)[1])
+
+
+def _is_written_on(host: str | None, record: dict[str, Any]) -> bool:
+    """Return whether the record's timestamps come from the given host's clock.
+
+    Older releases do not store the host, so their records match any host.
+    """
+    return host is not None and record.get("host", host) == host
+
+
+def _backoff(first: float, count: int) -> float:
+    """Return delay number `count` of a series that starts with `first` and doubles."""
+    return max(first, min(first * 2.0 ** min(count - 1, 32), _BACKOFF_SECONDS_MAX))
+
+
+def _tries(record: dict[str, Any]) -> int:
+    return record["tries"] if isinstance(record.get("tries"), int) else 0
+
+
+def _last_change(record: dict[str, Any]) -> float:
+    return max(number_in(record.get(field)) or 0.0 for field in ("began", "ended", "changed"))
+
+
+def _touched(record: dict[str, Any], now: float) -> dict[str, Any]:
+    """Return a copy of the record with an updated `changed` timestamp. Used when a record is superseded or renewed."""
+    return record | {"changed": max(now, _last_change(record))}
+
+
+def _read_record(period: Period, read: Read, *, linearizable: bool) -> tuple[dict[str, Any], int]:
+    """Return the period's record and its revision. A malformed value is treated as an empty record."""
+    value, revision = read(period.path, linearizable)
+    return value if isinstance(value, dict) else {}, revision
+
+
+def _read_newest(period: Period, read: Read, newest: object) -> _StoredRecord | None:
+    """Return the record of the job's current period, whose period key is `newest`.
+
+    Return None if that period has no record, or if it is the same as `period`.
+    """
+    if not isinstance(newest, str) or newest == period.key:
+        return None
+    path = record_path(period.name, newest)
+    value, revision = read(path, False)
+    return _StoredRecord(path, value, revision) if revision else None
+
+
+def _history(before: _StoredRecord) -> dict[str, Any]:
+    """Return the fields that a new run inherits from the previous run: the last success and the failure count.
+
+    `before` is the previous run's record, which is about to be replaced or to expire.
+    """
+    summary = summarize(before.path, before.value)
+    if summary is None:
+        return {"last_success": None, "failures": 0}
+    # The caller holds the job's lock, so a run that is still recorded as running was interrupted.
+    return {"last_success": summary.last_success or None, "failures": summary.failures + (summary.state == RUNNING)}
+
+
+def _replace_newest(period: Period, current: _StoredRecord | None, update: Update, now: float) -> None:
+    """Extend the update so that it makes `period` the job's current period.
+
+    The update also sets a TTL on the record of the outgoing period, which is passed as `current`.
+    """
+    update.puts.append(Put(NEWEST + period.name, period.key))
+    if current is not None:
+        update.revisions[current.path] = current.revision
+        value = current.value
+        if isinstance(value, dict):
+            value = _touched(value, now) | {"keep": period.ttl}
+        update.puts.append(Put(current.path, value, period.ttl))

@@ -1,0 +1,190 @@
+"""The interface through which jobs are run and operated, and its implementation on a coordinator.
+
+`coord.cli.job_store` implements it on a member's control socket.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any, NamedTuple, Protocol
+
+from coord._client.loop import Loop
+from coord._consensus.wire.owner_names import shown
+from coord._features.calls.caller import Caller
+from coord._features.calls.revocation import revoke
+from coord._features.config_map import ConfigMap, Transaction
+from coord._features.hold import Hold
+from coord._features.jobs.cleanup import commit_start
+from coord._features.jobs.records import LOCK
+from coord._features.jobs.rules import Period, Update
+from coord._platform.logs import Log
+from coord.errors import CoordError, QuotaExceeded, Unavailable
+
+_log = Log("coord.jobs")
+
+
+class JobHolder(NamedTuple):
+    """The holder of a job's lock."""
+
+    owner: str
+    session: int
+    token: int
+
+
+class JobStore(Protocol):
+    """Access to the keys and locks of jobs. Methods block until the group responds."""
+
+    #: The exceptions that the methods raise if the group rejects a request or does not respond.
+    errors: tuple[type[Exception], ...]
+
+    @property
+    def name(self) -> str:
+        """The worker's name, for job records."""
+
+    @property
+    def host(self) -> str | None:
+        """The name of the member on this machine, if the store uses it."""
+
+    @property
+    def protocol_version(self) -> int:
+        """The cluster protocol version, or 0 on etcd."""
+
+    def now(self) -> float:
+        """Return the current Unix timestamp."""
+
+    def clock(self) -> float:
+        """Return the time on a monotonic clock."""
+
+    def sleep(self, seconds: float) -> None: ...
+
+    def warn(self, text: str) -> None: ...
+
+    def read(self, path: str, linearizable: bool) -> tuple[Any, int]:
+        """Return the value and the revision of a config key, or `(None, 0)` if it is absent."""
+
+    def items(self, prefix: str) -> Iterable[tuple[str, Any]]: ...
+
+    def delete(self, path: str, revision: int | None = None) -> None: ...
+
+    def commit(self, update: Update, *, fenced: bool = False) -> None:
+        """Commit `update`, or raise Conflict. With `fenced`, the run of this store must still hold the job's lock."""
+
+    def commit_start(self, period: Period, update: Update) -> None:
+        """Like a fenced `commit`, but also delete the job's old records."""
+
+    def holder(self, name: str) -> JobHolder | None:
+        """Return the holder of the lock of the job `name`."""
+
+    def revoke(self, name: str, session: int, token: int) -> bool:
+        """Revoke a hold of the lock of the job `name`. Return whether the hold existed."""
+
+
+class CoordinatorStore:
+    """A `JobStore` that uses a coordinator. Each run or operation has its own."""
+
+    errors: tuple[type[Exception], ...] = (CoordError,)
+    #: The hold that fenced commits require.
+    hold: Hold
+    #: The time on `clock` by which all requests must end.
+    deadline = math.inf
+
+    def __init__(
+        self,
+        caller: Caller,
+        send: Callable[[Transaction], object] | None = None,
+        *,
+        timeout: float | None = None,
+        loop: Loop | None = None,
+    ) -> None:
+        """Create a store. `send` commits a transaction as part of a batch. `timeout` applies to each request."""
+        self._caller, self._config, self._send, self._timeout = caller, ConfigMap(caller), send, timeout
+        self._loop, self.is_batched = loop, send is not None
+
+    @property
+    def loop(self) -> Loop:
+        # After a stop the coordinator has no running loop, but the end of a run must still fail with LockLost.
+        self._loop = self._loop or self._caller.running_loop()
+        return self._loop
+
+    @property
+    def name(self) -> str:
+        self._caller.await_start(None)  # a forked child gets its name when it starts
+        return self._caller.name
+
+    @property
+    def host(self) -> str | None:
+        return self._caller.view.local_member()
+
+    @property
+    def protocol_version(self) -> int:
+        return self.loop.engine.protocol_version
+
+    def now(self) -> float:
+        return self.loop.wall_clock()
+
+    def clock(self) -> float:
+        return self.loop.clock()
+
+    def sleep(self, seconds: float) -> None:
+        self.loop.waiter().wait(seconds)
+
+    def warn(self, text: str) -> None:
+        _log.warning(text)
+
+    def read(self, path: str, linearizable: bool) -> tuple[Any, int]:
+        entry = self._config.entry(path, linearizable=linearizable, timeout=self._time_left())
+        value, revision = (None, 0) if entry is None else (entry.value, entry.revision)
+        self._report(path, value)
+        return value, revision
+
+    def items(self, prefix: str) -> Iterable[tuple[str, Any]]:
+        return self._config.items(prefix, timeout=self._time_left())
+
+    def delete(self, path: str, revision: int | None = None) -> None:
+        self._config.delete(path, revision=revision, timeout=self._time_left())
+
+    def commit(self, update: Update, *, fenced: bool = False) -> None:
+        try:
+            self._commit(update, fenced)
+        except QuotaExceeded:
+            if (smaller := update.without_details()) == update:
+                raise
+            self._commit(smaller, fenced)
+
+    def _commit(self, update: Update, fenced: bool) -> None:
+        transaction = self._config.transaction(timeout=self._time_left())
+        if fenced:
+            transaction.require(self.hold)
+        for path, revision in update.revisions.items():
+            transaction.require_revision(path, revision)
+        for put in update.puts:
+            transaction.put(put.key, put.value, ttl=put.ttl)
+        (self._send or Transaction.commit)(transaction)
+        for put in update.puts:
+            self._report(put.key, put.value)
+
+    def commit_start(self, period: Period, update: Update) -> None:
+        commit_start(self._caller, period, partial(self.commit, update, fenced=True), in_batch=self.is_batched)
+
+    def holder(self, name: str) -> JobHolder | None:
+        self.loop.check()
+        holds = self._caller.view.lock(LOCK + name, self._time_left()).holders
+        return next((JobHolder(shown(hold.owner), hold.session, hold.token) for hold in holds), None)
+
+    def revoke(self, name: str, session: int, token: int) -> bool:
+        return revoke(self._caller, LOCK + name, session, token)
+
+    def _time_left(self) -> float | None:
+        if self.deadline == math.inf:
+            return self._timeout
+        if (left := self.deadline - self.clock()) <= 0:
+            raise Unavailable("The group did not respond within the timeout. Check that it has a quorum.")
+        return min(left, self._caller.default_timeout)
+
+    def _report(self, path: str, value: object) -> None:
+        """Pass a value to the metrics of a client, which has no copy of the config map."""
+        loop = self._caller.loop
+        if loop is not None and (listener := loop.engine.counters.record_listener) is not None:
+            listener(path, value)

@@ -1,0 +1,118 @@
+"""Asks a serving worker to run a schedule now.
+
+A *trigger* is a config key that all serving workers watch. One worker replaces it with an answer, in the transaction
+that starts the run, so a trigger runs at most once. The requester then polls the run's record.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from contextlib import suppress
+from datetime import datetime
+from typing import Any
+
+from coord._consensus.wire.job_summary import INTERRUPTED, text_in
+from coord._features.jobs.attempts import Attempt, attempts_in
+from coord._features.jobs.listing import is_interrupted, serving_workers
+from coord._features.jobs.records import RUNNING, record_path
+from coord._features.jobs.rules import Put, Trigger, Update
+from coord._features.jobs.store import JobStore
+from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
+
+#: The prefix of triggers. The job's name, a slash and a random id follow.
+TRIGGERS = "coord/once-triggers/"
+#: Seconds to wait for a worker to start the run, and for a worker that has just started to list its schedules.
+_START_SECONDS, _ANNOUNCE_SECONDS = 15.0, 5.0
+#: The requester gives up on a run after the group has been unreachable for this many seconds.
+_OUTAGE_SECONDS = 60.0
+_POLL_SECONDS = 0.2
+#: Seconds that the requester may take beyond its timeout to withdraw a trigger.
+WITHDRAW_SECONDS = 2.0
+
+
+def read_trigger(path: str, value: object, revision: int) -> Trigger | None:
+    """Return the trigger at the config key `path`, or None if it has been answered or is malformed."""
+    if not isinstance(value, dict) or "by" not in value:
+        return None
+    return Trigger(path, revision, text_in(value["by"]), text_in(value.get("due")), bool(value.get("again")))
+
+
+def trigger(
+    store: JobStore, name: str, by: str, due: datetime | None, again: bool, seconds: float
+) -> tuple[str, Attempt | None]:
+    """Have a worker run the job, and wait up to `seconds`. A naive `due` is in the schedule's time zone.
+
+    Returns the period key and the finished attempt, which is None if the run had already completed. Raises
+    ConfigurationError for an invalid `due`, CoordError if no worker starts the run, and OutcomeUnknown on timeout.
+    """
+    started_at = store.clock()
+    while name not in serving_workers(store):
+        if store.clock() >= started_at + min(seconds, _ANNOUNCE_SECONDS):
+            raise CoordError(
+                f"Job {name!r} was not run, because no live worker declares it as a schedule. Start a worker that "
+                "serves it. Workers of coord 0.2.0 cannot be asked, and a `once` job runs only when it is called."
+            )
+        store.sleep(_POLL_SECONDS)
+    request = {"by": by, "due": "" if due is None else due.isoformat(), "again": again}
+    answer = _request(store, name, request, started_at + min(seconds, _START_SECONDS))
+    if "error" in answer:
+        raise ConfigurationError(answer["error"])
+    key, number = answer["key"], answer.get("tries")
+    return key, None if number is None else _wait_for_end(store, name, key, number, started_at + seconds)
+
+
+def _request(store: JobStore, name: str, request: dict[str, Any], deadline: float) -> Any:
+    """Write a trigger, and return its answer. A trigger that has none by `deadline` is withdrawn."""
+    path = f"{TRIGGERS}{name}/{os.urandom(8).hex()}"
+    try:
+        store.commit(Update({}, [Put(path, request, 2 * _START_SECONDS)]))
+        while True:
+            store.sleep(_POLL_SECONDS)
+            is_late = store.clock() >= deadline
+            try:
+                value, revision = store.read(path, False)
+                if revision and value != request:
+                    return value
+                if is_late and revision:
+                    store.delete(path, revision)
+                    break
+            except store.errors as error:
+                # A worker has answered just now, or the member is restarting.
+                if store.clock() >= deadline + WITHDRAW_SECONDS:
+                    raise OutcomeUnknown(
+                        f"The request to run job {name!r} could not be withdrawn, so the job may still run. "
+                        "Check `coord job show`."
+                    ) from error
+            else:
+                if is_late:
+                    raise OutcomeUnknown(f"The request to run job {name!r} has expired. Check `coord job show`.")
+    finally:
+        with suppress(*store.errors):  # it expires anyway
+            store.delete(path)
+    if (holder := store.holder(name)) is not None:
+        raise CoordError(
+            f"Job {name!r} was not run, because it is running in {holder.owner}. Wait, or cancel that run."
+        )
+    raise CoordError(f"Job {name!r} was not run, because no worker started it in time. Check the workers' logs.")
+
+
+def _wait_for_end(store: JobStore, name: str, key: str, number: int, deadline: float) -> Attempt:
+    path, failing_since, problem = record_path(name, key), math.inf, "it is still running"
+    while True:
+        try:
+            attempt = next((one for one in attempts_in(path, store.read(path, False)[0]) if one.number == number), None)
+            if attempt is None:
+                problem = "its record has been deleted"
+                break
+            if attempt.state != RUNNING:
+                return attempt
+            if is_interrupted(store, name, attempt):
+                return attempt._replace(state=INTERRUPTED)
+            failing_since, problem = math.inf, "it is still running"
+        except store.errors as error:
+            failing_since, problem = min(failing_since, store.clock()), str(error)
+        if store.clock() >= min(deadline, failing_since + _OUTAGE_SECONDS):
+            break
+        store.sleep(_POLL_SECONDS)
+    raise OutcomeUnknown(f"Job {name!r} has started, but its result is unknown: {problem}. Check `coord job show`.")

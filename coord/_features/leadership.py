@@ -1,0 +1,388 @@
+"""The objects that an election returns: `Leadership`, `Leader` and `Observation`.
+
+`coord._features.candidate` starts and ends leadership terms, and `coord._features.hold` has the behaviour common to all
+holds.
+"""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from types import TracebackType
+from typing import TYPE_CHECKING, Any
+
+from coord._consensus.machine import replies
+from coord._consensus.machine.commands import LOCK_VALUE_BYTES_MAX
+from coord._consensus.machine.values import decode_value, encode_value
+from coord._features.hold import Hold
+from coord._platform.callbacks import check_ignored, check_sync
+from coord._platform.logs import Log
+from coord._platform.threads import Bell, copy_error
+from coord.errors import (
+    ClosedError,
+    ConfigurationError,
+    CoordError,
+    ForkedError,
+    LeadershipLost,
+    NotHeld,
+    OutcomeUnknown,
+    QuotaExceeded,
+    UnstorableValue,
+)
+
+if TYPE_CHECKING:
+    from coord._client.lock_request import LockRequest
+    from coord._client.loop import Loop
+    from coord._client.view import GroupView, LeaderInfo
+    from coord._features.calls.caller import Caller, HasCaller
+
+_log = Log("coord.locks")
+
+#: An additional loss reason for leaderships: the lease expired, although the session may still recover.
+SUSPENDED = "suspended"
+#: An observation has not reported a leader yet.
+_UNKNOWN = "unknown"
+
+
+@dataclass(slots=True, frozen=True)
+class Leader:
+    """The leader of an election, as seen by one member."""
+
+    #: The name of the member or client.
+    name: str
+    #: The leadership's fencing token.
+    token: int
+    #: A copy of the value that the leader has published.
+    value: Any
+    #: Seconds since the leader was elected, in cluster time, which may lag slightly on a follower.
+    since: float
+
+
+class Leadership(Hold):
+    """One leadership term. It ends immediately and permanently when its session's lease expires.
+
+    `held()` returns False from that moment, even if other threads hang.
+
+    The `stopping` event is set when the leader's work must stop, because leadership was lost or the candidate resigned
+    or was closed. After a resignation or close, leadership is held until the work has stopped. The `lost` event is set
+    when the term has ended for any reason.
+    """
+
+    _lost_error = LeadershipLost
+    _kind = "leadership"
+
+    def __init__(
+        self,
+        coordinator: HasCaller | Caller,
+        loop: Loop,
+        election: str,
+        notify: Callable[[LockRequest], None],
+        ended: Callable[[str], None],
+        give_up: Callable[[], None],
+        **arguments: Any,
+    ) -> None:
+        """Create a `Leadership` before its lock is requested.
+
+        The background loop calls the `ended` callback if the leadership is lost.
+        """
+        super().__init__(coordinator, loop, notify, **arguments)
+        self._election_name = election
+        self._on_end = ended
+        self._on_release = give_up
+        #: Set when the work must stop.
+        self.stopping: threading.Event = loop.event()
+
+    @property
+    def name(self) -> str:
+        """The name of the election."""
+        return self._election_name
+
+    @property
+    def value(self) -> Any:
+        """A copy of the value that this leader has published."""
+        return decode(self._request.value)
+
+    def update_value(self, value: Any) -> None:
+        """Publish a new value for the rest of this term. Blocks for at most `default_timeout`.
+
+        Raises LeadershipLost if leadership is not held, OutcomeUnknown on timeout, QuotaExceeded for more than 4096
+        bytes, and ValueError for a value that cannot be stored.
+        """
+        self._check_process()
+        data = encode_value(value)
+        if len(data) > LOCK_VALUE_BYTES_MAX:
+            raise QuotaExceeded(f"the value has {len(data)} bytes (limit {LOCK_VALUE_BYTES_MAX}); nothing was changed")
+        self.check()
+        requests = self._loop.engine.requests
+        answer = self._send("update", lambda request, done: requests.set_value(request, data, done))
+        if answer is None:
+            raise OutcomeUnknown(
+                f"The group did not confirm the new value of leadership {self.name!r} within "
+                f"{self._caller.default_timeout:g} s. The value may or may not have been published."
+            )
+        if answer[0] != replies.OK:
+            raise LeadershipLost(f"leadership {self.name!r} was lost before its value was changed")
+        self._request.value = data
+
+    def release(self) -> None:
+        """Resign, like `Election.resign()`."""
+        self._check_process()
+        if self.stopping.is_set():
+            raise NotHeld(f"Cannot resign leadership {self.name!r}, because the term is already ending or has ended.")
+        self._on_release()
+
+    def downgrade(self) -> int:
+        raise TypeError(f"leadership {self.name!r} cannot be shared")
+
+    # -- internal
+
+    def _was_lost(self, request: LockRequest, reason: str) -> None:
+        super()._was_lost(request, reason)
+        self._on_end(reason)
+
+    def _explain_end(self) -> str:
+        if self._reason == SUSPENDED:
+            return "its lease ran out, because the group did not acknowledge a renewal. Another candidate may lead now"
+        return super()._explain_end()
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Observing the leader.
+
+
+def read(info: LeaderInfo | None) -> Leader | None:
+    """Convert the internal leader info to a public `Leader`."""
+    if info is None:
+        return None
+    return Leader(info.name, info.token, decode(info.value), info.since)
+
+
+class Observation:
+    """Reports the current `Leader` of an election (None if there is no leader), and then each change.
+
+    A slow reader gets only the latest update. Updates follow the local state, which may lag. Use them to locate the
+    leader, but do not assume that it still leads.
+
+    Without a callback, iterate over the observation. The iterator blocks until the next update, stops after `close`,
+    and raises the error that stopped the member.
+    """
+
+    def __init__(
+        self,
+        loop: Loop,
+        view: GroupView,
+        lock: str,
+        callback: Callable[[Leader | None], object] | None,
+        caller: Caller | None = None,
+    ) -> None:
+        """Create an observation. Applications should call `Election.observe` instead.
+
+        If `caller` is set, the observation continues in forked children.
+        """
+        if callback is not None:
+            check_sync(callback, "observe(callback=...)")
+        self._caller, self._lock, self._callback = caller, lock, callback
+        #: No lock guards the attributes below. See `Bell`.
+        self._bell = Bell()
+        #: The latest unread update, and the last known leader without its age.
+        self._updates: deque[LeaderInfo | None] = deque(maxlen=1)
+        self._known: tuple[str, int, bytes] | str | None = _UNKNOWN
+        #: A task that calls the callback is pending or running.
+        self._notified = False
+        #: The thread that runs the callback now, or 0.
+        self._calling = 0
+        self._error: CoordError | None = None
+        self._closed = False
+        #: None in a forked child, until it has attached.
+        self._feed: _LeaderFeed | None = None
+        self._begin(loop, view)
+        if caller is not None:
+            caller.register(self)
+
+    def __iter__(self) -> Observation:
+        return self
+
+    def __next__(self) -> Leader | None:
+        if self._callback is not None:
+            raise TypeError("cannot iterate over an observation that has a callback")
+        while True:
+            if not self._has_update_or_ended():
+                # In a forked child, `running_loop` attaches or raises ForkedError.
+                if self._caller is not None:
+                    self._caller.await_start(-1)
+                loop = self._loop if self._caller is None else self._caller.running_loop()
+                loop.wait_for(self._bell, self._has_update_or_ended, None)
+            if self._closed:
+                raise StopIteration
+            with suppress(IndexError):  # another thread may have read it
+                return read(self._updates.popleft())
+            if self._error is not None:
+                raise copy_error(self._error)
+
+    def __enter__(self) -> Observation:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """End the observation. Idempotent; never blocks."""
+        self._closed = True
+        self._bell.ring()
+        if self._feed is not None:
+            _end_feed(self._loop, self._feed)
+
+    @property
+    def closed(self) -> bool:
+        return self._closed
+
+    # -- internal
+
+    def _begin(self, loop: Loop, view: GroupView) -> None:
+        if self._closed:
+            return
+        # Without a callback only its iterator needs this observation, so the feed does not keep it alive.
+        find = weakref.ref(self) if self._callback is None else lambda: self
+        feed = _LeaderFeed(view, self._lock, find)
+        self._loop, self._feed = loop, feed
+        weakref.finalize(self, _end_feed, loop, feed).atexit = False
+        loop.post(feed.begin)
+
+    def _carry_over(self, forked: bool) -> None:
+        caller = self._caller
+        if caller is None or self._closed or self._error is not None:
+            return
+        if not forked:
+            self._end(ClosedError(f"{caller.name!r} has been stopped."))
+            return
+        if self._feed is not None:
+            self._feed.detach()
+            self._feed = None
+        if self._calling == threading.get_ident():
+            # Otherwise the callback would fork again in this child, and in each of its children.
+            self._end(ForkedError("This observation cannot continue in a child process that its callback forked."))
+            return
+        if self._notified or self._updates:
+            # The reader has not finished handling the last update, so report the current leader again.
+            self._updates.clear()
+            self._known, self._notified, self._calling = _UNKNOWN, False, 0
+        activity = "" if self._callback is None else f"the observer of {self._lock!r}"
+        caller.when_started(lambda loop: self._begin(loop, caller.view), activity)
+
+    def _has_update_or_ended(self) -> bool:
+        return bool(self._updates) or self._closed or self._error is not None
+
+    def _put(self, info: LeaderInfo | None) -> None:
+        """Queue an update if the leader has changed. Runs on the loop's thread."""
+        known = None if info is None else info[:3]
+        if known == self._known or self._closed:
+            return
+        self._known = known
+        self._updates.append(info)
+        self._bell.ring()
+        if self._callback is not None and not self._notified:
+            self._notified = True
+            self._loop.dispatcher.run(self._deliver)
+
+    def _end(self, error: CoordError) -> None:
+        self._error = self._error or error
+        self._bell.ring()
+
+    def _deliver(self) -> None:
+        """Pass the pending updates to the callback. Runs on the callback thread."""
+        assert self._callback is not None
+        while not self._closed:
+            try:
+                info = self._updates.popleft()
+            except IndexError:
+                # Later updates will schedule a new task. Check again for one that arrived just before the flag was
+                # cleared.
+                self._notified = False
+                if not self._updates:
+                    return
+                self._notified = True
+                continue
+            try:
+                self._calling = threading.get_ident()
+                check_ignored(self._callback(read(info)), "observe(callback=...)")
+            except KeyboardInterrupt:
+                raise
+            except BaseException:
+                _log.exception("A leader change callback raised an exception. The callback stays registered.")
+            finally:
+                self._calling = 0
+
+
+class _LeaderFeed:
+    """Forwards each leader change to an observation, on the loop's thread."""
+
+    def __init__(self, view: GroupView, lock: str, find: Callable[[], Observation | None]) -> None:
+        self._view = view
+        self._lock = lock
+        self._find = find
+        self._unobserve: Callable[[], None] | None = None
+        self._closed = False
+
+    def begin(self) -> None:
+        unobserve = self._view.observe(self._lock, self._on_update, self._ended)
+        self._unobserve = unobserve
+        if self._closed:
+            # The first report has ended the feed, before there was an `unobserve` to call.
+            unobserve()
+
+    def end(self) -> None:
+        self._closed = True
+        if self._unobserve is not None:
+            self._unobserve()
+
+    def detach(self) -> None:
+        """Stop forwarding updates in a forked child, where the parent's loop must not be used."""
+        self._find = lambda: None
+
+    def _on_update(self, info: LeaderInfo | None) -> None:
+        observation = self._find()
+        if observation is None:
+            self.end()
+        else:
+            observation._put(info)
+
+    def _ended(self, error: CoordError) -> None:
+        observation = self._find()
+        if observation is not None:
+            observation._end(error)
+        self.end()
+
+
+def _end_feed(loop: Loop, feed: _LeaderFeed) -> None:
+    if loop.running:
+        loop.post(feed.end)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Values.
+
+
+def encode(value: Any) -> bytes:
+    """Encode a candidate's value. Raises ConfigurationError if it is too large, or ValueError if it cannot be
+    stored."""
+    data = encode_value(value)
+    if len(data) > LOCK_VALUE_BYTES_MAX:
+        raise ConfigurationError(
+            f"The value has {len(data)} bytes, but the limit is {LOCK_VALUE_BYTES_MAX}. Publish a reference to the "
+            "data instead."
+        )
+    return data
+
+
+def decode(data: bytes) -> Any:
+    """Decode a published value. Return None if it is empty or was not written by an election."""
+    try:
+        return decode_value(data) if data else None
+    except UnstorableValue:
+        return None

@@ -1,0 +1,616 @@
+"""`coordinator.lock(...)`: the lock handle, the decorator, and lock descriptions.
+
+Callers wait here with a single absolute deadline. `coord._client.lock_requests` tracks the requests, and
+`coord._consensus.machine` grants them.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import threading
+from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, TypeVar
+from weakref import ref
+
+from coord._client.lock_request import GRANTED, NEW, REFUSED, WAITING
+from coord._client.view import HoldName, LockFacts
+from coord._consensus.machine import commands
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.security.permissions import ELECTION as ELECTION
+from coord._consensus.wire.owner_names import shown
+from coord._features import blocks
+from coord._features.callables import Decorated, Name
+from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.calls.inline_caller import send_acquire
+from coord._features.calls.recall import facts_in_use
+from coord._features.calls.steps import W, WaitStep, run
+from coord._features.checks import FOREVER, check_name, check_number, check_ttl, timeout_seconds
+from coord._features.hold import GIVEN_UP, check_granted, end_of, give_up, is_released, lease_of, leave, request_of
+from coord._features.hold import Hold as Hold
+from coord._platform.clock import clock
+from coord._platform.scopes import Scope, calling_frame
+from coord._platform.threads import Waiter, copy_error
+from coord.errors import (
+    AlreadyHeld,
+    ConfigurationError,
+    LockTimeout,
+    NotHeld,
+)
+
+if TYPE_CHECKING:
+    from coord._client.loop import Loop
+
+T = TypeVar("T")
+
+#: The longest lock-delay, in seconds.
+DELAY_SECONDS_MAX = 60.0
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Descriptions of a lock.
+
+
+@dataclass(slots=True, frozen=True)
+class Holder:
+    """A holder of a lock."""
+
+    #: The name of the member or client.
+    owner: str
+    session: int
+    shared: bool
+    #: The zero-based slot number. Always 0 if the lock has only one permit.
+    slot: int
+    token: int
+    #: Seconds since the lock was granted.
+    age: float
+
+
+@dataclass(slots=True, frozen=True)
+class WaiterInfo:
+    """A request that is waiting for a lock."""
+
+    #: The name of the member or client.
+    owner: str
+    session: int
+    shared: bool
+    priority: int
+    #: Seconds since the request was made.
+    age: float
+
+
+@dataclass(slots=True, frozen=True)
+class LockInfo:
+    """The state of a lock as seen by one member at one moment.
+
+    Ages and delays are measured in cluster time, the group's replicated clock, which may lag slightly on a follower.
+    """
+
+    name: str
+    #: The maximum number of concurrent holders, or 0 while the lock is unused.
+    permits: int
+    holders: tuple[Holder, ...]
+    #: The waiting requests, in the order in which they will be granted.
+    waiting: tuple[WaiterInfo, ...]
+    #: Seconds until the lock-delay after a lost hold ends; 0 if there is none.
+    delay: float
+    #: Why the handle that requested this description could not acquire the lock now, or "" if it could.
+    why: str
+    #: The ids of unfinished transactions that require the lock. It is not granted to another holder until they finish.
+    transactions: tuple[str, ...] = ()
+
+
+class Lock:
+    """A handle on a lock. It can be created before the coordinator starts, and sends no request until `acquire`.
+
+    The lock is owned by the handle, not by a thread. Any thread may release it, and two handles exclude each other even
+    within one process. `acquire` is not re-entrant.
+
+    Concurrent `with` blocks on one handle also exclude each other. Each block has its own request and token, and
+    releases exactly that hold, even if it ends on another thread. Requests are granted by priority, then in order of
+    arrival.
+    """
+
+    def __init__(
+        self,
+        coordinator: HasCaller | Caller,
+        name: str,
+        *,
+        shared: bool = False,
+        permits: int = 1,
+        priority: int = 0,
+        lock_delay: float | None = None,
+        fenced: bool = False,
+        reclaim: bool = False,
+        timeout: float | None = -1,
+        ttl: float | None = None,
+        cached: bool = False,
+    ) -> None:
+        """Create a lock handle. See `Coordinator.lock` for the arguments."""
+        name = check_name(name, "lock", commands.LOCK_NAME_BYTES_MAX)
+        if name.startswith(ELECTION):
+            raise ConfigurationError(
+                f"The lock name {name!r} is invalid. The prefix {ELECTION!r} is reserved for elections."
+            )
+        check_number("permits", permits, 1, commands.PERMITS_MAX)
+        check_number("priority", priority, -commands.PRIORITY_MAX, commands.PRIORITY_MAX)
+        if shared and permits != 1:
+            raise ConfigurationError(f"shared=True and permits={permits} cannot be combined. Use only one of them.")
+        if cached and (permits != 1 or ttl is not None):
+            raise ConfigurationError(
+                "cached=True cannot be combined with permits or ttl, because the group must assign each slot and start "
+                "each TTL. Remove one of the options."
+            )
+        check_delay(lock_delay)
+        check_ttl(ttl)
+        timeout_seconds(timeout, 0.0)
+        self.name = name
+        self.shared = bool(shared)
+        self.permits = permits
+        self.priority = priority
+        self.fenced = bool(fenced)
+        #: Seconds for which a `with` statement waits for the lock; see `Coordinator.lock`.
+        self.timeout = timeout
+        self._lock_delay = lock_delay
+        self._ttl = ttl
+        self._cached = bool(cached)
+        self._reclaim = bool(reclaim)
+        self._caller = caller_of(coordinator)
+        self._mutex = threading.RLock()
+        self._pid = os.getpid()
+        #: The latest hold, which may not be granted yet, and the thread or task that requested it (None for a `with`
+        #: block).
+        self._hold: Hold | None = None
+        self._user: ref[Any] | None = None
+        #: The number of `__exit__` calls that could not be matched to a block.
+        self._unmatched_exits = 0
+
+    def acquire(self, blocking: bool = True, timeout: float | None = -1) -> Hold | None:
+        """Acquire the lock. Returns None if it was not granted in time; the request is then withdrawn.
+
+        timeout: the limit for the whole call in seconds, which applies even if the group hangs. -1 waits forever, and
+            None uses `default_timeout`. With `blocking=False` or a timeout of 0, the call tries once without queueing,
+            and raises Unavailable if the group does not respond within `default_timeout`.
+
+        Raises AlreadyHeld if this handle already holds or is acquiring the lock, or if the caller is inside a `with`
+        block of the same lock and would deadlock. Raises ConfigurationError if other handles use the lock with a
+        different number of permits. Can also raise QueueFull and QuotaExceeded. The request is withdrawn after any
+        exception.
+        """
+        return self._acquire(Acquisition(self, blocking, timeout, ref(threading.current_thread())))
+
+    def _acquire(self, acquisition: Acquisition) -> Hold | None:
+        if blocks.in_tasks and acquisition.waits_forever:
+            self._check_event_loop()
+        try:
+            run(acquisition.steps(lambda loop: loop.waiter()))
+            return acquisition.hold
+        except BaseException:
+            # Includes KeyboardInterrupt, which can be raised on any line.
+            acquisition.give_up()
+            raise
+
+    def release(self) -> None:
+        """Release the lock held by this handle or by the caller's `with` block. See `Hold.release`."""
+        self._caller.running_loop()
+        hold = self._current_hold()
+        if hold is None or not request_of(hold).notified or end_of(hold) == GIVEN_UP:
+            raise NotHeld(f"lock {self.name!r} cannot be released: this handle does not hold it")
+        hold.release()
+
+    def locked(self) -> bool:
+        """Return whether this handle would have to wait for another holder to release the lock.
+
+        The result comes from this member's copy of the state. The call may block for one iteration of the background
+        loop or, on a client, until a member responds. If another process caches the lock, the call recalls it, which
+        takes up to a second.
+        """
+        info = _describe(facts_in_use(self._caller, self.name), self)
+        if self.shared:
+            return any(not holder.shared for holder in info.holders)
+        return len(info.holders) >= self.permits
+
+    def describe(self) -> LockInfo:
+        """Return the lock's holders and waiters. If this handle cannot acquire the lock now, the result explains why.
+
+        Blocks like `locked`. Raises Unavailable after `default_timeout`.
+        """
+        return _describe(facts_in_use(self._caller, self.name), self, self._caller.view.pins(self.name))
+
+    def __enter__(self) -> Hold:
+        block = blocks.LockBlock(self, (self._caller, self.name), Scope(calling_frame()))
+        hold = None
+        try:
+            acquisition = Acquisition(self, True, self.timeout, None, in_block=True)
+            self._check_not_reentered()
+            blocks.add(block, is_released)
+            hold = self._acquire(acquisition)
+            if hold is None:
+                raise timed_out(self)
+            check_granted(hold)
+            block.hold = hold
+            return hold
+        except BaseException:
+            blocks.remove(block)
+            if hold is not None:
+                give_up(hold)
+            raise
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        acquired, block = self._user is not None and self._hold is not None and not end_of(self._hold), None
+        try:
+            block = blocks.ending(self, calling_frame(), acquired)
+        finally:
+            # Search again if a KeyboardInterrupt interrupted the first search.
+            block = block or blocks.ending(self, calling_frame(), acquired)
+            if block is not None:
+                blocks.remove(block)
+                try:
+                    leave(block.hold, error)
+                finally:
+                    if self._unmatched_exits:
+                        self._settle_unmatched(0)
+            elif not acquired and blocks.of_handle(self):
+                self._settle_unmatched(1)
+            else:
+                # `acquire()` followed by `ExitStack.push(lock)`.
+                assert self._hold is not None, "__exit__ was called without a matching __enter__"
+                leave(self._hold, error)
+
+    def __repr__(self) -> str:
+        hold = self._current_hold()
+        return f"<coord.Lock {self.name!r}, {'held' if hold is not None and hold.held() else 'not held'}>"
+
+    # -- internal
+
+    def _begin(self, blocking: bool, timeout: float | None) -> tuple[bool, float]:
+        """Validate the arguments of `acquire`. Return whether to queue, and the total timeout in seconds."""
+        seconds = timeout_seconds(timeout, self._caller.default_timeout)
+        if not blocking and timeout != -1:
+            raise ValueError(f"Cannot set timeout={timeout!r} with blocking=False.")
+        waits = bool(blocking) and seconds != 0
+        if not self._caller.is_deferred:
+            self._caller.running_loop().check()
+        if waits and seconds == FOREVER:
+            self._check_not_inside()
+        return waits, seconds if waits else self._caller.default_timeout
+
+    def _new_hold(self, loop: Loop, notify: Callable[[Any], None], wait: bool) -> Hold:
+        """Create the `Hold` for a new request, without sending the request."""
+        return Hold(
+            self._caller,
+            loop,
+            notify,
+            self.name,
+            shared=self.shared,
+            permits=self.permits,
+            priority=self.priority,
+            wait=wait,
+            delay=lock_delay(self._lock_delay, self.fenced, loop, self._ttl),
+            ttl=self._ttl,
+            reclaim=self._reclaim,
+            cached=self._cached,
+        )
+
+    def _current_hold(self) -> Hold | None:
+        """Return the `Hold` of the enclosing `with` block on this handle. Outside a block, return the latest `Hold`."""
+        block = blocks.innermost([block for block in self._active_blocks() if block.handle is self and block.hold])
+        return self._hold if block is None else block.hold
+
+    def _settle_unmatched(self, more: int) -> None:
+        """Add `more` to the count of unmatched `__exit__` calls. A call is unmatched if its block is unknown.
+
+        Any open block may still be running, so the locks are released only after all blocks have exited.
+        """
+        with self._mutex:
+            self._unmatched_exits += more
+            remaining = [block for block in blocks.of_handle(self) if block.pid == os.getpid()]
+            if self._unmatched_exits >= len(remaining):
+                self._unmatched_exits = 0
+                for block in remaining:
+                    blocks.remove(block)
+                    give_up(block.hold)
+
+    def _occupy(self, hold: Hold, user: ref[Any] | None, in_block: bool) -> None:
+        """Mark this handle as busy until `hold` has ended. Raises AlreadyHeld if the handle is already busy.
+
+        A `with` block queues for the lock instead if the other hold belongs to another block, live thread or task.
+        """
+        if self._pid != os.getpid():
+            # In a forked child the handle is free: its hold belongs to the parent.
+            self._mutex, self._hold, self._pid, self._unmatched_exits = threading.RLock(), None, os.getpid(), 0
+        if self._keep(hold, user):
+            return
+        busy, before = self._hold, self._user
+        requester = threading.current_thread() if user is None else user()
+        if not in_block or (before is not None and before() in (None, requester)):
+            raise self._busy(busy)
+
+    def _busy(self, hold: Hold | None) -> AlreadyHeld:
+        what = "already holds the lock" if hold and request_of(hold).notified else "is being acquired by another thread"
+        return AlreadyHeld(
+            f"This handle on lock {self.name!r} {what}, and locks are not re-entrant. Use one handle per holder."
+        )
+
+    def _keep(self, hold: Hold, user: ref[Any] | None) -> bool:
+        """Store `hold` as this handle's latest `Hold` and return True, or return False if the handle is busy."""
+        with self._mutex:
+            other = self._hold
+            if other is not None and other is not hold and not end_of(other):
+                return False
+            self._hold, self._user = hold, user
+            return True
+
+    def _active_blocks(self) -> list[blocks.LockBlock]:
+        """Return the `with` blocks, across all handles, that are holding or waiting for this lock."""
+        found = blocks.of_lock((self._caller, self.name))
+        return [block for block in found if block.hold is None or not end_of(block.hold)]
+
+    def _check_not_reentered(self) -> None:
+        """Raise AlreadyHeld if the caller is inside a `with` block on this handle.
+
+        If the lock admits several holders, one task may keep several blocks open at once in generators or `ExitStack`s.
+        """
+        exclusive = self.permits == 1 and not self.shared
+        for block in self._active_blocks():
+            scope = block.scope
+            if block.handle is self and (scope.is_current() if exclusive or scope.is_wrapped else scope.is_on_stack()):
+                raise self._busy(block.hold)
+
+    def _check_not_inside(self) -> None:
+        """Raise AlreadyHeld if waiting would deadlock on an open `with` block.
+
+        This happens when all permits are held by blocks that cannot exit while this thread waits.
+        """
+        rivals = [block for block in self._active_blocks() if block.hold and not (self.shared and block.hold.shared)]
+        if self.permits > 1:
+            # A producer may take permits through separate handles, and pass them to threads that release them.
+            rivals = [block for block in rivals if block.handle is self]
+        if rivals and sum(block.scope.needs_this_thread() for block in rivals) >= self.permits:
+            raise AlreadyHeld(
+                f"This thread is inside a `with` block that holds lock {self.name!r}, and would wait for itself. Locks "
+                "are not re-entrant, and a shared lock cannot be upgraded. Exit the block first, or use a timeout."
+            )
+
+    def _check_event_loop(self) -> None:
+        """Raise AlreadyHeld if waiting would deadlock, because tasks on this thread's event loop hold all permits."""
+        holds = blocks.held_on_this_event_loop((self._caller, self.name))
+        if sum(not end_of(hold) and not (self.shared and hold.shared) for hold in holds) >= self.permits:
+            raise AlreadyHeld(
+                f"A task on this thread's event loop holds lock {self.name!r}, and cannot release it while this call "
+                "blocks the loop. Use coord.aio, or make the call on another thread."
+            )
+
+
+class Acquisition:
+    """The steps to acquire a lock, shared by threads and asyncio tasks."""
+
+    def __init__(
+        self, lock: Lock, blocking: bool, timeout: float | None, user: ref[Any] | None, *, in_block: bool = False
+    ) -> None:
+        """Prepare an acquisition. See `Lock.acquire` for the arguments and errors.
+
+        user: a weak reference to the requesting thread or task, or None if the caller has ruled out re-entry.
+        in_block: true for a `with` statement, which waits while another block uses the handle.
+        """
+        self._lock, self._user, self._in_block = lock, user, in_block
+        #: `seconds` is the timeout of the whole call.
+        self._waits, self.seconds = lock._begin(blocking, timeout)
+        self.waits_forever = self.seconds == FOREVER
+        #: Whether a single attempt fails immediately while the group is known to have no quorum.
+        self.fails_fast = True
+        #: The hold being acquired. After the last step it is held, or is None if it was not granted in time.
+        self.hold: Hold | None = None
+
+    def steps(self, new_waiter: Callable[[Loop], W]) -> Generator[WaitStep[W] | Callable[[], Any], Any, None]:
+        """Yield the actions to perform, and receive their results.
+
+        The result of a `WaitStep` is whether the response arrived in time. The result of a function, which may block,
+        is its return value. `new_waiter` creates the waiter for each `WaitStep`. Call `give_up` unless the steps run to
+        completion.
+        """
+        lock, seconds = self._lock, self.seconds
+        if lock._caller.is_deferred and (seconds := (yield partial(self._await_start, clock() + seconds))) is None:
+            return
+        loop = lock._caller.running_loop()
+        deadline = loop.clock() + seconds
+        if not loop.engine.own.is_open and lock._caller.view.is_ready():
+            yield partial(lock._caller.await_session, min(deadline, loop.clock() + lock._caller.default_timeout))
+        while True:
+            waiter = new_waiter(loop)
+            hold = self.hold = lock._new_hold(loop, waiter.done, self._waits)
+            request = request_of(hold)
+            lock._occupy(hold, self._user, self._in_block)
+            if request.cached and loop.engine.requests.acquire_locally(request, loop.clock()):
+                lock._keep(hold, self._user)
+                return
+            if request.state != NEW:  # another thread took the cached hold first
+                self.give_up()
+                continue
+            if not self._waits and self.fails_fast and lock._caller.view.lacks_majority():
+                raise lock._caller.view.no_answer(True, 0.0)
+            if type(waiter) is Waiter:
+                send_acquire(loop, request, deadline)
+            else:  # an inline call would block the event loop
+                loop.post(partial(loop.engine.requests.acquire, request))
+            lost = False
+            if not request.notified and not (yield WaitStep(waiter, deadline - loop.clock())) and request.give_up():
+                if (refusal := loop.engine.own.refusal) is not None:
+                    raise copy_error(refusal)
+                if not self._waits and request.state != WAITING:  # an unanswered recall means that the lock is taken
+                    raise lock._caller.no_answer(True, None)
+            elif request.outcome == REFUSED:
+                assert request.error is not None
+                raise copy_error(request.error)
+            elif request.outcome == GRANTED:
+                # This process may have been paused since the grant. If the lease has expired, wait until it is
+                # renewed or has ended permanently.
+                lost = lease_of(hold).is_valid(loop.clock()) or (yield partial(_wait_for_lease, loop, hold, deadline))
+                if hold.held():
+                    # Another thread or task may have used the handle until now.
+                    lock._keep(hold, self._user)
+                    return
+            self.give_up()
+            if not lost:
+                return
+
+    def _await_start(self, deadline: float) -> float | None:
+        """Start a lazy or forked coordinator. Return the remaining seconds, or None if the lock has timed out."""
+        caller = self._lock._caller
+        if not caller.try_start(max(0.0, deadline - clock()))[0]:
+            if not self._waits:
+                raise caller.still_starting()
+            return None
+        caller.running_loop().check()
+        return deadline - clock()
+
+    def give_up(self) -> None:
+        """Withdraw the request, or release the lock if it was granted. Idempotent."""
+        hold = self.hold
+        if hold is not None:
+            give_up(hold)
+            self.hold = None
+
+
+def _wait_for_lease(loop: Loop, hold: Hold, deadline: float) -> bool:
+    """Block until the lease of a granted lock becomes valid again or ends. Return False on timeout."""
+    lease = lease_of(hold)
+    return loop.when(lambda: bool(lease.ended or lease.is_valid(loop.clock())) or None, deadline) is not None
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# The decorator, and sequencers.
+
+
+def locked(
+    caller: Caller, name: Name, *, timeout: float | None = -1, on_busy: str = "wait", **options: Any
+) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
+    """Implement `Coordinator.locked`."""
+    if on_busy not in ("wait", "skip", "raise"):
+        raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "wait", "skip" or "raise".')
+    timeout_seconds(timeout, 0.0)
+    # Checks the options now, and not at the first call.
+    Lock(caller, "unnamed" if callable(name) else name, **options)
+
+    def decorate(fn: Callable[..., T]) -> Callable[..., T | None]:
+        decorated = Decorated(fn, "locked", ("hold",), name)
+
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            lock = Lock(caller, decorated.prepare(arguments, keywords), **options)
+            hold = lock.acquire(blocking=on_busy == "wait" or timeout != -1, timeout=timeout)
+            if hold is None:
+                if on_busy == "skip":
+                    return None
+                raise timed_out(lock, decorated.label)
+            with hold:
+                return decorated.call(arguments, keywords, hold=hold)
+
+        wrapper: Callable[..., T | None] = decorated.wrap(call)
+        return wrapper
+
+    return decorate
+
+
+_SEQUENCER = re.compile(
+    r"v1:([0-9a-f]{32}):([xs]):([1-9]\d{0,18}):([0-9a-f]{1,16}):([1-9]\d{0,18}):(.+)", re.DOTALL | re.ASCII
+)
+
+
+def check_sequencer(caller: Caller, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
+    """Implement `Coordinator.check_sequencer`."""
+    found = _SEQUENCER.fullmatch(text)
+    if found is None:
+        raise ValueError(f"{text!r} is not a sequencer. Pass the value of Hold.sequencer, which starts with 'v1:'.")
+    cluster, mode, token, session, request, name = found.groups()
+    timeout = caller.await_start(timeout)
+    caller.running_loop().check()
+    hold = HoldName(cluster, name, int(session, 16), int(request), int(token), mode == "s")
+    return caller.view.is_held(hold, linearizable, timeout)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Checks and small helpers, which elections use too.
+
+
+def timed_out(lock: Lock, function: str = "") -> LockTimeout:
+    """Return the error for a lock that was not granted in time. `function` names the function that was skipped."""
+    failure = f"lock {lock.name!r} was not granted in time" + (f", so {function} was not called" if function else "")
+    if notice := gate_notice(lock._caller):
+        return LockTimeout(f"{failure}. {notice}")
+    return LockTimeout(failure if function else f"{failure}. Call lock.describe() to see the current holder.")
+
+
+def gate_notice(caller: Caller) -> str:
+    """Return the group's reason for not granting locks yet. Never blocks.
+
+    Return "" if the group's latest reply gave no reason.
+    """
+    loop = caller.loop
+    return "" if loop is None else loop.engine.requests.gate.text(loop.clock())
+
+
+def check_delay(lock_delay: object) -> None:
+    if lock_delay is None:
+        return
+    if (
+        not isinstance(lock_delay, int | float)
+        or isinstance(lock_delay, bool)
+        or not 0 <= lock_delay <= DELAY_SECONDS_MAX
+    ):
+        raise ConfigurationError(
+            f"lock_delay={lock_delay!r} is invalid. Pass a number of seconds from 0 to {DELAY_SECONDS_MAX:g}, or None "
+            "to use session_ttl."
+        )
+
+
+def lock_delay(given: float | None, fenced: bool, loop: Loop, ttl: float | None = None) -> int:
+    """Return the lock-delay in nanoseconds, using the default if `given` is None."""
+    if given is None:
+        given = 0.0 if fenced else min(loop.engine.options.session_ttl, ttl or FOREVER, DELAY_SECONDS_MAX)
+    return int(given * NANOSECONDS)
+
+
+def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]] = ()) -> LockInfo:
+    now, permits = facts.time, facts.permits
+    holders = tuple(
+        Holder(shown(hold.owner), hold.session, hold.shared, hold.slot, hold.token, _seconds(now - hold.granted_at))
+        for hold in facts.holders
+    )
+    waiting = tuple(
+        WaiterInfo(shown(other.owner), other.session, other.shared, other.priority, _seconds(now - other.requested_at))
+        for other in facts.queue
+    )
+    taken = {holder.slot for holder in holders}
+    left = facts.delays_left(lock.shared)
+    delay = min(left.values(), default=0.0)
+    pinned = {slot: id for id, slot, shared in pins if slot not in taken and not (shared and lock.shared)}
+    if not facts.ready:
+        why = "the group is new or was just recovered, and is not granting locks yet"
+    elif permits not in (0, lock.permits):
+        why = f"it is in use with permits={permits}, and this handle has permits={lock.permits}"
+    elif pinned and (lock.permits == 1 or len(taken | pinned.keys()) >= lock.permits):
+        why = f"reserved until transaction {min(pinned.values())} is finished"
+    else:
+        why = _why(lock, holders, waiting, left)
+    return LockInfo(lock.name, permits, holders, waiting, delay, why, tuple(sorted({pin[0] for pin in pins})))
+
+
+def _why(lock: Lock, holders: tuple[Holder, ...], waiting: tuple[WaiterInfo, ...], left: dict[int, float]) -> str:
+    joins = lock.shared and holders and all(holder.shared for holder in holders)
+    if not joins and len(holders) >= lock.permits:
+        return "held by " + ", ".join(repr(holder.owner) for holder in holders)
+    if waiting:
+        return f"{len(waiting)} request(s) already waiting"
+    free = lock.permits - len(holders)
+    if not joins and len(left) >= free:
+        return f"in lock-delay for another {min(left.values()):.1f} s, because a holder was lost"
+    return ""
+
+
+def _seconds(nanoseconds: int) -> float:
+    return max(0.0, nanoseconds / NANOSECONDS)

@@ -1,0 +1,82 @@
+"""`coordinator.counter(...)`: a shared counter that any process can increment."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.checks import NAME_BYTES_MAX, check_name
+from coord._features.config_map import ConfigMap
+from coord.errors import ConfigurationError
+
+INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1
+
+
+class Counter:
+    """A shared 64-bit integer with atomic increments. `counter += 1` is never lost or counted twice."""
+
+    def __init__(self, coordinator: HasCaller | Caller, name: str, default: int = 0) -> None:
+        """Create a handle without sending a request. `default` is the initial value, and must match in all processes.
+
+        Raises ConfigurationError unless `default` is a signed 64-bit integer and `name` has 1 to 200 bytes in UTF-8.
+        """
+        name = check_name(name, "counter", NAME_BYTES_MAX)
+        if type(default) is not int or not INTEGER_MIN <= default <= INTEGER_MAX:
+            raise ConfigurationError(f"default={default!r} is invalid. Pass a signed 64-bit integer.")
+        self.name = name
+        self.default = default
+        self._caller = caller_of(coordinator)
+        self._config = ConfigMap(coordinator)
+        self._key = f"coord/counter/{name}"
+
+    @property
+    def value(self) -> int:
+        """The counter's value. It includes this coordinator's increments, but may miss recent ones by other processes.
+
+        A member reads its local copy without blocking. A client queries a member.
+        """
+        return self._checked(self._config.get(self._key, self.default))
+
+    def get(self, *, timeout: float | None = None) -> int:
+        """Return the value with a linearizable read. May block, and raises Unavailable without a quorum."""
+        return self._checked(self._config.get(self._key, self.default, linearizable=True, timeout=timeout))
+
+    def add(self, n: int = 1, *, timeout: float | None = None) -> int:
+        """Atomically add `n`, which may be negative, and return the sum.
+
+        Raises Unavailable if nothing was added, in which case a retry is safe. Raises OutcomeUnknown if `n` may have
+        been added or may still be. The counter does not retry in that case, and your own retry may count twice.
+
+        Raises OverflowError, without adding, if the sum does not fit in 64 bits. Raises TypeError if `n` or the stored
+        value is not an int.
+        """
+        if type(n) is not int:
+            raise TypeError(f"a counter can only be incremented by an int, not {n!r}")
+        result: int = self._config.update(
+            self._key, lambda value: self._sum(value, n), default=self.default, timeout=timeout
+        )
+        return result
+
+    def __iadd__(self, n: int) -> Counter:
+        self.add(n)
+        return self
+
+    def __isub__(self, n: int) -> Counter:
+        self.add(-n)
+        return self
+
+    def _sum(self, value: Any, n: int) -> int:
+        total = self._checked(value) + n
+        if not INTEGER_MIN <= total <= INTEGER_MAX:
+            raise OverflowError(
+                f"Counter {self.name!r} would reach {total}, which does not fit in 64 bits. Nothing was added."
+            )
+        return total
+
+    def _checked(self, value: Any) -> int:
+        if type(value) is not int:
+            # The message omits the value, which may be a secret.
+            raise TypeError(
+                f"counter {self.name!r} is not an integer: its key {self._key!r} was set to a {type(value).__name__}"
+            )
+        return value

@@ -1,0 +1,293 @@
+"""`coordinator.party(...)`: a named set of live processes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, unquote
+
+from coord._client.watches import PUT, Event, Watch
+from coord._consensus.machine import commands
+from coord._consensus.machine.records import KeyChange, KeyRecord
+from coord._consensus.machine.values import Value, decode_value, encode_value
+from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.checks import NAME_BYTES_MAX, check_name
+from coord._features.config_map import ConfigMap
+from coord._features.recipes.reconciler import Command, Reconciler
+from coord._platform.callbacks import check_ignored, check_sync
+from coord._platform.threads import copy_error
+from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
+
+if TYPE_CHECKING:
+    from coord._client.loop import Loop
+    from coord._client.view import ConfigReader
+
+
+class _PartyMembership(Reconciler):
+    """This coordinator's membership in one party. All of the coordinator's handles on the party share it.
+
+    The membership stays in `Caller.memberships` until the last handle has left and the key has been deleted.
+    """
+
+    def __init__(self, caller: Caller, key: str) -> None:
+        super().__init__(caller, key)
+        self._key = key
+        #: The handles that have joined, in that order, and their values.
+        self.claims: dict[Party, bytes] = {}
+        #: The stored key matches the claims.
+        self._settled = False
+        #: The claims come from the parent of this forked child. The parent may still have the key.
+        self._inherited = False
+        caller.register(self)
+
+    def inherit(self, party: Party, value: bytes) -> None:
+        """Rejoin the party in a forked child. `party` is a handle that joined before the fork."""
+        self.claims[party], self._inherited = value, True
+        self._caller.when_started(self._wake, f"party {party.name!r}")
+
+    def _carry_over(self, forked: bool) -> None:
+        claims, self.claims = self.claims, {}
+        if forked:
+            for party, value in claims.items():
+                party._get_membership().inherit(party, value)
+
+    def join(self, loop: Loop, party: Party, value: bytes, deadline: float) -> bool | None:
+        """Join on behalf of the handle `party`. On timeout, withdraw the attempt and return False.
+
+        Returns None if this membership has just ended, in which case the caller needs a new one.
+        """
+        is_new, joined = party not in self.claims or self._inherited, False
+        refusal: CoordError | None = None
+
+        def is_decided() -> bool:
+            # Read while holding the condition. After its release, another handle may join or leave and clear
+            # `_settled`.
+            nonlocal joined, refusal
+            joined, refusal = self._settled and party in self.claims, self._refusal
+            return self._settled or refusal is not None
+
+        try:
+            with self._condition:
+                if not self._is_registered():
+                    return None
+                self.claims.setdefault(party, value)
+                self._settled, self._refusal, self._inherited = False, None, False
+            self._wake(loop)
+            self._wait(loop, is_decided, deadline)
+            if refusal is not None and not joined:
+                raise copy_error(refusal)
+            return joined
+        finally:
+            if is_new and not joined:
+                self._drop(loop, party)
+
+    def leave(self, loop: Loop, party: Party, deadline: float) -> bool:
+        """Leave on behalf of the handle `party`. On timeout, return False and finish leaving in the background."""
+        self._drop(loop, party)
+        return self._wait(loop, lambda: self._settled or bool(self.claims), deadline)
+
+    def _drop(self, loop: Loop, party: Party) -> None:
+        with self._condition:
+            if self.claims.pop(party, None) is None:
+                return
+            self._settled = False
+        self._wake(loop)
+
+    def _wants_keys(self) -> bool:
+        return bool(self.claims)
+
+    def _is_registered(self) -> bool:
+        return self._caller.memberships.get(self._key) is self
+
+    def _plan(self, store: ConfigReader, session: int) -> Command | None:
+        if not self._is_registered():
+            return None  # a late wake-up must not delete the key of the membership that has replaced this one
+        record = store.get(self._key)
+        # A record of an older session does not count: it is about to be deleted.
+        present = record.value if record is not None and record.session == session else None
+        wanted = list(self.claims.values())[-1] if self.claims else None
+        self._idle, self._settled = wanted is None, present == wanted
+        if self._settled:
+            if self._idle:
+                del self._caller.memberships[self._key]
+            return None
+        if wanted is None:
+            return commands.delete, (self._key,)
+        if self._inherited and record is not None and record.session not in (0, session):
+            return None  # take the name over when the other process has left
+        return commands.put, (self._key, wanted, True)
+
+
+class Party:
+    """A named set of live processes, for example for service discovery.
+
+    A coordinator that has joined is listed until it leaves, stops or loses its session. It rejoins automatically once
+    it has a new session. A `with` statement joins on entry and leaves on exit.
+
+    Each coordinator is listed under its own name, or under the handle's `member` name, with a value such as an address.
+    If several handles of one coordinator join under the same name, the name is listed once, with the value of the
+    latest handle, until all of them have left.
+
+    With `coord.open(on_fork="attach")`, a forked child joins under its own name. If the handle has a `member` name, the
+    child takes that name over when the process that holds it leaves. After a restart, call `join` again.
+
+    Reads are plain reads (see `ConfigMap`). A dead process stays listed until its session expires, and a partitioned
+    member sees no changes.
+    """
+
+    def __init__(
+        self, coordinator: HasCaller | Caller, name: str, value: Value = None, *, member: str | None = None
+    ) -> None:
+        """Create a handle without sending a request.
+
+        value: the value to publish, which can be any config value.
+        member: the name under which this handle joins. Defaults to the coordinator's name.
+
+        Raises ConfigurationError unless each name has 1 to 200 bytes in UTF-8.
+        """
+        name = check_name(name, "party", NAME_BYTES_MAX)
+        if member is not None:
+            member = check_name(member, "party member", NAME_BYTES_MAX)
+        self.name = name
+        self._member = member
+        self._caller = caller_of(coordinator)
+        self._config = ConfigMap(coordinator)
+        self._prefix = f"coord/party/{name}/"
+        self._value = encode_value(value)
+
+    def join(self, timeout: float | None = None) -> None:
+        """Join the party, and block until this coordinator is listed.
+
+        On return, the coordinator is listed in its member's copy of the state and in every copy that is at least as
+        recent.
+
+        Raises OutcomeUnknown on timeout. The attempt is then withdrawn, but others may see this coordinator until the
+        withdrawal reaches the group. Raises Conflict if the key belongs to another session, ConfigurationError if the
+        party and member names are too long in combination, and QuotaExceeded at a limit. After an exception, this
+        handle has not joined.
+        """
+        timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
+        loop.check()
+        if (size := len(self._key().encode())) > commands.KEY_BYTES_MAX:
+            raise ConfigurationError(
+                f"The names of party {self.name!r} and its member are too long. After percent-encoding the member's "
+                f"name, the config key has {size} bytes, but the limit is {commands.KEY_BYTES_MAX}. Pass a shorter "
+                "`member=`."
+            )
+        deadline = self._caller.deadline(loop, timeout)
+        self._caller.require_time(timeout)
+        self._caller.await_session(deadline)
+        joined = None
+        while joined is None:
+            joined = self._get_membership().join(loop, self, self._value, deadline)
+        if not joined:
+            raise self._timeout_error(
+                "joined in time. The attempt is being withdrawn, but other processes may briefly see this member."
+            )
+
+    def leave(self, timeout: float | None = None) -> None:
+        """Leave the party. The coordinator stays in the party until all of its handles that joined have left.
+
+        Does nothing if this handle has not joined or the coordinator has stopped. Raises OutcomeUnknown on timeout, in
+        which case this coordinator leaves as soon as the group is reachable.
+        """
+        timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
+        deadline = self._caller.deadline(loop, timeout)
+        membership = self._membership()
+        try:
+            left = membership is None or membership.leave(loop, self, deadline)
+        except CoordError:
+            # The coordinator has stopped, so it leaves the party with its session.
+            return
+        if not left:
+            raise self._timeout_error("left in time. The member will leave as soon as the group is reachable.")
+
+    @property
+    def joined(self) -> bool:
+        """Whether this handle has joined and not left. Stays True if the session is lost, because the handle
+        rejoins."""
+        return self._membership() is not None
+
+    def members(self, *, linearizable: bool = False, timeout: float | None = None) -> dict[str, Any]:
+        """Return a dict of the party members' names and values, sorted by name and read at a single revision.
+
+        With `linearizable`, the result includes every change that finished before this call. The call may then block,
+        and raises Unavailable without a quorum.
+        """
+        _, rows = self._caller.config_as_of(linearizable, timeout).range(self._prefix)
+        return {member: decode_value(value) for member, value in self._present(rows)}
+
+    def __contains__(self, member: object) -> bool:
+        return member in self.members()
+
+    def __iter__(self) -> Iterator[str]:
+        """Iterate over the names of the party members in sorted order."""
+        return iter(self.members())
+
+    def __len__(self) -> int:
+        return len(self.members())
+
+    def watch(self, callback: Callable[[dict[str, Any]], object]) -> Watch:
+        """Call `callback(members)` on the callback thread, once now and then whenever the party changes.
+
+        Changes that occur while the callback runs are combined into one call. Exceptions are logged and the watch
+        continues. Call `close` on the result to stop.
+        """
+        check_sync(callback, "party.watch")
+        reported: list[tuple[str, bytes]] | None = None
+        read_at = -1
+
+        def on_change(event: Event) -> None:
+            nonlocal reported, read_at
+            # One read of the party covers all earlier events. A read for each would be quadratic when many leave.
+            if event.revision <= read_at:
+                return
+            revision, rows = self._caller.view.config.range(self._prefix)
+            present = self._present(rows)
+            try:
+                if reported != present:
+                    check_ignored(callback({member: decode_value(value) for member, value in present}), "party.watch")
+            finally:
+                # Updated after the callback, so that a child forked during the callback gets this event again.
+                reported, read_at = present, revision
+
+        watch = self._config.watch(self._prefix, initial=False, callback=on_change)
+        # An event for the first report, which is due even if the party is empty.
+        watch.begin_with(iter([KeyChange(PUT, self._prefix, None, 0, False)]))
+        return watch
+
+    def __enter__(self) -> Party:
+        self.join()
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        try:
+            self.leave()
+        except OutcomeUnknown:
+            if exception[0] is None:
+                raise
+
+    def _timeout_error(self, what: str) -> OutcomeUnknown:
+        text = f"Member {self._member or self._caller.name!r} of party {self.name!r} has not {what}"
+        return OutcomeUnknown(text, leader=self._caller.view.leader())
+
+    def _key(self) -> str:
+        # Names of parties may contain slashes, so the last part of the key must not.
+        return self._prefix + quote(self._member or self._caller.name, safe="")
+
+    def _get_membership(self) -> _PartyMembership:
+        """Return the coordinator's membership for this handle's party and member name, creating it if necessary."""
+        key = self._key()
+        membership: _PartyMembership = self._caller.memberships.setdefault(key, _PartyMembership(self._caller, key))
+        return membership
+
+    def _membership(self) -> _PartyMembership | None:
+        """Return the membership that this handle has joined, or None."""
+        membership: _PartyMembership | None = self._caller.memberships.get(self._key())
+        return membership if membership is not None and self in membership.claims else None
+
+    def _present(self, rows: list[tuple[str, KeyRecord]]) -> list[tuple[str, bytes]]:
+        parts = [(key[len(self._prefix) :], record) for key, record in rows]
+        # A key with a slash belongs to another party whose name starts with this party's name. A key without a session
+        # was written manually.
+        return sorted((unquote(part), record.value) for part, record in parts if "/" not in part and record.session)

@@ -1,0 +1,164 @@
+"""The handle that `coordinator.shards(...)` returns. It validates the arguments and starts this process's worker."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
+
+from coord._consensus.machine.commands import KEY_BYTES_MAX
+from coord._consensus.wire import shard_layout as keys
+from coord._consensus.wire.owner_names import shown
+from coord._consensus.wire.shard_layout import ITEMS_MAX, Layout
+from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.checks import check_name, check_number
+from coord._features.election import check_stopping
+from coord._features.lock import check_delay
+from coord._features.recipes.reconciler import seconds_left
+from coord._features.recipes.shards.ownership import Shard, ShardSettings
+from coord._features.recipes.shards.worker import Worker
+from coord._platform.callbacks import check_sync
+from coord.errors import ClosedError, ConfigurationError
+
+if TYPE_CHECKING:
+    from coord._client.loop import Loop
+
+Function = TypeVar("Function", bound=Callable[[Shard], object])
+
+
+class Shards:
+    """A thread-safe handle that distributes items evenly among the live workers. Each item has at most one owner.
+
+    A process that serves becomes a worker by calling `on_assigned`. So do its forked children that serve.
+    """
+
+    def __init__(
+        self,
+        coordinator: HasCaller | Caller,
+        name: str,
+        *,
+        count: int | None = None,
+        prefix: str | None = None,
+        stop_timeout: float = 20.0,
+        on_stuck: Literal["log", "abort"] | Callable[[Shard], object] = "log",
+        lock_delay: float | None = None,
+    ) -> None:
+        """Create a handle. See `Coordinator.shards` for the arguments."""
+        self.name = check_name(name, "shard set", keys.NAME_BYTES_MAX)
+        if "/" in self.name:
+            raise ConfigurationError(f"The shard set name {name!r} cannot contain '/'. Use '-' or '.' instead.")
+        check_stopping(stop_timeout, on_stuck)
+        check_delay(lock_delay)
+        self._settings = ShardSettings(
+            self.name, _check_layout(count, prefix), float(stop_timeout), on_stuck, lock_delay
+        )
+        self._caller = caller_of(coordinator)
+        self._function: Callable[[Shard], object] | None = None
+        self._worker: Worker | None = None
+        self._closed = False
+
+    def on_assigned(self, fn: Function) -> Function:
+        """Make this process a worker, and call `fn(shard)` on a separate thread for each item assigned to it.
+
+        Returns `fn` without blocking. The worker starts when the coordinator does, and again after each restart.
+
+        `fn` should return soon after `shard.stopping` is set, because the item cannot move until then. If `fn` returns
+        or raises earlier, this worker keeps the item and calls `fn` again after 1 s. The delay doubles up to 60 s, and
+        is reset by a call that lasts 60 s. Exceptions are logged.
+
+        Raises ConfigurationError if this coordinator already has a function for a shard set of this name, ClosedError
+        after `close`, and TypeError for a coroutine or generator function.
+        """
+        check_sync(fn, "on_assigned")
+        caller = self._caller
+        if caller.loop is not None:
+            caller.running_loop().check()
+        if self._closed:
+            raise ClosedError(f"Shard set {self.name!r} has been closed. Create another handle with `shards()`.")
+        if self._function is not None or caller.shards.setdefault(self.name, self) is not self:
+            raise ConfigurationError(
+                f"Shard set {self.name!r} already has a function in this process. Do all the work for an item in one "
+                "function, or use another name."
+            )
+        self._function = fn
+        caller.register(self)
+        caller.when_started(self._start, f"shards {self.name!r}", served=True)
+        return fn
+
+    def owners(self, *, timeout: float | None = None) -> dict[Any, str | None]:
+        """Return a dict that maps each item to its owner's name, or to None if it has no owner. Items are in order.
+
+        The result may be slightly stale, and a worker that died is listed until its session has ended. If the workers
+        use a different `count` or `prefix` from this handle, no item has an owner.
+
+        timeout: the limit for the whole call in seconds, after which it raises Unavailable. None uses
+            `default_timeout`. A client makes one query per item, so allow more time for many items on a slow network.
+        """
+        caller, layout = self._caller, self._settings.layout
+        timeout, loop = caller.await_start(timeout), caller.running_loop()
+        left = partial(seconds_left, loop, caller.deadline(loop, timeout))
+        stored = keys.read_plan(self.name, caller.config_as_of(False, left()).range(keys.key_prefix(self.name))[1])
+        items = range(layout) if isinstance(layout, int) else caller.config_as_of(False, left()).keys(layout)
+        owners: dict[Any, str | None] = dict.fromkeys(items)
+        if stored is not None and stored.layout == layout:
+            locks = {keys.lock_name(self.name, item): item for item in items if item in stored.assigned}
+            for lock, facts in caller.view.locks(list(locks), left()):
+                owners[locks[lock]] = shown(facts.holders[0].owner) if facts.holders else None
+        return owners
+
+    def close(self) -> bool:
+        """Hand all items over to other workers, and permanently stop being a worker.
+
+        This method is idempotent, and `owners` still works afterwards.
+
+        Blocks until all functions have returned and their locks are released, and then returns True. Returns False
+        after `stop_timeout` seconds, or if one of the functions is the caller. Each remaining lock is then released
+        when its function returns.
+        """
+        caller = self._caller
+        if os.getpid() != caller.pid:
+            caller.running_loop()  # raises ForkedError, unless the coordinator continues in this child
+        self._closed = True
+        if caller.shards.get(self.name) is self:
+            caller.shards.pop(self.name, None)
+        return self._worker is None or self._worker.close()
+
+    def __repr__(self) -> str:
+        state = "closed" if self._closed else "not a worker" if self._function is None else "worker"
+        return f"<coord.Shards {self.name!r} of {self._caller.name!r}, {keys.describe(self._settings.layout)}, {state}>"
+
+    def _start(self, loop: Loop) -> None:
+        if self._closed or self._function is None:
+            return
+        self._worker = worker = Worker(self._caller, loop, self._settings, self._function)
+        if self._closed or self._caller.jobs.stopping:
+            worker.begin_close()  # a concurrent `close` or `stop` may have missed it
+
+    def _carry_over(self, forked: bool) -> None:
+        worker, self._worker = self._worker, None
+        if forked and worker is not None:
+            worker.forget_parent()
+        if not self._closed:
+            self._caller.when_started(self._start, f"shards {self.name!r}", served=True)
+
+
+def _check_layout(count: int | None, prefix: str | None) -> Layout:
+    if count is not None and prefix is None:
+        if isinstance(count, int) and count > ITEMS_MAX:
+            raise ConfigurationError(
+                f"count={count} is too large. The limit is {ITEMS_MAX} items. Hash your keys into fewer items with a "
+                "stable hash such as zlib.crc32."
+            )
+        check_number("count", count, 1, ITEMS_MAX)
+        return int(count)
+    if count is not None or prefix is None:
+        given = "neither" if prefix is None else "both"
+        raise ConfigurationError(f"shards() requires exactly one of `count` and `prefix`, but got {given}.")
+    prefix = check_name(prefix, "prefix", KEY_BYTES_MAX)
+    if keys.KEYS.startswith(prefix) or prefix.startswith(keys.KEYS):
+        raise ConfigurationError(
+            f"prefix={prefix!r} overlaps {keys.KEYS!r}, where coord stores shard assignments. Use a prefix such as "
+            "'tenants/'."
+        )
+    return prefix

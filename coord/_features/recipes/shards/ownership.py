@@ -1,0 +1,173 @@
+"""Ownership of a single item. A worker campaigns for an item's lock for as long as the item is assigned to it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, Protocol
+
+from coord._client.lock_request import NEW, SUBMITTED
+from coord._consensus.wire.shard_layout import Item, Layout, lock_name
+from coord._features.calls.caller import Caller
+from coord._features.candidate import RESIGNED, Candidate
+from coord._features.election_term import Term
+from coord._features.hold import request_of
+from coord._features.leadership import Leadership
+from coord._platform.callbacks import check_ignored
+from coord._platform.logs import Log
+from coord.errors import LeadershipLost
+
+if TYPE_CHECKING:
+    from coord._client.loop import Loop
+    from coord._platform.threads import Dispatcher
+
+_log = Log("coord.shards")
+
+#: The first and the longest delay before a function is called again, in seconds.
+_RETRY_SECONDS_MIN, _RETRY_SECONDS_MAX = 1.0, 60.0
+
+
+class Shard(Leadership):
+    """A worker's ownership of one item. It extends `Leadership` with `item`, and its `name` is the item's lock name.
+
+    `stopping` is set when the item moves to another worker, the item's key is deleted, the worker closes, or the lock
+    is lost. `release()` also sets `stopping`. If the item is still assigned to this worker after a release, the worker
+    requests it again after `session_ttl`.
+    """
+
+    _kind = "shard"
+    #: A number from 0 to `count - 1`, or a whole key of the config map, including the `prefix`.
+    item: Any
+
+
+@dataclass(frozen=True)
+class ShardSettings:
+    """The validated arguments of `Coordinator.shards`."""
+
+    name: str
+    layout: Layout
+    stop_timeout: float
+    on_stuck: Literal["log", "abort"] | Callable[[Any], object]
+    lock_delay: float | None
+
+
+class ItemWorker(Protocol):
+    """The part of a `Worker` that `ItemCandidate` uses."""
+
+    settings: ShardSettings
+    function: Callable[[Shard], object]
+    #: Starts the items' threads, because the loop's thread must not wait for hundreds of them.
+    starter: Dispatcher
+
+    def may_work(self, session: int) -> bool: ...
+
+    def discard(self, item: Item, candidate: ItemCandidate) -> None: ...
+
+
+@dataclass
+class _CandidateHandle:
+    name: str
+    priority: int = 0
+    failures: int = 0
+
+
+class WorkerCandidate(Candidate):
+    """A candidate that a worker controls from the loop's thread. It is not listed in `Caller.elections`."""
+
+    def __init__(
+        self, caller: Caller, loop: Loop, name: str, settings: ShardSettings, lock_delay: float | None
+    ) -> None:
+        stopping: dict[str, Any] = {"stop_timeout": settings.stop_timeout, "on_stuck": settings.on_stuck}
+        super().__init__(_CandidateHandle(name), caller, value=b"", lock_delay=lock_delay, ttl=None, **stopping)
+        self._loop = loop
+
+    def set_wanted(self, wanted: bool) -> None:
+        """Request the lock if `wanted` is true. Otherwise stop the work and release the lock.
+
+        Runs on the loop's thread.
+        """
+        if wanted != self.wanted:
+            self.wanted = wanted
+            self._run_locked(self._withdraw, None if wanted else self.term, RESIGNED, "")
+
+    def _unregister(self) -> None:
+        """Do nothing, because this candidate is not registered anywhere and owns no threads."""
+
+
+class ItemCandidate(WorkerCandidate):
+    """Holds an item's lock, and calls the worker's function repeatedly until the ownership ends."""
+
+    _start_verb = _end_verb = "owns"
+    _noun = "shard"
+
+    def __init__(self, caller: Caller, loop: Loop, worker: ItemWorker, item: Item) -> None:
+        settings = worker.settings
+        super().__init__(caller, loop, lock_name(settings.name, item), settings, settings.lock_delay)
+        self._worker, self._item = worker, item
+
+    def is_unanswered(self) -> bool:
+        """Return whether the lock request is still waiting for the group to grant or queue it."""
+        return self.term is not None and request_of(self.term.leadership).state in (NEW, SUBMITTED)
+
+    def _new_leadership(self, *arguments: Any, **keywords: Any) -> Shard:
+        shard = Shard(*arguments, name=self.name, **keywords)
+        shard.item = self._item
+        return shard
+
+    def _unregister(self) -> None:
+        self._worker.discard(self._item, self)
+
+    def _release(self) -> None:
+        if (term := self.term) is not None:
+            term.failed = True  # otherwise a function that always releases would be called without a pause
+            self.end_term_soon(self._attached_loop, term)
+
+    def _begin_work(self, term: Term) -> None:
+        self._start_call(term, _RETRY_SECONDS_MIN)
+
+    def _start_call(self, term: Term, delay: float) -> None:
+        """Call the worker's function on a new thread. After the call ends, wait `delay` seconds before the next
+        call."""
+        loop = self._attached_loop
+        if term.ending:
+            return
+        if term.leadership.stopping.is_set():
+            self._release()  # the function has set `stopping` itself, so no further call could work in this term
+            return
+        if not self._worker.may_work(request_of(term.leadership).session):
+            loop.later(_RETRY_SECONDS_MIN, partial(self._run_locked, self._start_call, term, delay))
+            return
+        term.tasks += 1
+        thread = loop.executor(self.name)
+        self._worker.starter.run(partial(thread.run, partial(self._work, term, partial(self._call, thread, delay))))
+
+    def _call(self, thread: Dispatcher, delay: float, term: Term) -> None:
+        """Call the worker's function once, and schedule the next call. Runs on the item's thread."""
+        loop, shard = self._attached_loop, term.leadership
+        assert isinstance(shard, Shard)
+        started = loop.clock()
+        try:
+            if shard.held() and not shard.stopping.is_set():
+                check_ignored(self._worker.function(shard), "on_assigned")
+        except BaseException as error:
+            if shard.held() or not isinstance(error, LeadershipLost):
+                loop.engine.counters.hook_failed()
+                _log.exception("%s: the on_assigned function for %r raised an exception.", loop.name, self.name)
+        if loop.clock() - started >= _RETRY_SECONDS_MAX:
+            delay = _RETRY_SECONDS_MIN
+        if not term.ending:
+            loop.later(delay, partial(self._run_locked, self._start_call, term, min(2 * delay, _RETRY_SECONDS_MAX)))
+        thread.close()
+
+    def set_wanted(self, wanted: bool) -> None:
+        loop, term = self._attached_loop, self.term
+        if self.wanted and not wanted and term is not None and term.tasks:
+            # No caller waits for a move, so only this timer can report a function that blocks it.
+            loop.later(self._stop_timeout, partial(loop.dispatcher.run, partial(self._report_slow_stop, term)))
+        super().set_wanted(wanted)
+
+    def _report_slow_stop(self, term: Term) -> None:
+        if not term.finished and not term.expired:
+            what = f"is still running {self._stop_timeout:g} s after it was asked to stop, so the item cannot move"
+            self._log_stuck(term, what, self._attached_loop.name)

@@ -1,0 +1,237 @@
+"""Opens watches, runs their callbacks, and resumes them in a forked child."""
+
+from __future__ import annotations
+
+import math
+import threading
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from numbers import Real
+
+from coord._client.loop import Loop
+from coord._client.view import GroupView
+from coord._client.watches import Event, Watch
+from coord._consensus.machine import commands
+from coord._consensus.machine.records import KeyChange
+from coord._consensus.machine.values import decode_value
+from coord._features.calls.caller import Caller
+from coord._features.calls.remote_view import Position, RemoteView
+from coord._platform import forks
+from coord._platform.callbacks import check_ignored, check_sync
+from coord._platform.logs import blocking_logger
+from coord._platform.strings import plain
+from coord._platform.threads import Task, Waitable, attempt
+from coord.errors import ClosedError, CoordError, ForkedError
+
+#: Events that one watch's callback gets before the callbacks of other watches run.
+_EVENTS_PER_TASK = 100
+
+_log = blocking_logger("coord.config")
+
+#: Held while an event moves from its watch to `_WatchSource._delivering`, so that a forked child finds it in one of
+#: them.
+_taking = forks.ForkGuard()
+
+
+class _WatchSource:
+    """Connects one watch to the current run of its coordinator. The watch keeps this object alive."""
+
+    def __init__(self, caller: Caller, callback: Callable[[Event], object] | None) -> None:
+        self._caller, self._callback = caller, callback
+        #: None in a forked child, until it has attached.
+        self._loop: Loop | None = caller.running_loop()
+        self._view: GroupView = caller.view
+        self._find: Callable[[], Watch | None] = lambda: None
+        #: Where the parent's subscription was at the fork, or why the watch cannot continue.
+        self._position: Position | CoordError | None = None
+        #: The event that the callback has not finished yet, and the thread that runs the callback.
+        self._delivering: tuple[Event, int] | None = None
+
+    def open(
+        self,
+        prefix: str,
+        from_revision: int | None,
+        initial: bool,
+        conflate: bool,
+        timeout: float | None,
+        notify: Callable[[Watch], None] | None,
+        exact: bool,
+    ) -> Watch:
+        prefix = plain(prefix)
+        _check_arguments(prefix, from_revision, timeout)
+        if exact:
+            commands.check_key(prefix)
+        watch = Watch(
+            prefix,
+            exact=exact,
+            conflate=conflate,
+            timeout=timeout,
+            decode=self._decode,
+            notify=None if notify is None else lambda: notify(watch),
+            on_close=self._unwatch,
+            wait_for=self._wait_for,
+        )
+        self._find = weakref.ref(watch)
+        try:
+            self._view.watch(watch, from_revision, initial)
+        except BaseException:
+            # The watch could otherwise still start later, without a reader.
+            watch.close()
+            raise
+        self._caller.register(self)
+        return watch
+
+    def run(self, task: Task) -> None:
+        """Run `task` on the callback thread, or on this thread if there is no callback thread."""
+        if (loop := self._loop) is None:
+            attempt(task)
+        else:
+            loop.dispatcher.run(task)
+
+    def deliver_soon(self, watch: Watch) -> None:
+        self.run(partial(self._deliver, watch))
+
+    def _deliver(self, watch: Watch) -> None:
+        assert self._callback is not None
+        thread = threading.get_ident()
+        for _ in range(_EVENTS_PER_TASK):
+            try:
+                with _taking.lock:
+                    event = watch.take() if self._delivering is None else self._delivering[0]
+                    if event is None:
+                        return
+                    self._delivering = event, thread
+            except CoordError as error:
+                if not isinstance(error, ClosedError):
+                    _log.warning("The watch on prefix %r has ended: %s", watch.prefix, error)
+                watch.close()
+                return
+            try:
+                check_ignored(self._callback(event), "watch(callback=...)")
+            except KeyboardInterrupt:
+                raise
+            except BaseException:
+                _log.exception("The watch callback for prefix %r raised an error. The watch continues.", watch.prefix)
+            finally:
+                self._delivering = None
+        self.deliver_soon(watch)
+
+    def _decode(self, change: KeyChange) -> Event:
+        # The reader may get the key next, and a client's cache receives the change separately from the watch.
+        self._view.saw(change.revision)
+        value = None if change.record is None else decode_value(change.record.value)
+        return Event(change.kind, change.key, value, change.revision)
+
+    def _unwatch(self, watch: Watch) -> None:
+        if self._loop is None:
+            self._delivering = None
+        else:
+            self._view.unwatch(watch)
+
+    def _wait_for(self, waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> object:
+        if predicate():
+            return True
+        # A forked child attaches here, or raises ForkedError below.
+        started, left = self._caller.try_start(-1 if seconds is None else max(0.0, seconds))
+        if not started:
+            return False
+        return self._caller.running_loop().wait_for(waits, predicate, None if seconds is None else left)
+
+    def _carry_over(self, forked: bool) -> None:
+        watch = self._find()
+        if watch is None or watch.is_over:
+            return
+        if not forked:
+            self._find = lambda: None  # the watch ended with the previous run, even if its reader has not noticed
+            if self._loop is None:
+                self._end(watch, ClosedError(f"{self._caller.name!r} has been stopped."))
+            return
+        if self._loop is not None:
+            assert isinstance(self._view, RemoteView), "only a coord.open handle can continue in a forked child"
+            self._loop, self._position = None, self._view.detach(watch)
+        if self._delivering is not None and self._delivering[1] == threading.get_ident():
+            # Otherwise the callback would fork again in this child, and in each of its children.
+            self._position = ForkedError("This watch cannot continue in a child process that its callback forked.")
+        resumes = self._callback is not None and not isinstance(self._position, CoordError)
+        self._caller.when_started(partial(self._resume, watch), f"the watch on {watch.prefix!r}" if resumes else "")
+
+    def _resume(self, watch: Watch, loop: Loop) -> None:
+        view = self._caller.view
+        assert isinstance(view, RemoteView)
+        self._loop, self._view = loop, view
+        position, self._position = self._position, None
+        if isinstance(position, CoordError):
+            self._end(watch, position)
+        elif not watch.closed:
+            watch.notify_again()
+            if position is not None:
+                view.resume(watch, position)
+
+    def _end(self, watch: Watch, error: CoordError) -> None:
+        """End a watch that was not resumed. Its inherited events are dropped, because the parent delivers them."""
+        self._delivering = None
+        watch.abort(error)
+
+
+def _check_arguments(prefix: object, from_revision: object, timeout: object) -> None:
+    if not isinstance(prefix, str):
+        raise TypeError(f"prefix={prefix!r} is invalid. Pass a str.")
+    if from_revision is not None and (type(from_revision) is not int or not 1 <= from_revision <= commands.SIGNED_MAX):
+        raise ValueError(f"from_revision={from_revision!r} is invalid. Pass a revision from 1 to 2**63 - 1.")
+    if timeout is not None and (not isinstance(timeout, Real) or math.isnan(timeout)):
+        raise ValueError(f"timeout={timeout!r} is invalid. Pass a number of seconds, or None for no limit.")
+
+
+def open_watch(
+    caller: Caller,
+    prefix: str,
+    from_revision: int | None,
+    initial: bool,
+    conflate: bool,
+    timeout: float | None,
+    notify: Callable[[Watch], None] | None,
+    exact: bool = False,
+) -> Watch:
+    """Open a watch that the caller polls with `Watch.take`.
+
+    notify: called on any thread when events are available, and not again until all are taken. It must not block.
+    """
+    return _WatchSource(caller, None).open(prefix, from_revision, initial, conflate, timeout, notify, exact)
+
+
+def watch_keys(
+    caller: Caller,
+    prefix: str,
+    *,
+    from_revision: int | None,
+    initial: bool,
+    conflate: bool,
+    timeout: float | None,
+    callback: Callable[[Event], object] | None,
+    exact: bool,
+    on_end: Callable[[CoordError | None], object] | None,
+) -> Watch:
+    """Implement `ConfigMap.watch`."""
+    if callback is not None:
+        check_sync(callback, "watch(callback=...)")
+    if on_end is not None:
+        check_sync(on_end, "watch(on_end=...)")
+        if prefix:
+            commands.check_key(prefix)  # a client never subscribes to an invalid prefix, so on_end would never run
+    source = _WatchSource(caller, callback)
+    notify = None if callback is None else source.deliver_soon
+    watch = source.open(prefix, from_revision, initial, conflate, timeout, notify, exact)
+    if on_end is not None:
+        pending = [on_end]
+
+        def report(error: CoordError | None) -> None:
+            with suppress(IndexError):
+                fn = pending.pop()
+                source.run(lambda: check_ignored(fn(error), "watch(on_end=...)"))
+
+        watch.when_over(report)
+        # A watch without a callback also ends when it is garbage-collected, for example after its `for` loop exits.
+        weakref.finalize(watch, report, None).atexit = False
+    return watch

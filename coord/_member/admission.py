@@ -1,0 +1,139 @@
+"""Responds to join requests. On the leader, it also decides whether to add a new member or replace an existing one.
+
+An unused name is added. A name in use is reassigned to a process without data only if the existing member is
+unresponsive and messages to its address reach the new process. Unresponsiveness alone is not enough, because the member
+may be partitioned or restarting.
+
+An elastic group (`voters=`) adds learners, up to a limit. Its data directories are disposable, so an unresponsive
+member's name can also be reassigned to a process at another address, if DNS lists that address.
+
+This module is stateless. The process repeats its request until it is in contact with a leader, and each request is
+evaluated against the current state.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from coord._consensus.raft.membership import ADD, REPLACE, MemberChange, placeholder_name
+from coord._consensus.raft.membership_changes import record_address
+from coord._consensus.wire.frame import Identity
+from coord._consensus.wire.peer_codec import TEXT_BYTES_MAX
+from coord._consensus.wire.peer_messages import Introduction, SeedStatus, Seek
+from coord._member.elastic.spares import Spares
+from coord._member.joining import JoinContext, Joining
+from coord._member.seeds import Seeds
+from coord._platform.logs import Log
+from coord.errors import ConfigurationError
+from coord.transports.address import parse_peer
+
+_log = Log("coord.raft")
+
+#: How long a member must be unresponsive before it is replaced, in multiples of the maximum election timeout. A member
+#: whose address has changed reports its new address within one timeout.
+_SILENT_TIMEOUTS = 2
+_WAIT = SeedStatus.MEMBER, ""
+
+
+class _HasSpares(Protocol):
+    waiting: Spares
+
+
+class AdmissionContext(JoinContext, Protocol):
+    @property
+    def seeds(self) -> Seeds: ...
+
+    @property
+    def elastic(self) -> _HasSpares | None: ...
+
+    @property
+    def joining(self) -> Joining: ...
+
+
+def answer(replica: AdmissionContext, sender: Identity, seek: Seek) -> tuple[SeedStatus, str]:
+    """Handle a join request. Return the status and the text of the response."""
+    core, name = replica.core, sender.name
+    if not is_address(seek.address):
+        return SeedStatus.REFUSES, f"{seek.address!r} is not an address that other members can connect to"
+    index, committed = core.history.at(core.commit)
+    record = committed.members.get(name)
+    if 0 < seek.belonged < index and (record is None or record.incarnation != sender.incarnation):
+        return SeedStatus.REMOVED, (
+            f"member {name!r} was removed from the group or replaced. To rejoin, restart it with "
+            "an empty data directory"
+        )
+    if sender.group_number and core.membership.has(name, sender.incarnation):
+        replica.joining.introduced(sender, Introduction(0, seek.group, False, seek.address))
+        record_address(core, replica.now, name, sender.incarnation, seek.address)
+    if core.is_established_leader and not seek.belonged:
+        # The sender may still have entries, from a leader whose membership change was rolled back.
+        return _admit(replica, sender, seek)
+    return SeedStatus.MEMBER, replica.joining.peers().get(core.leader or "", "")
+
+
+def is_address(text: str) -> bool:
+    try:
+        parse_peer(text)
+    except ConfigurationError:
+        return False
+    return True
+
+
+def _admit(replica: AdmissionContext, sender: Identity, seek: Seek) -> tuple[SeedStatus, str]:
+    core, name = replica.core, sender.name
+    record = core.membership.members.get(name)
+    if record is not None and record.incarnation == sender.incarnation:
+        return _WAIT
+    if core.history.names(name, sender.incarnation):
+        status = SeedStatus.REFUSES if replica.elastic is None else SeedStatus.REMOVED
+        return status, (
+            f"this data directory belonged to member {name!r}, which was removed or replaced. Use an empty directory"
+        )
+    if record is None:
+        if replica.elastic is not None and not replica.elastic.waiting.has_room_for(name):
+            return SeedStatus.SPARE, _addresses(replica)
+        return _change(replica, ADD, name, seek.address)
+    address = replica.joining.address_of(name, record)
+    timeout = _SILENT_TIMEOUTS * replica.options.election_timeout[1]
+    progress = core.progress_of(name)
+    silent = progress is not None and replica.now - progress.contact > timeout
+    if not record.incarnation and not record.has_vote and silent and address != seek.address:
+        return _change(replica, REPLACE, name, seek.address)  # no process has ever joined under this name
+    if address != seek.address:
+        dns = replica.seeds.dns
+        if replica.elastic is not None and silent and (dns is None or seek.address in dns(True).addresses):
+            # Otherwise an unresponsive voter would block the only process that can replace it.
+            return _change(replica, REPLACE, name, seek.address)
+        return SeedStatus.REFUSES, (
+            f"the name {name!r} is taken by the member at {address}. Choose another name. If that member is "
+            "permanently lost, replace or remove it"
+        )
+    if silent and record.incarnation and seek.succeeds == record.incarnation:
+        return _change(replica, REPLACE, name, address)
+    return _WAIT
+
+
+def _addresses(replica: AdmissionContext) -> str:
+    """Return the members' addresses, separated by spaces.
+
+    Voters are listed first. Addresses that do not fit in a response are omitted.
+    """
+    members, text = replica.core.membership.members, ""
+    for name in sorted(members, key=lambda name: not members[name].voter):
+        longer = f"{text} {replica.joining.address_of(name, members[name])}".strip()
+        if len(longer.encode()) <= TEXT_BYTES_MAX:
+            text = longer
+    return text
+
+
+def _change(replica: AdmissionContext, kind: str, name: str, address: str) -> tuple[SeedStatus, str]:
+    core = replica.core
+    # In an elastic group, the role policy decides on promotions. Only a voter's successor is promoted directly.
+    learner = replica.elastic is not None and name not in (
+        *core.voters,
+        *map(placeholder_name, core.membership.placeholders),
+    )
+    verdict = replica.membership_requests.attempt(MemberChange(kind, name, core.history.latest_index, address, learner))
+    if verdict.index:
+        _log.info("%s: starting membership change '%s %s' after a join request from %s", core.name, kind, name, address)
+    return _WAIT if verdict.index or verdict.again else (SeedStatus.REFUSES, verdict.reason)

@@ -1,0 +1,280 @@
+"""Ends a session as soon as its process is known to be dead. Other clients then need not wait for the session's TTL.
+
+Like any other session close, this goes through the log. The locks are granted to the next waiters immediately, because
+a dead process can no longer act. Its requests to other systems may still be in flight, which is what fencing tokens
+protect against.
+
+Members on the same machine also monitor each other. When one dies, the others do the cleanup that its next process
+would do: they end its session once no program relies on it, and monitor the processes that were attached to it.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from coord._consensus.machine import commands
+from coord._consensus.raft.batch import encode_entry
+from coord._consensus.storage.directory import belongs_to
+from coord._consensus.storage.liveness import is_dead, sweep
+from coord._consensus.wire.client_messages import Alive
+from coord._consensus.wire.frame import Identity
+from coord._consensus.wire.peer_messages import MemberAlive
+from coord._consensus.wire.version import active
+from coord._member import lease_file
+from coord._member.clients.context import ClientService
+from coord._member.context import MemberContext
+from coord._member.snapshots import Background
+from coord._platform.logs import Log
+from coord._platform.processes import ExitWatcher, ProcessIdentity, ProcessRegistry, attached, this_process
+
+if TYPE_CHECKING:
+    from coord._member.clients.connections import AttachedClient
+
+_log = Log("coord.session")
+
+#: The file in a data directory that lists the processes attached to the member.
+CLIENTS = "clients"
+#: Seconds for which ending a dead owner's session is retried. This is the maximum session TTL.
+_RETRY_SECONDS = 300.0
+#: Heartbeats until the close is proposed again, because a failing leader may lose a proposal.
+_RETRY_HEARTBEATS = 4
+#: Seconds between announcements of this member's process to the others, some of which may have restarted since.
+_ANNOUNCE_SECONDS = 5.0
+
+
+class _Neighbour(NamedTuple):
+    """Another member on this machine, with the process details that it announced."""
+
+    incarnation: int
+    process: ProcessIdentity
+    #: Its own session.
+    session: int
+    #: Its data directory, which must be readable by this process.
+    directory: str
+
+
+class _DeadMemberState(NamedTuple):
+    """The state that a dead member left in its data directory."""
+
+    #: Programs may rely on its locks until this time on `coord._platform.clock`.
+    leases_until: float
+    #: The processes that were attached to it, by owner.
+    attached: Mapping[str, ProcessIdentity]
+
+
+class DeadOwners:
+    """Ends the sessions of owners whose processes have died.
+
+    This member's state may lag behind the leader's. It therefore keeps checking for `_RETRY_SECONDS` after a process
+    dies, and proposes closing any session of that owner that it finds.
+    """
+
+    def __init__(self, replica: MemberContext, service: ClientService) -> None:
+        self._replica, self._service = replica, service
+        #: None until `watch` is called. No death is detected before that.
+        self._deaths: ExitWatcher | None = None
+        self._background: Background | None = None
+        self._attached = ProcessRegistry(None)
+        #: The member's data directory, and the system's boot ID.
+        self._directory: str | None = None
+        self._boot = ""
+        #: The processes of clients that disconnected while their session was open, by owner.
+        self._disconnected: dict[str, ProcessIdentity] = {}
+        #: By name.
+        self._neighbours: dict[str, _Neighbour] = {}
+        #: The process details that this member announces to the others, or None if it announces nothing.
+        self._announcement: tuple[int, int, str] | None = None
+        self._own_session: Callable[[], int] = int
+        self._announced_session, self._announce_at = 0, 0.0
+        #: The time to give up and the time of the next attempt, by (owner, session). Session 0 matches any session.
+        self._owners: dict[tuple[str, int], list[float]] = {}
+
+    def __len__(self) -> int:
+        return len(self._owners)
+
+    def watch(
+        self, deaths: ExitWatcher, background: Background, directory: str | None, own_session: Callable[[], int]
+    ) -> None:
+        """Start monitoring processes for exit. This includes the clients that were attached to this member before it
+        restarted, because they may have died in the meantime.
+
+        `directory` is the absolute path of the member's data directory. If it is None, nothing is announced to other
+        members. `own_session` returns the member's open session, or 0 if there is none."""
+        self._deaths, self._background, self._own_session = deaths, background, own_session
+        self._attached = ProcessRegistry(os.path.join(directory, CLIENTS) if directory is not None else None)
+        process = this_process()
+        self._directory, self._boot = directory, _boot_of(process)
+        if directory is not None and process is not None:
+            self._announcement = process.pid, process.started, f"{process.host} {directory}"
+        for process in self._attached.begin():
+            self._end_earlier_sessions(process)
+            deaths.watch(process)
+        if directory is not None:
+            sweep(directory)
+
+    # -- clients
+
+    def alive(self, client: AttachedClient, message: Alive) -> None:
+        """Start monitoring the client's process, if it runs on this machine. This happens once per connection."""
+        process = ProcessIdentity(message.host, message.pid, message.started)
+        if self._deaths is not None and client.process is None and self._deaths.is_running(process):
+            client.process = process
+            self._end_earlier_sessions(process)
+            self._disconnected.pop(client.name, None)
+            self._attached.add(client.name, process)
+            self._deaths.watch(process)
+
+    def _end_earlier_sessions(self, process: ProcessIdentity) -> None:
+        """End the process's earlier sessions, which are left over from before an exec call or a container restart."""
+        if self._directory is None or _boot_of(process) != self._boot:
+            return
+        for owner in self._attached.of(process):
+            if is_dead(self._directory, owner.rpartition("~")[2]):
+                self._attached.remove(owner)
+                self._disconnected.pop(owner, None)
+                self.add(owner)
+
+    def forget(self, client: AttachedClient) -> None:
+        """Record that the client has disconnected.
+
+        An exiting process may disconnect before it releases its locks. The process is therefore monitored until its
+        session ends.
+        """
+        if client.process is not None:
+            self._disconnected[client.name] = client.process
+            self._release_disconnected()
+
+    def _release_disconnected(self) -> None:
+        """Stop monitoring the processes whose clients have disconnected and no longer have a session."""
+        for owner, process in list(self._disconnected.items()):
+            if not self._replica.machine.session_of(owner):
+                del self._disconnected[owner]
+                self._attached.remove(owner)
+                self._release_process(process)
+
+    def _release_process(self, process: ProcessIdentity) -> None:
+        """Stop monitoring the process, unless it still runs a session owner or another member."""
+        assert self._deaths is not None, "watch() has not been called"
+        if not self._attached.of(process) and all(process != other.process for other in self._neighbours.values()):
+            self._deaths.unwatch(process)
+
+    # -- members
+
+    def _announce(self) -> None:
+        """Announce this member's process to the other members."""
+        replica, session = self._replica, self._own_session()
+        due = replica.now >= self._announce_at or session != self._announced_session
+        if (
+            self._announcement is None
+            or not session
+            or not due
+            or not active("member processes", replica.machine.protocol)
+        ):
+            return
+        self._announced_session, self._announce_at = session, replica.now + _ANNOUNCE_SECONDS
+        for name, record in replica.core.membership.members.items():
+            # A member that has never connected does not know yet which group it belongs to.
+            if record.incarnation and name != replica.identity.name:
+                replica.send(name, MemberAlive(0, session, *self._announcement))
+
+    def member_alive(self, sender: Identity, message: MemberAlive) -> None:
+        """Handle another member's process announcement, and monitor that process if it runs on this machine."""
+        host, _, directory = message.place.partition(" ")
+        process = ProcessIdentity(host, message.pid, message.started)
+        known = self._replica.core.membership.has(sender.name, sender.incarnation)
+        before = self._neighbours.get(sender.name)
+        seen = before is not None and before.process == process
+        if self._deaths is None or not known or not (seen or self._deaths.is_running(process)):
+            return
+        self._neighbours[sender.name] = _Neighbour(sender.incarnation, process, message.session, directory)
+        if before is not None and before.process != process:
+            self._release_process(before.process)
+        self._deaths.watch(process)
+
+    def _on_member_death(self, name: str, member: _Neighbour) -> None:
+        """Read a dead member's data directory and clean up on its behalf.
+
+        The member would do the same cleanup itself if it restarted.
+        """
+        assert self._background is not None, "watch() has not been called"
+        # Read on a background thread, because a disk problem may be what killed the other member.
+        self._background(lambda: partial(self._take_over, name, member, _read_dead_member(member)))
+
+    def _take_over(self, name: str, member: _Neighbour, state: _DeadMemberState | None) -> None:
+        """Clean up after a dead member. `state` is None if its data directory is unreadable by this process."""
+        assert self._deaths is not None, "watch() has not been called"
+        if state is None:
+            own = self._replica.identity.name
+            _log.info(
+                "%s: member %s appears dead, but its data directory is unreadable. Its session will expire normally.",
+                own,
+                name,
+            )
+            return
+        self.add(name, member.session, state.leases_until)
+        for owner, process in state.attached.items():
+            # A client's owner name is unique to one process, but a member's is not.
+            if "~" in owner and process.host == member.process.host:
+                self._disconnected[owner] = process
+                self._attached.add(owner, process)
+                self._deaths.watch(process)
+
+    # -- dead processes
+
+    def on_process_death(self, process: ProcessIdentity) -> None:
+        """End the sessions of a process that is known to be dead, and remove its clients."""
+        for owner in self._attached.of(process):
+            self._attached.remove(owner)
+            self._disconnected.pop(owner, None)
+            self.add(owner)
+            if self._directory is not None:
+                is_dead(self._directory, owner.rpartition("~")[2])  # also removes the liveness lock file
+        for client in [client for client in self._service.clients.values() if client.process == process]:
+            self._service.forget(client)
+        for name, member in list(self._neighbours.items()):
+            if member.process == process:
+                del self._neighbours[name]
+                self._on_member_death(name, member)
+
+    def add(self, owner: str, session: int = 0, not_before: float = 0.0) -> None:
+        """End the session of `owner`, whose process has died. If other processes may use the same owner name, pass
+        `session` to end only that session."""
+        now = self._replica.now
+        self._owners.setdefault((owner, session), [now + _RETRY_SECONDS, max(now, not_before)])
+        self.housekeep()
+
+    def housekeep(self) -> None:
+        """Propose closing the sessions of dead owners, and announce this member's process to the other members. Called
+        once per heartbeat, and whenever a monitored process dies."""
+        replica = self._replica
+        now = replica.now
+        if self._disconnected:
+            self._release_disconnected()
+        if replica.core.leader is None:
+            return
+        self._announce()
+        for (owner, only), times in list(self._owners.items()):
+            session = replica.machine.session_of(owner)
+            if session and only in (0, session) and now >= times[1]:
+                times[1] = now + _RETRY_HEARTBEATS * replica.options.heartbeat
+                _log.info("%s: ending the session of %s because its process has died", replica.identity.name, owner)
+                # Use a sequence number higher than any that the owner can have used.
+                most = commands.SIGNED_MAX
+                replica.outbox.add(encode_entry(commands.close_session(session, most, most - 1)))
+            elif now >= times[0]:
+                del self._owners[owner, only]
+
+
+def _boot_of(process: ProcessIdentity | None) -> str:
+    return process.host.partition("/")[0] if process is not None else ""
+
+
+def _read_dead_member(member: _Neighbour) -> _DeadMemberState | None:
+    """Return the state that a dead member left on disk, or None if it is unreadable. Blocks on disk I/O."""
+    directory = member.directory
+    if not belongs_to(directory, member.incarnation) or not lease_file.is_readable(directory):
+        return None
+    return _DeadMemberState(lease_file.read_leases(directory).until, attached(os.path.join(directory, CLIENTS)))

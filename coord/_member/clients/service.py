@@ -1,0 +1,566 @@
+"""Serves a member's attached clients: accepts their commands, answers their queries, and sends them updates.
+
+A member treats its clients much as a leader treats its followers. It accepts commands in order and forwards them in
+order through its own outbox. Linearizable queries share the member's read request to the leader.
+
+The member keeps only short-lived state that no other party needs, so a client can switch to any other member, and
+unanswered requests can safely be lost. The state for each client is bounded: in-flight commands by count and bytes,
+queries by count, and watches by count and unacknowledged bytes. Requests beyond these limits are rejected explicitly.
+
+All of this runs on the event loop thread and uses no clock or socket directly. The time comes from `Replica.now`, and
+frames are sent through `reply`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from coord._consensus.machine import command_checks, commands, replies
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.commands import BadCommand
+from coord._consensus.machine.lock_table import LockEvent
+from coord._consensus.raft.batch import ENTRY_OVERHEAD_BYTES, encode_entry
+from coord._consensus.security.permissions import Permissions
+from coord._consensus.wire.client_codec import decode_from_client, encode, is_client_kind, kind_number
+from coord._consensus.wire.client_messages import (
+    ATTACHED,
+    BYTES,
+    CLIENTS,
+    FORBIDDEN,
+    FRAME,
+    FULL,
+    HELLO,
+    OTHER_GROUP,
+    OVER,
+    REASONS,
+    SUBMIT,
+    Alive,
+    Attach,
+    AttachResponse,
+    Busy,
+    Bye,
+    ClientMessage,
+    Declined,
+    FromClient,
+    Hello,
+    InlineQueryRequest,
+    InlineSubmit,
+    LeaderUpdate,
+    LongQueryRequest,
+    Observe,
+    QueryRequest,
+    Renew,
+    Replies,
+    Submit,
+    Taken,
+    Unwatch,
+    WatchAck,
+    WatchRequest,
+)
+from coord._consensus.wire.frame import BadFrame, Identity, group_hash
+from coord._consensus.wire.peer_messages import AnyMessage, KeepaliveResponses, Keepalives, MemberAlive
+from coord._consensus.wire.version import features
+from coord._member.clients.connections import AttachedClient
+from coord._member.clients.dead_owners import DeadOwners
+from coord._member.clients.inline_calls import PendingInlineCall
+from coord._member.clients.queries import QueryService, ServiceContext
+from coord._member.clients.rate_limit import RateLimiter
+from coord._member.clients.renewals import Renewals
+from coord._member.clients.session_reports import SessionReports
+from coord._member.clients.subscriptions import SubscriptionService
+from coord._member.clients.welcome import members_of, welcome
+from coord._platform.logs import Log
+from coord.options import Options
+
+_log = Log("coord.net")
+
+#: Command streams tracked for each client, as a leader does for each member.
+_STREAMS_KEPT = 4
+#: Maximum number of unknown senders that are asked to send a `Hello` per heartbeat.
+_HELLO_REQUESTS_MAX = 256
+#: Maximum size of a `Hello` in bytes. A client that sends a larger one is rejected.
+_HELLO_BYTES_MAX = 1024
+#: The minimum and maximum TTL of a client's session in nanoseconds, matching the range of `Options.session_ttl`.
+_TTL_RANGE = (NANOSECONDS // 10, 300 * NANOSECONDS)
+
+#: The load-shedding counters: the reasons in `Busy`, frames dropped by the rate limit, clients removed for being
+#: silent, and replies that the transport did not accept.
+SHED = (*REASONS, "flood", "silent", "unsent")
+
+
+class Service:
+    """Serves all clients that are attached to one member."""
+
+    def __init__(self, replica: ServiceContext, group: str) -> None:
+        self._replica = replica
+        self._options: Options = replica.options
+        self._group_hash = group_hash(group)
+        #: Sends a frame back over the given connection. Set by the replica's driver.
+        self.reply: Callable[[bytes, bytes], bool] = _drop_frame
+        #: Also set by the driver: look up the public key of a route, and a client's permissions by key and name.
+        #: A route has the same key forever, so only frames with a client's key can reach that client's state.
+        self.key_of: Callable[[bytes], bytes] = lambda route: b""
+        self.permissions_of: Callable[[bytes, str], Permissions | None] = lambda key, name: None
+        #: Also set by the driver: the response to `Hello` while this member accepts no clients, and why it is not
+        #: ready.
+        self.declined: Callable[[], Declined | None] = lambda: None
+        self.readiness: Callable[[], str] = str
+        self.clients: dict[bytes, AttachedClient] = {}
+        #: Clients by their attached session. The replies to a session's commands go to `AttachedClient.outcomes`.
+        self.sessions: dict[int, AttachedClient] = {}
+        #: Counted since the start; see SHED.
+        self.shed = dict.fromkeys(SHED, 0)
+        replica.counters.clients_shed = self.shed
+        self.queries: QueryService = QueryService(replica, self)
+        self.subscriptions: SubscriptionService = SubscriptionService(replica, self)
+        self.renewals: Renewals = Renewals(replica, self, self.queries.age)
+        self.reports: SessionReports = SessionReports(replica, self)
+        self.dead_owners: DeadOwners = DeadOwners(replica, self)
+        #: Total bytes of all clients' entries that are in the outbox or in flight.
+        self._bytes = 0
+        #: The leader, term and membership index that were last sent to clients.
+        self._sent_leader_info: tuple[str, int, int] = ("", 0, 0)
+        self._hello_requests = 0
+        self._rate_limiter = RateLimiter()
+        self._installed = 0
+        self._silence_due = 0.0
+        self._full_logged = False
+
+    def is_busy(self) -> bool:
+        """Return whether any work is waiting for `housekeep` or for a later `Renewals.flush`."""
+        if not self.clients:
+            return bool(len(self.dead_owners))
+        waiting = self.renewals.waiting or self.queries.is_busy() or self.subscriptions.is_busy()
+        return (
+            bool(waiting or len(self.dead_owners) or self.reports.taken)
+            or self._sent_leader_info != self._leader_info()
+        )
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # Incoming frames.
+
+    def receive(self, route: bytes, frame: bytes) -> bool:
+        """Handle a client frame. Return False if the frame is a message between members instead."""
+        if not is_client_kind(kind_number(frame)):
+            return False
+        self._replica.counters.frames_received += 1
+        admitted = self._rate_limiter.admit(self._replica.now, route, frame)
+        if admitted:
+            self._read(route, frame)
+        elif admitted is None:
+            self.shed["flood"] += 1
+        return True
+
+    def catch_up(self) -> None:
+        """Process the frames that the rate limiter has delayed and that are now due."""
+        for route, frame in self._rate_limiter.ready(self._replica.now):
+            self._read(route, frame)
+
+    def due(self) -> float:
+        """Return the time at which `catch_up` should next be called."""
+        return self._rate_limiter.due()
+
+    def _read(self, route: bytes, frame: bytes) -> None:
+        replica, client = self._replica, self.clients.get(route)
+        try:
+            sender, message = decode_from_client(frame, replica.identity)
+        except BadFrame as error:
+            # This is expected from a client that connected before this member joined a group. It will resend `Hello`.
+            is_early = client is not None and client.welcome_fingerprint != replica.identity.fingerprint
+            # A client also sends `Bye` to the other addresses that it was dialing, which may be in no group.
+            is_early = is_early or self.declined() is not None
+            if not (is_early and error.reason == "cluster") and replica.counters.dropped(error.reason):
+                _log.warning("%s: dropped a client's frame: %s (logged only once)", replica.identity.name, error)
+            self._rate_limiter.penalize(replica.now, route)
+            return
+        if type(message) is Hello:
+            self._hello(route, sender, message, len(frame))
+        elif type(message) is InlineSubmit or type(message) is InlineQueryRequest:
+            self._on_inline_call(route, sender, message)
+        elif client is None or (client.name, client.incarnation) != (sender.name, sender.incarnation):
+            self._request_hello(route, sender)
+        else:
+            client.last_contact = replica.now
+            _HANDLERS[type(message)](self, client, message)
+
+    def step(self, sender: Identity, message: AnyMessage) -> bool:
+        """Handle a message from another member if it concerns clients. Return whether it was handled."""
+        if type(message) is Keepalives:
+            self.renewals.on_keepalives(sender.name, message)
+        elif type(message) is KeepaliveResponses:
+            self.renewals.on_responses(sender.name, message)
+        elif type(message) is MemberAlive:
+            self.dead_owners.member_alive(sender, message)
+        else:
+            return False
+        return True
+
+    def _hello(self, route: bytes, sender: Identity, message: Hello, size: int) -> None:
+        key, known = self.key_of(route), self.clients.get(route)
+        if known is not None and (known.name, known.incarnation) != (sender.name, sender.incarnation):
+            self.forget(known)  # another client has this connection now
+            known = None
+        state = ATTACHED
+        if message.group_hash != self._group_hash:
+            state = OTHER_GROUP
+        elif known is None and (declined := self.declined()) is not None:
+            self._decline(AttachedClient(route, sender, self._replica.now), declined)
+            return
+        elif known is None:
+            state = ATTACHED if self._admit(sender, key, size) else FULL
+        client = known or AttachedClient(route, sender, self._replica.now)
+        client.last_contact, client.welcome_fingerprint = self._replica.now, self._replica.identity.fingerprint
+        client.key = key
+        client.permissions = self.permissions_of(client.key, client.name)
+        if state == ATTACHED:
+            self.clients[route] = client
+        self.send(client, welcome(self._replica, self._group_hash, state))
+
+    def _admit(self, sender: Identity, key: bytes, size: int) -> bool:
+        """Return whether a client may attach on a new connection, and drop its record for any previous connection."""
+        namesakes = [client for client in self.clients.values() if client.name == sender.name]
+        # The name gives access to a session and its replies, and two keys may be allowed to use the same names. Only a
+        # key with full access may replace another: a worker has no key on its host's socket, but needs one on TCP.
+        if any(other.key != key for other in namesakes) and self.permissions_of(key, sender.name) is not None:
+            _log.warning(
+                "%s: rejected client %s, whose name is in use with another key",
+                self._replica.identity.name,
+                sender.name,
+            )
+            return False
+        for other in namesakes:
+            if other.incarnation == sender.incarnation:
+                self.forget(other)
+        if "~" in sender.name and size <= _HELLO_BYTES_MAX and len(self.clients) < self._options.max_clients:
+            return True
+        self.shed[CLIENTS] += 1
+        if not self._full_logged:
+            self._full_logged = True
+            _log.warning("%s: rejected client %s (max_clients reached)", self._replica.identity.name, sender.name)
+        return False
+
+    def _decline(self, client: AttachedClient, message: Declined) -> None:
+        identity, version = self._replica.identity, features["elastic groups"]
+        if min(client.version, identity.max_version) < version:
+            self.send(client, welcome(self._replica, self._group_hash, FULL))  # which makes it try another member
+        else:
+            frame = encode(identity, client.name, message, recipient_incarnation=client.incarnation, version=version)
+            self.reply(client.route, frame)
+
+    def _request_hello(self, route: bytes, sender: Identity) -> None:
+        """Ask an unknown client to send a `Hello`.
+
+        Either the client has not sent one on this connection, or the client was dropped.
+        """
+        self._hello_requests += 1
+        if self._hello_requests <= _HELLO_REQUESTS_MAX:
+            self.shed[HELLO] += 1
+            self.send(AttachedClient(route, sender, self._replica.now), Busy(FRAME, 0, HELLO))
+
+    def _on_inline_call(self, route: bytes, sender: Identity, message: InlineSubmit | InlineQueryRequest) -> None:
+        client = self.sessions.get(message.session)
+        is_known = client is not None and (client.name, client.incarnation) == (sender.name, sender.incarnation)
+        if client is None or not is_known or self.key_of(route) != client.key:
+            self._request_hello(route, sender)
+            return
+        self._reject_inline_call(client)
+        if isinstance(message, InlineQueryRequest):
+            client.inline_call = PendingInlineCall(route, number=message.number)
+            self.queries.handle(client, message)
+            return
+        session, sequence = self._sender(client, message.entry)
+        client.inline_call = PendingInlineCall(route, sequence, None, message.entry)
+        if self._take(client, message.entry, session, sequence):
+            self._reject_inline_call(client)
+
+    def _reject_inline_call(self, client: AttachedClient) -> None:
+        """Reject the client's pending inline call, so that the client immediately retries on its main connection."""
+        inline_call, client.inline_call = client.inline_call, None
+        if inline_call is not None:
+            self._send(inline_call.route, client, Busy(FRAME, 0, HELLO))
+
+    def _bye(self, client: AttachedClient, message: Bye) -> None:
+        self.forget(client)
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # Commands.
+
+    def _submit(self, client: AttachedClient, message: Submit) -> None:
+        """Accept the client's entries in order and without gaps, as a leader does for a member."""
+        if not client.session:
+            self.send(client, Busy(FRAME, 0, HELLO))  # its Attach was lost
+            return
+        streams = client.accepted_by_stream
+        before = expected = streams.get(message.stream, 0)
+        refused = ""
+        if message.number <= expected < message.number + len(message.entries):
+            for entry in message.entries[expected - message.number :]:
+                refused = self._take(client, entry, *self._sender(client, entry))
+                if refused:
+                    break
+                expected += 1
+        streams[message.stream] = expected
+        if len(streams) > _STREAMS_KEPT:
+            del streams[next(iter(streams))]
+        if refused:
+            self.shed[refused] += 1
+            if expected == before and refused in (BYTES, FORBIDDEN):
+                self.send(client, Busy(SUBMIT, message.stream, refused))
+                return
+        self.reports.defer_taken(client, Taken(message.stream, expected, not refused))
+        if refused or message.number != before:
+            self.reports.flush_taken(client)
+
+    def _take(self, client: AttachedClient, entry: bytes, session: int, sequence: int) -> str:
+        """Add one entry to the outbox, or return why it was rejected. `session` and `sequence` come from `_sender`."""
+        if not session:
+            return FORBIDDEN
+        if session != client.session:
+            return ""  # the command is from a session that has ended, so it would have no effect anyway
+        if client.permissions is not None and (denied := client.permissions.denies(entry[ENTRY_OVERHEAD_BYTES:])):
+            answer = (sequence, (replies.NOT_ALLOWED, denied))
+            self.send(client, Replies(session, self._replica.machine.applied_index, [answer]))
+            return ""
+        size = len(entry)
+        if client.in_flight:
+            options = self._options
+            if len(client.in_flight) >= commands.WINDOW or client.bytes + size > options.max_client_bytes:
+                return "window"
+            if self._bytes + size > options.max_clients_bytes:
+                return BYTES
+        elif self._bytes > self._options.max_clients_bytes:
+            return BYTES
+        client.in_flight.append((sequence, size))
+        client.bytes += size
+        self._bytes += size
+        self._replica.outbox.add(entry)
+        return ""
+
+    def _sender(self, client: AttachedClient, entry: bytes) -> tuple[int, int]:
+        """Return the command's session and sequence number, or (0, 0) if the client is not allowed to send the command.
+        Other errors in the command are detected and reported when it is applied."""
+        payload = entry[ENTRY_OVERHEAD_BYTES:]
+        if len(entry) > self._options.max_batch_bytes or encode_entry(payload) != entry:
+            return 0, 0
+        found = command_checks.sender(payload)
+        if found is None:
+            return 0, 0
+        if found[1] == 0:
+            # Opening a session may end an older session of the same owner, so a client may name only itself.
+            try:
+                _, _, owner, _, ttl, _, _ = command_checks.decode(payload)
+            except BadCommand:
+                return 0, 0
+            if owner != client.name or not _TTL_RANGE[0] <= ttl <= _TTL_RANGE[1]:
+                return 0, 0
+        return found
+
+    def outbox_restarted(self) -> None:
+        """Ask the clients to resend their entries, because restarting the outbox dropped them.
+
+        The outbox restarts when there is a new leader, or when this member has a new session.
+        """
+        for client in self.clients.values():
+            self.reports.flush_taken(client)
+            self._reject_inline_call(client)
+            streams, client.accepted_by_stream = client.accepted_by_stream, {}
+            client.in_flight.clear()
+            client.bytes = 0
+            if streams:
+                self.send(client, Taken(next(reversed(streams)), 0, True))
+        self._bytes = 0
+
+    def _settle(self, client: AttachedClient) -> None:
+        """Remove completed commands from the client's list of in-flight commands."""
+        in_flight = client.in_flight
+        for sequence, _ in client.outcomes:
+            while in_flight and in_flight[0][0] < sequence:
+                self._release(client)
+            if in_flight and in_flight[0][0] == sequence:
+                self._release(client)
+
+    def _release(self, client: AttachedClient) -> None:
+        size = client.in_flight.popleft()[1]
+        client.bytes -= size
+        self._bytes -= size
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # Sessions.
+
+    def _attach(self, client: AttachedClient, message: Attach) -> None:
+        live = self._replica.machine.sessions.get(message.session)
+        if live is not None and live.owner != client.name:
+            # The session belongs to another client, so report it to this client as ended.
+            self.send(client, AttachResponse(message.session, self._replica.machine.applied_index, OVER, [], []))
+            return
+        if client.session != message.session:
+            self._detach(client)
+            client.session = message.session
+            other = self.sessions.get(message.session)
+            if other is not None:
+                self._detach(other)
+            self.sessions[message.session] = client
+        client.attach = message
+        self.reports.answer_attach(client)
+
+    def _detach(self, client: AttachedClient) -> None:
+        if self.sessions.get(client.session) is client:
+            del self.sessions[client.session]
+        self._reject_inline_call(client)
+        # The client's entries stay in the outbox, and `_bytes` counts them until `housekeep` finds them gone.
+        client.session = client.bytes = client.lock_update_index = 0
+        client.attach, client.seen_open = None, False
+        client.accepted_by_stream.clear()
+        client.in_flight.clear()
+        client.outcomes.clear()
+        self.reports.taken.pop(client, None)
+
+    def _renew(self, client: AttachedClient, message: Renew) -> None:
+        if message.session != client.session:
+            return
+        self.renewals.add(message)
+        if message.session not in self._replica.machine.sessions and client.attach is None:
+            # The leader may not respond for a session that it ended. Ask it anyway, because this member may lag.
+            index = self._replica.machine.applied_index
+            self.send(client, AttachResponse(client.session, index, OVER, [], []))
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # Methods that the replica calls.
+
+    def publish(self, changed: bool, events: Sequence[LockEvent]) -> None:
+        """Notify the affected clients after the replicated state has changed."""
+        counters = self._replica.counters
+        if counters.snapshots_installed != self._installed:
+            self._installed = counters.snapshots_installed
+            self._jumped()
+        if events:
+            for client, rows in self.reports.lock_changes(events).items():
+                self._settle(client)
+                self.reports.report(client, rows)
+        for client in self.sessions.values():
+            if client.outcomes:
+                self._settle(client)
+                self.reports.report(client, [])
+            if client.attach is not None:
+                self.reports.answer_attach(client)
+        self.queries.applied()
+        self.subscriptions.publish(changed, events)
+
+    def _jumped(self) -> None:
+        """Resend each client's session state after a snapshot has been installed. Clients ask for any missed replies
+        themselves."""
+        for client in list(self.sessions.values()):
+            if client.attach is None:
+                client.attach = Attach(client.session, 0)
+
+    def housekeep(self) -> None:
+        """Run the periodic work. Called once per heartbeat."""
+        self._hello_requests = 0
+        self._rate_limiter.housekeep(self._replica.now)
+        self.dead_owners.housekeep()
+        self._send_leader_info()
+        if not self.clients:
+            return
+        replica = self._replica
+        self.reports.housekeep()
+        attached = sum(client.bytes for client in self.clients.values())
+        if self._bytes > attached:
+            self._bytes = min(self._bytes, attached + replica.outbox.encoded_bytes())
+        if replica.now >= self._silence_due:
+            self._silence_due = replica.now + self._options.keepalive
+            self._check_sessions()
+        self.queries.housekeep()
+        self.subscriptions.housekeep()
+
+    def _check_sessions(self) -> None:
+        """Remove unresponsive clients, and notify clients whose session has ended."""
+        replica = self._replica
+        machine = replica.machine
+        for client in list(self.clients.values()):
+            client.permissions = self.permissions_of(client.key, client.name)  # permissions may have changed
+            session = machine.sessions.get(client.session)
+            timeout = self._options.session_ttl if session is None else session.ttl / NANOSECONDS
+            if replica.now - client.last_contact > max(timeout, self._options.session_ttl):
+                self.shed["silent"] += 1
+                self.forget(client)
+            elif session is not None:
+                client.seen_open = True
+            elif client.seen_open:
+                client.seen_open = False
+                self.send(client, AttachResponse(client.session, machine.applied_index, OVER, [], []))
+
+    def _leader_info(self) -> tuple[str, int, int]:
+        core = self._replica.core
+        return core.leader or "", core.term, core.history.latest_index
+
+    def _send_leader_info(self) -> None:
+        now = self._leader_info()
+        if now != self._sent_leader_info:
+            self._sent_leader_info = now
+            if self.clients:
+                hint = LeaderUpdate(now[0], now[1], members_of(self._replica))
+                for client in list(self.clients.values()):
+                    self.send(client, hint)
+
+    # ----------------------------------------------------------------------------------------------------------------
+
+    def forget(self, client: AttachedClient) -> None:
+        """Remove the client and all its pending requests."""
+        self._detach(client)
+        self.queries.forget(client)
+        self.subscriptions.forget(client)
+        if self.clients.get(client.route) is client:
+            del self.clients[client.route]
+        self.dead_owners.forget(client)
+
+    def send(self, client: AttachedClient, message: ClientMessage) -> bool:
+        """Send a message to the client. Return False if it was dropped, in which case the client will retry."""
+        inline_call = client.inline_call
+        if inline_call is not None and inline_call.is_answered_by(message):
+            client.inline_call = None
+            if self._send(inline_call.route, client, message) and (
+                type(message) is not Replies or len(message.replies) == 1
+            ):
+                return True
+        return self._send(client.route, client, message)
+
+    def _send(self, route: bytes, client: AttachedClient, message: ClientMessage) -> bool:
+        replica = self._replica
+        frame = encode(
+            replica.identity,
+            client.name,
+            message,
+            recipient_incarnation=client.incarnation,
+            version=min(client.version, replica.core.membership.protocol),
+        )
+        replica.counters.frames_sent += 1
+        sent = self.reply(route, frame)
+        if not sent:
+            self.shed["unsent"] += 1
+        return sent
+
+    def refuse(self, client: AttachedClient, what: str, number: int, reason: str) -> None:
+        """Notify the client that its request `number` was rejected, and why."""
+        self.shed[reason] += 1
+        self.send(client, Busy(what, number, reason))
+
+
+def _drop_frame(route: bytes, frame: bytes) -> bool:
+    """Drop the frame. This is the default for `Service.reply` until the driver sets it."""
+    return False
+
+
+_HANDLERS: dict[type[FromClient], Callable[[Service, AttachedClient, Any], None]] = {
+    Alive: lambda service, client, message: service.dead_owners.alive(client, message),
+    Bye: Service._bye,
+    Submit: Service._submit,
+    Attach: Service._attach,
+    Renew: Service._renew,
+    QueryRequest: lambda service, client, message: service.queries.handle(client, message),
+    LongQueryRequest: lambda service, client, message: service.queries.handle(client, message),
+    WatchRequest: lambda service, client, message: service.subscriptions.watch(client, message),
+    Observe: lambda service, client, message: service.subscriptions.observe(client, message),
+    WatchAck: lambda service, client, message: service.subscriptions.seen(client, message),
+    Unwatch: lambda service, client, message: service.subscriptions.unwatch(client, message),
+}

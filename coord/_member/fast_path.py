@@ -1,0 +1,78 @@
+"""Decides when a member's loop iteration may take the fast path, which skips the timer checks.
+
+Checking every timer costs about as much as replicating a write. So after a full iteration, those that only replicate
+reuse its deadline. Messages, writes and reads take the same steps in both kinds of iteration.
+
+A timer that starts in a fast iteration is not noticed until the next full one, which follows within `_FULL_HEARTBEATS`.
+That is soon enough for retries and housekeeping. `FastPath.deadline` checks the few timers that can be shorter.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Protocol
+
+from coord._client.session import OwnSession
+from coord._member.clients.service import Service
+from coord._member.context import MemberContext
+from coord._member.freshness import Freshness
+from coord._member.leader_tasks import LeaderTasks
+from coord._member.snapshots import Snapshots
+
+#: Heartbeats after a full iteration during which iterations may be fast. Less than one, so that a follower's next
+#: heartbeat gets a full iteration, and the work that is due around then needs no wake-up of its own.
+_FAST_HEARTBEATS = 0.9
+#: Heartbeats after a full iteration by which the next one is due, if there was a fast one in between.
+_FULL_HEARTBEATS = 1.5
+
+
+class FastPathContext(MemberContext, Protocol):
+    """The `Replica` attributes that `FastPath` uses."""
+
+    freshness: Freshness
+    leader_tasks: LeaderTasks | None
+    own: OwnSession
+    service: Service
+    snapshots: Snapshots
+
+
+class FastPath:
+    """Caches the deadline from the last full loop iteration, and tracks whether that deadline is still valid."""
+
+    def __init__(self, replica: FastPathContext) -> None:
+        self._replica = replica
+        #: Iterations before this time may be fast.
+        self.until = -math.inf
+        self._due = -math.inf
+        self._lease = replica.own.lease
+        self._eventful = 0
+
+    def start(self, due: float) -> None:
+        """Enable the fast path if the member is in a steady state. `due` is the deadline for the next full loop
+        iteration."""
+        replica = self._replica
+        core, own, now, heartbeat = replica.core, replica.own, replica.now, replica.options.heartbeat
+        has_leader = core.leader is not None and (core.leading is None or core.is_established_leader)
+        self.until = now + _FAST_HEARTBEATS * heartbeat if has_leader and own.is_valid else -math.inf
+        self._due = min(due, now + _FULL_HEARTBEATS * heartbeat)
+        self._lease, self._eventful = own.lease, replica.machine.complex_commands
+
+    def stop(self) -> None:
+        """Leave the fast path for the current iteration, because something other than replication has happened."""
+        self.until = -math.inf
+
+    def deadline(self) -> float | None:
+        """Return the deadline for the next iteration, or None if the current iteration must leave the fast path."""
+        replica = self._replica
+        if replica.now >= self.until or replica.own.lease is not self._lease or self._lease.ended:
+            return None
+        due, tasks = self._due, replica.leader_tasks
+        if tasks is not None:
+            if replica.machine.complex_commands != self._eventful:
+                # A command may have started a TTL or a lock-delay.
+                self._eventful = replica.machine.complex_commands
+                self._due = due = min(due, tasks.deadline())
+            due = min(due, replica.core.deadline())  # commit notices and deferred appends
+            if replica.now - replica.freshness.fresh_at > replica.options.heartbeat:
+                replica.freshness.record_quorum()
+        return min(due, replica.service.due(), replica.snapshots.due())

@@ -1,0 +1,65 @@
+"""Handles a full disk on a member.
+
+A full disk is not fatal. The member gives up leadership, keeps serving reads and following the leader, and recovers
+once space is available.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from coord._client.counters import Counters
+from coord._consensus.storage.base import Storage
+from coord._consensus.storage.wal import is_full
+from coord._consensus.wire.frame import Identity
+from coord._platform.logs import Log
+from coord.errors import CoordError, StorageError
+
+_log = Log("coord.wal")
+
+_DISK_FULL = "there is no room for the log (disk full or out of file descriptors). Writes will not be acknowledged."
+
+
+class FullDiskContext(Protocol):
+    """The `Replica` attributes and methods that `FullDisk` uses."""
+
+    identity: Identity
+    counters: Counters
+    storage: Storage
+
+    def fail(self, error: CoordError) -> None: ...
+
+
+class FullDisk:
+    """Logs when the disk fills up and when it has space again.
+
+    If a full disk prevented saving the member's identity, this class also retries that write.
+    """
+
+    def __init__(self, replica: FullDiskContext, keep_group_number: Callable[[int, int], None]) -> None:
+        self._replica = replica
+        self._keep_group_number = keep_group_number
+        self._is_full = False
+        self._identity_due = False
+
+    def write_identity(self) -> None:
+        """Store the group number and fingerprint. If the disk is full, `housekeep` retries the write. A member that
+        restarts before the write succeeds behaves as if it had not found its group yet."""
+        identity = self._replica.identity
+        self._identity_due = False
+        try:
+            self._keep_group_number(identity.group_number, identity.fingerprint)
+        except OSError as error:
+            self._identity_due = is_full(error)
+            if not self._identity_due:
+                self._replica.fail(StorageError(f"the member's identity could not be written: {error}"))
+
+    def housekeep(self) -> None:
+        replica = self._replica
+        if self._identity_due:
+            self.write_identity()
+        if replica.storage.full != self._is_full:
+            self._is_full = replica.storage.full
+            replica.counters.disk_full += self._is_full
+            _log.warning("%s: %s", replica.identity.name, _DISK_FULL if self._is_full else "the log is writable again")

@@ -1,0 +1,79 @@
+"""Records each leader of the group, when it was elected, and why. The data comes from the log, so members agree on it.
+
+A new leader's first entry contains its name and the reason for the election.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.raft.batch import NOOP, Batch
+from coord._consensus.raft.membership import is_name
+from coord._member.context import MemberContext
+from coord._platform.logs import Log
+
+_log = Log("coord.raft")
+
+#: Maximum number of leaderships to keep. Older ones are discarded.
+TERMS_MAX = 100
+_REASON_MAX = 200
+
+
+class LeaderTerm(NamedTuple):
+    """One period of leadership. `at` is its start on the event loop's clock, or None if this process did not observe
+    it."""
+
+    at: float | None
+    term: int
+    leader: str
+    reason: str
+
+
+class LeaderHistory:
+    def __init__(self, replica: MemberContext) -> None:
+        self._replica = replica
+        #: Oldest first. The tuple is replaced and never mutated, so any thread may read it.
+        self.known: tuple[LeaderTerm, ...] = ()
+
+    def applied(self, batch: Batch) -> None:
+        """Record a new leader if `batch` is the first batch of its term.
+
+        Call this for batches that contain no commands.
+        """
+        last = self.known[-1] if self.known else None
+        if last is not None and last.term >= batch.term:
+            return
+        core = self._replica.core
+        # An entry from a past term is being replayed, so the start time of that leadership is unknown.
+        current = core.leader is not None and core.term == batch.term
+        leader, reason = _leader_and_reason(batch)
+        leader = leader or (core.leader if current else None) or ""
+        if not leader:
+            return
+        ago = max(0, self._replica.group_time() - batch.time) / NANOSECONDS
+        record = LeaderTerm(core.now - ago if current else None, batch.term, leader, reason)
+        self.known = (*self.known[1 - TERMS_MAX :], record)
+        if current:
+            before = f", replacing {last.leader}" if last is not None and last.leader != leader else ""
+            why = f": {reason}" if reason else ""
+            fields = {"term": batch.term, "leader": leader, "reason": reason}
+            _log.info("%s: %s became leader in term %d%s%s", core.name, leader, batch.term, before, why, **fields)
+
+    def ago(self) -> list[tuple[float | None, int, str, str]]:
+        """Return (age, term, leader, reason) for each recorded leader. The age is the number of seconds since the
+        election, or None if it is unknown. Any thread may call this."""
+        core, known = self._replica.core, self.known
+        leader, term = core.leader, core.term
+        if leader and core.log.base_term == term and not (known and known[-1].term == term):
+            # The current leader's first entry has been compacted, and snapshots do not record leaders.
+            known = (*known, LeaderTerm(None, term, leader, ""))
+        return [(None if record.at is None else max(0.0, core.now - record.at), *record[1:]) for record in known]
+
+
+def _leader_and_reason(batch: Batch) -> tuple[str, str]:
+    """Return the leader of the batch's term and the reason for its election, or ("", "") if they are not recorded."""
+    payload = next(batch.payloads()) if batch.kind == NOOP else b""
+    leader, _, reason = payload.decode(errors="replace").partition(" ")
+    # Both values are logged and displayed, so a reason with line breaks could forge log lines.
+    return (leader, reason[:_REASON_MAX]) if is_name(leader) and reason.isprintable() else ("", "")

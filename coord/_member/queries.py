@@ -1,0 +1,193 @@
+"""Queries on a member's copy of the state.
+
+Callers in the member's process, clients, the status page and the `coord` command all get their answers from these
+functions, and only encode them differently. Call them on the loop's thread, unless a docstring allows others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from itertools import islice
+from typing import NamedTuple, Protocol
+
+from coord._client.view import LeaderRow, LockFacts
+from coord._consensus.machine import transaction_rows
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.transaction_commands import decision_of
+from coord._consensus.machine.transaction_table import INTENT
+from coord._consensus.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
+from coord._consensus.security.permissions import ELECTION
+from coord._consensus.wire import shard_layout
+from coord._consensus.wire.owner_names import shown
+from coord._consensus.wire.timetable import SERVING
+from coord._member.context import MemberContext
+from coord._member.joining import Joining
+
+
+class QueriedMember(MemberContext, Protocol):
+    @property
+    def joining(self) -> Joining: ...
+
+
+class QueriedState(Protocol):
+    """Gives access to a member's replicated state. The member does not have to be running."""
+
+    @property
+    def machine(self) -> Machine: ...
+
+    def group_time(self) -> int: ...
+
+
+class MemberRow(NamedTuple):
+    """The fields of `coord.Member`, in the same order."""
+
+    name: str
+    address: str
+    voter: bool
+    alive: bool
+    match_index: int
+    lag: int
+    last_contact: float
+    incarnation: int
+
+
+class SessionRow(NamedTuple):
+    """An open session."""
+
+    id: int
+    owner: str
+    #: Seconds.
+    ttl: float
+    #: Names of the locks that it holds, sorted.
+    locks: list[str]
+    #: Number of its lock requests that wait.
+    waiting: int
+    #: Number of its ephemeral keys.
+    keys: int
+    #: The background work that it takes, such as "schedules", "election leader" or "shards mail".
+    serves: list[str]
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# The group.
+
+
+def role(replica: MemberContext) -> str:
+    """Return this member's role, as reported in `Status.role`. Any thread may call this."""
+    core = replica.core
+    if core.name not in core.membership.electorate():
+        return "learner"
+    return CANDIDATE if core.role == PRE_CANDIDATE else core.role
+
+
+def members(replica: QueriedMember) -> list[MemberRow]:
+    """Return a row for each member. Only the leader knows match indexes and lags. Any thread may call this."""
+    core = replica.core
+    leads, last_index = core.role == LEADER, core.log.last_index
+    rows = []
+    for name, record in core.membership.members.items():
+        if name == core.name:
+            match, silence = core.log.persisted if leads else 0, 0.0
+        else:
+            progress = core.progress_of(name)
+            match, silence = progress.match if progress is not None else 0, replica.status.silence(name)
+        rows.append(
+            MemberRow(
+                name=name,
+                address=replica.joining.address_of(name, record),
+                voter=record.voter,
+                alive=silence <= replica.options.election_timeout[1],
+                match_index=match,
+                # On another thread, `match` may have been read after the log grew.
+                lag=max(0, last_index - match) if leads else 0,
+                last_contact=silence,
+                incarnation=record.incarnation,
+            )
+        )
+    return rows
+
+
+def sessions(replica: QueriedState, limit: int | None = None) -> list[SessionRow]:
+    """Return the open sessions, or the first `limit` of them."""
+    machine = replica.machine
+    rows = []
+    for session in islice(machine.sessions.values(), limit):
+        held = sorted(name for request, name in session.requests.items() if machine.locks.hold(session.id, request))
+        waiting = len(session.requests) - len(held)
+        owner, serves = shown(session.owner), _served_work(session.requests.values(), session.keys)
+        rows.append(SessionRow(session.id, owner, session.ttl / NANOSECONDS, held, waiting, len(session.keys), serves))
+    return rows
+
+
+def _served_work(locks: Iterable[str], keys: Collection[str]) -> list[str]:
+    planner = ELECTION + shard_layout.PLANNER
+    elections = {lock[len(ELECTION) :] for lock in locks if lock.startswith(ELECTION) and not lock.startswith(planner)}
+    return [
+        *(["schedules"] if any(key.startswith(SERVING) for key in keys) else []),
+        *(f"election {name}" for name in sorted(elections)),
+        *(f"shards {name}" for name in shard_layout.names(keys)),
+    ]
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Locks and elections.
+
+
+def lock(replica: QueriedState, name: str) -> LockFacts:
+    """Return the holders, waiters and lock-delays of the lock `name`."""
+    locks = replica.machine.locks
+    return LockFacts(
+        replica.group_time(),
+        locks.granting,
+        locks.permits(name),
+        locks.holders(name),
+        locks.queue(name),
+        locks.delayed(name),
+        cached=locks.cached(name),
+    )
+
+
+def election_leader(replica: MemberContext, name: str) -> LeaderRow | None:
+    """Return the leader of the election whose lock is `name`, or None if it has no leader."""
+    holders = replica.machine.locks.holders(name)
+    if not holders:
+        return None
+    hold = holders[0]
+    return hold.owner, hold.token, hold.value, max(0, replica.group_time() - hold.granted_at)
+
+
+def is_held(replica: MemberContext, name: object, session: int, request: int, token: object, shared: object) -> bool:
+    """Return whether the given request holds the lock `name`.
+
+    The grant must also match `token` and `shared`. Any thread may call this.
+    """
+    locks = replica.machine.locks
+    hold = None if locks.is_revoked(session, request) else locks.hold(session, request)
+    return hold is not None and (hold.name, hold.token, hold.shared) == (name, token, shared)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Two-phase commit.
+
+
+def transaction_stem(replica: MemberContext, session: int) -> tuple[str | None, int]:
+    """Return the session's transaction ID prefix and the cluster protocol version. The prefix is None if the session
+    is not open. Any thread may call this."""
+    machine = replica.machine
+    return transaction_rows.stem_of(machine, session, replica.identity.group_number), machine.protocol
+
+
+def transaction(replica: MemberContext, id: str) -> transaction_rows.Row:
+    """Return the state of the transaction `id`."""
+    return transaction_rows.row_of(replica.machine, id, replica.group_time())
+
+
+def unfinished_transactions(replica: MemberContext, after: str) -> tuple[transaction_rows.Row, ...]:
+    """Return a page of the unfinished transactions whose ids are above `after`."""
+    return transaction_rows.unfinished(replica.machine, after, replica.group_time())
+
+
+def is_decided(replica: MemberContext, id: str) -> bool:
+    """Return whether the transaction `id` has been decided, meaning that it is no longer in the intent state."""
+    return decision_of(replica.machine, id).state != INTENT

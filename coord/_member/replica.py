@@ -1,0 +1,596 @@
+"""One member's Raft core, replicated state and storage, driven one loop iteration at a time.
+
+`turn` takes the inputs and the current time, and processes them in a fixed order. The background thread
+(`coord._client.loop`) calls it with real frames and a real clock, and the simulation calls it with simulated ones. Both
+therefore run the same code, including any ordering bugs.
+
+This module must not block, start threads, use sockets or read a clock.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+import time
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from coord._client.base import LATE_HEARTBEATS, EngineBase
+from coord._client.counters import Counters
+from coord._client.lock_requests import LockRequests
+from coord._client.loop import Loop
+from coord._client.proposals import Numbering, Outbox, Proposal
+from coord._client.reads import Read, Reads
+from coord._client.session import OwnSession
+from coord._client.watches import Watches
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.raft import sender_check
+from coord._consensus.raft.core import Core
+from coord._consensus.raft.messages import (
+    Apply,
+    Command,
+    Halt,
+    Introduce,
+    MembershipChange,
+    Persist,
+    ProposalsTaken,
+    Propose,
+    ReadOk,
+    Refused,
+    RenewSnapshot,
+    RoleChange,
+    Send,
+    SendSnapshot,
+    SnapshotChunk,
+    SnapshotMeta,
+    StoreSnapshot,
+    Unknown,
+)
+from coord._consensus.raft.roles import LEADER
+from coord._consensus.raft.settings import RaftSettings
+from coord._consensus.storage.base import Storage
+from coord._consensus.wire import version as protocol
+from coord._consensus.wire.frame import Identity
+from coord._consensus.wire.peer_codec import encode
+from coord._consensus.wire.peer_messages import (
+    AnyMessage,
+    Keepalive,
+)
+from coord._member import joining
+from coord._member.applier import Applier
+from coord._member.clients.service import Service
+from coord._member.discovery import Discovery
+from coord._member.divergence import DivergenceCheck
+from coord._member.elastic.discovery import ElasticDiscovery
+from coord._member.elastic.manager import ElasticManager
+from coord._member.fast_path import FastPath
+from coord._member.freshness import Freshness
+from coord._member.full_disk import FullDisk
+from coord._member.inbox import Inbox
+from coord._member.jobs import JobIndex
+from coord._member.joining import Joining
+from coord._member.leader_history import LeaderHistory
+from coord._member.leader_tasks import LeaderTasks
+from coord._member.long_log import load_log
+from coord._member.membership_requests import MembershipRequests
+from coord._member.peer_monitor import PeerMonitor
+from coord._member.refusals import Refusals
+from coord._member.registers import Registers
+from coord._member.schedules import ScheduleIndex
+from coord._member.seeds import Seeds
+from coord._member.shards import ShardIndex
+from coord._member.snapshots import Background, Snapshots
+from coord._member.status import ReplicaStatus
+from coord._member.temporary_demotion import TemporaryDemotion
+from coord._platform.logs import Log
+from coord.errors import CoordError, IdentityError, StorageError
+from coord.options import Options
+from coord.transports.base import Arrival, PeerEvent
+
+_raft_log, _wal_log = Log("coord.raft"), Log("coord.wal")
+
+#: Commands that produce no new input for the core.
+_LAST = {Send}
+#: Commands that the fast path allows.
+_ROUTINE = {Send, Persist, Apply, ProposalsTaken, ReadOk}
+
+
+class Replica(EngineBase):
+    outbox: Outbox
+    #: When the leader's read lease expires. Until then the local state is up to date for a reader that checks the clock
+    #: before reading. The lease is suspended while entries wait to be applied, because other members may see them
+    #: first.
+    reads_until = -math.inf
+    #: The simulation substitutes subclasses that observe what is applied and received.
+    applier_class = Applier
+    inbox_class = Inbox
+
+    def __init__(
+        self,
+        identity: Identity,
+        addresses: Mapping[str, str],
+        options: Options,
+        storage: Storage,
+        *,
+        send: Callable[[str, bytes], bool],
+        set_peers: Callable[[Mapping[str, str]], None],
+        keep_group_number: Callable[[int, int], None],
+        background: Background,
+        rng: random.Random,
+        now: float,
+        epoch: int,
+        alone: bool,
+        group: str,
+        expect: int = 0,
+        join: bool = False,
+        volatile: bool = False,
+        seeds: Seeds | None = None,
+        wall_clock: Callable[[], float] = time.time,
+    ) -> None:
+        """Recover the member from `storage`. Raises StorageError if the storage cannot be read.
+
+        `epoch` becomes the group's epoch if this member bootstraps the group. `alone` means that any previous process
+        of this member is known to be dead. `keep_group_number` is called to store the group number and the fingerprint.
+        For `expect`, see `InitialState`. With `join`, the member never bootstraps a group and waits to be added to an
+        existing group. `volatile` means that `storage` loses all data when the member stops. `wall_clock` returns the
+        Unix time, from which an elastic group derives its epoch."""
+        self.identity = identity
+        self.options, self.seeds = options, seeds or Seeds()
+        self.counters = Counters()
+        self.watches = Watches()
+        self.now = now
+        self.failure = None
+        self.storage = storage
+        self.send_frame = send
+        self._set_peers = set_peers
+        self._full_disk = FullDisk(self, keep_group_number)
+        self.status = ReplicaStatus(self)
+
+        recovered = storage.recover()
+        for note in recovered.notes:
+            _wal_log.warning("%s: %s", identity.name, note)
+        start = joining.start_of(recovered, identity, addresses, expect, join or seeds is not None)
+        start = load_log(identity.name, start, storage, options)
+        self.machine = Machine(history_revisions=options.history_revisions, history_bytes=options.history_bytes)
+        self.job_index = JobIndex(self.machine.store)
+        self.schedule_index = ScheduleIndex(self.machine.store)
+        self.shard_index = ShardIndex(self.machine)
+        divergence = DivergenceCheck(self)
+        self.snapshots = Snapshots(
+            identity.name, options, storage, self.machine, self.counters, background, divergence.report
+        )
+        if start.snapshot is not None:
+            self._restore(start.snapshot)
+        self.core = Core(identity.name, identity.incarnation, RaftSettings.of(options), rng, start, now)
+        protocol.check(self.core.membership.protocol, identity.max_version)
+        self.core.record_version(identity.name, identity.max_version)
+        self.core.schedule_first_election(now)
+        self.snapshots.attach(self.core)
+        self._durable, self._awaits_disk = 0, True
+
+        self.numbering = Numbering(rng.getrandbits(64) or 1)
+        self.own = OwnSession(self, rng, alone=alone)
+        self.requests = LockRequests(self)
+        self.registers = Registers(self, recovered, background, volatile)
+        self.membership_requests, self.service = MembershipRequests(self, self.registers.changes), Service(self, group)
+        self.joining = Joining(self, group, addresses, volatile)
+        discovery = ElasticDiscovery if self.seeds.voters else Discovery
+        address = addresses.get(identity.name, "")
+        self.discovery, self.temporary_demotion = discovery(self, group, address, seeds), TemporaryDemotion(self)
+        self.refusals, self.leaders, self.peer_monitor = Refusals(self, group), LeaderHistory(self), PeerMonitor(self)
+        self.elastic = ElasticManager(self, group, address, self.seeds) if self.seeds.voters else None
+        self.outbox = Outbox(lambda: rng.getrandbits(64), 4 * options.heartbeat, options.max_batch_bytes)
+        self._outbox_term = 0
+        self._housekeeping_due = now
+        self.reads, self.freshness = Reads(), Freshness(self)
+        self._epoch, self.wall_clock = epoch, wall_clock
+        self.leader_tasks: LeaderTasks | None = None
+        #: When the next loop iteration is due.
+        self._due = now
+        self._submitted = False
+        self._answers = []
+        self.applier = self.applier_class(self, divergence, self._answers)
+        self.inbox = self.inbox_class(self)
+        self._fast_path = FastPath(self)
+        self._handlers = self._command_handlers()
+        self.connect()
+
+    def _restore(self, snapshot: SnapshotMeta) -> None:
+        self.snapshots.restore(snapshot)
+        # The restored state is not a change: a watch that starts now reads it anyway, and would receive it twice.
+        self.machine.take_changes()
+        self.machine.take_session_events()
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # Inputs, on the loop's thread.
+
+    def iterate(
+        self,
+        now: float,
+        frames: Sequence[Arrival] = (),
+        events: Sequence[PeerEvent] = (),
+        proposals: Sequence[Proposal] = (),
+        reads: Sequence[Read] = (),
+    ) -> float:
+        """Run one loop iteration on the inputs received by `now`. Return the deadline for the next iteration."""
+        core, own, registers = self.core, self.own, self.registers
+        # Set the time even if the core has no input, because cluster time and its timers depend on the core's clock.
+        core.set_time(now)
+        self.now = now
+        self.counters.iterations += 1
+        # Enqueue before giving up the lease, which cancels requests, to preserve FIFO order.
+        if proposals:
+            self.enqueue(proposals)
+        if registers.paxos is not None:
+            frames = registers.take(registers.paxos, frames)
+        # An iteration without input comes from a posted call, which may have started any timer.
+        has_input, self._awaits_disk = frames or reads or self._awaits_disk or self.outbox, False
+        due = now >= self._due
+        if due:
+            if now > self._due + LATE_HEARTBEATS * self.options.heartbeat:
+                self.own.lease.late = True
+            own.give_up_if_lapsed()
+            own.notify_watchers()  # report the expiry to watchers before a pending response can renew the lease
+        fast = bool(has_input) and not (due or events) and now < self._fast_path.until
+        if not fast:
+            self._check_disk()
+        answered_round = core.answered_round
+        if frames and not self.inbox.receive(frames):
+            fast = False
+        if events:
+            self.peer_monitor.take(events)
+        if reads:
+            self.reads.add(reads)
+        if not fast:
+            heartbeat_due = core.leading is not None and now >= core.leading.heartbeat_due
+            heartbeat = heartbeat_due or answered_round != core.answered_round
+            if due or heartbeat:
+                self._run_timers(now, due, heartbeat)
+        self._work()
+        if self._answers and fast:
+            self._answer_and_send(self._work)
+        deadline = self._fast_path.deadline() if fast else None
+        if deadline is None:
+            deadline = self._end_full_iteration()
+        self._due = deadline if deadline > now else now
+        self._awaits_disk = core.awaits_disk()
+        if self._awaits_disk and self.storage.durable() != self._durable:
+            self._due = now  # the disk finished while `_awaits_disk` was False, so nothing woke the loop
+        return self._due if registers.paxos is None else registers.finish(registers.paxos, self._due)
+
+    def disk_progressed(self) -> bool:
+        """Return whether the loop must be woken when a disk write completes. Any thread may call this."""
+        paxos = self.registers.paxos
+        return self._awaits_disk or self.storage.failure is not None or (paxos is not None and bool(paxos.context.held))
+
+    def hand_over(self) -> bool:
+        """Start a leadership transfer. Return False if this member is not the leader or no other member can take
+        over."""
+        return self.core.role == LEADER and not self.transfer(None)
+
+    def handed_over(self) -> str | None:
+        return self.status.transfer_result()
+
+    def may_decide(self) -> bool:
+        return self.status.may_decide()
+
+    @property
+    def can_send(self) -> bool:
+        return self.core.leader is not None
+
+    @property
+    def protocol_version(self) -> int:
+        return self.machine.protocol
+
+    @property
+    def is_sole_voter(self) -> bool:
+        return self.core.lone
+
+    @property
+    def in_flight(self) -> int:
+        """The number of in-flight commands that are expected to complete soon."""
+        core = self.core
+        own, uncommitted = self.unanswered, core.log.last_index - core.commit
+        if (paxos := self.registers.paxos) is not None and paxos.proposer.active:
+            return own + len(paxos.proposer.active)
+        return 0 if core.leader is None else own if own > uncommitted else uncommitted
+
+    def group_time(self) -> int:
+        """Return the estimated cluster time in nanoseconds. A follower may be one keepalive interval behind."""
+        core = self.core
+        return max(self.machine.time, core.cluster_time() if core.role == LEADER else core.clock_base)
+
+    def close(self, timeout: float = 0.0) -> None:
+        """Close the storage after the last loop iteration.
+
+        This may first spend up to `timeout` seconds writing a snapshot, to make the next startup faster.
+        """
+        self.snapshots.close(0.0 if self.service.clients else timeout)
+
+    def transfer(self, to: str | None) -> str:
+        """Start a leadership transfer in the next loop iteration. Return "" on success, or the reason for rejecting
+        it."""
+        return self.core.transfer_leadership(self.now, to)
+
+    def restart_outbox(self) -> None:
+        """Resend all pending proposals after the leader or the session has changed."""
+        self._outbox_term = self.core.term
+        self.outbox.restart(self.own.opening(), self.numbering.unanswered())
+        self.service.outbox_restarted()
+
+    def send_renewal(self, session: int, number: int) -> None:
+        """Send a session renewal to the leader."""
+        core = self.core
+        if self.leader_tasks is not None and core.role == LEADER:
+            # A leader's own renewal needs the same confirmation, because it may have been deposed without knowing.
+            self.leader_tasks.renew(session, partial(self.own.answered, session, number))
+        elif core.leader is not None:
+            self.freshness.renewal_sent(session, number)
+            self.send(core.leader, Keepalive(core.term, session, number))
+
+    def fail(self, error: CoordError) -> None:
+        """Stop this member permanently because of a fatal error."""
+        if self.failure is None:
+            _raft_log.error("%s: stopped: %s", self.identity.name, error)
+            self.end(error)
+
+    def _end_parts(self, error: CoordError) -> None:
+        self.reads_until = float("-inf")
+        self.core.halt(str(error))
+        self._answers += [(read.done, error) for read in self.reads.drop()]
+        self.own.stop(error)
+        self.membership_requests.end(error)
+        self.registers.end()
+        self.watches.end(error)
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # One loop iteration.
+
+    def _end_full_iteration(self) -> float:
+        """Deliver results to callers, and return the earliest deadline of any component."""
+        if self.leader_tasks is not None:
+            self.freshness.record_quorum()
+        self.own.notify_watchers()
+        self._answer_and_send(self._work)
+        deadline = self._deadline()
+        self._fast_path.start(deadline)
+        return deadline
+
+    def _run_timers(self, now: float, due: bool, heartbeat: bool) -> None:
+        """Run the timers that are due. After a heartbeat, also run the timers that are nearly due, to save a
+        wake-up."""
+        if now >= self._housekeeping_due - heartbeat * self.options.heartbeat / 2:
+            self._housekeep()
+            self._housekeeping_due += heartbeat * self.options.heartbeat / 8  # the next heartbeat may be a bit late
+        if self.freshness.refresh(heartbeat) or (heartbeat and now >= self.own.renewable_at):
+            self.own.renew_now()
+            due = True
+        if due:  # each of these components reports its next deadline in `_deadline`
+            self.service.catch_up()
+            if now >= self.core.deadline():
+                self.core.tick(now)
+            if self.leader_tasks is not None:
+                self.leader_tasks.when_due()
+            self.joining.when_due()
+            self.discovery.when_due()
+            if self.elastic is not None:
+                self.elastic.when_due()
+            self.own.when_due()
+            if heartbeat and self.leader_tasks is not None:
+                self.leader_tasks.with_heartbeat()
+            if self.snapshots.due() <= now:
+                self.applier.publish()
+
+    def _work(self) -> None:
+        """Process commands until none are left. Each pass checks the disk's progress and executes one batch of
+        commands."""
+        while self.failure is None:
+            self._check_disk()
+            if self.storage.failure is not None:
+                self.fail(StorageError(f"this member stopped because the disk failed: {self.storage.failure}"))
+                return
+            self._flush()
+            batch = self.core.take()
+            kinds = set(map(type, batch))
+            if self.options.lease_reads:
+                self.reads_until = -math.inf if Apply in kinds else self.core.lease_until()
+            for command in batch:
+                self._perform(command)
+            if kinds <= _LAST:
+                return
+            if Persist in kinds:
+                self.storage.sync()
+            if not kinds <= _ROUTINE:
+                self._fast_path.stop()
+
+    def _check_disk(self) -> None:
+        durable = self.storage.durable()
+        if durable != self._durable:
+            self._durable = durable
+            self.core.persisted(self.now, durable)
+
+    def _perform(self, command: Command) -> None:
+        """Execute a command from the core. The simulation hooks this method, and may crash the process before any
+        command."""
+        self._handlers[type(command)](command)
+
+    def _flush(self) -> None:
+        """Pass the callers' proposals and reads to the core, if there is a leader."""
+        core = self.core
+        if core.leader is None:
+            return
+        if self._outbox_term != core.term:
+            self.restart_outbox()
+        if self.service.renewals.waiting:
+            self.service.renewals.flush()
+        if self.outbox:
+            if core.role != LEADER:
+                if (found := self.outbox.remote(self.now)) is not None:
+                    self.send(core.leader, Propose(core.term, *found))
+            elif core.accepting:
+                self.outbox.local(partial(core.propose, self.now))
+        if self.reads.queued and (number := self.reads.start_request(self.now)) is not None:
+            core.read(self.now, number)
+
+    def _deadline(self) -> float:
+        core, service = self.core, self.service
+        deadline = min(
+            core.deadline(),
+            self.peer_monitor.check_leader(),
+            self.own.deadline(),
+            self.snapshots.due(),
+            self.discovery.deadline(),
+            service.due(),
+            self.freshness.deadline() if self.leader_tasks is None else self.leader_tasks.deadline(),
+        )
+        if self.elastic is not None:
+            deadline = min(deadline, self.elastic.deadline())
+        if core.leader is None:
+            deadline = min(deadline, self.joining.deadline())
+        else:
+            # Retries need a leader. Without one, an overdue retry would make the loop spin.
+            deadline = min(deadline, self.outbox.deadline(), self.reads.due())
+        if deadline <= self._housekeeping_due:
+            return deadline
+        if len(self.numbering) or len(self.membership_requests) or service.is_busy():
+            return self._housekeeping_due
+        if core.role == LEADER or service.clients:
+            return min(deadline, self._housekeeping_due + self.options.keepalive)
+        return deadline
+
+    def send(self, to: str, message: AnyMessage) -> None:
+        self.counters.frames_sent += 1
+        # A member that lost its disk must not follow us, because we ignore its responses (pitfall 46). Each frame
+        # therefore names the recipient's incarnation, and such a member accepts only `Unknown` messages.
+        core, send = self.core, self.send_frame
+        if type(message) is Unknown:
+            recipient, version, send = self.refusals.recipient_of(to), protocol.OLDEST, self.refusals.send
+        else:
+            recipient, version = sender_check.incarnation_of(core, to), core.membership.protocol
+        if not send(to, encode(self.identity, to, message, recipient_incarnation=recipient, version=version)):
+            self.counters.frames_unsent += 1
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # The core's commands.
+
+    def _command_handlers(self) -> dict[type[Command], Callable[[Any], None]]:
+        return self.applier.handlers() | {
+            Send: self._on_send,
+            Persist: self._on_persist,
+            RoleChange: self._on_role,
+            MembershipChange: self._on_membership,
+            Introduce: lambda command: self.send(command.to, self.joining.introduction()),
+            SendSnapshot: self._on_send_snapshot,
+            RenewSnapshot: lambda command: self.snapshots.renew(),
+            StoreSnapshot: self.snapshots.store,
+            ProposalsTaken: self._on_taken,
+            Refused: lambda command: self.refusals.on_refusal(command.by, command.reason),
+            Halt: self._on_halt,
+        }
+
+    def _on_send(self, command: Send) -> None:
+        self.send(command.to, command.message)
+
+    def _on_persist(self, command: Persist) -> None:
+        self.counters.persists += 1
+        for batch in command.batches:
+            self.counters.bytes_written += len(batch.data)
+        self.storage.write(command)
+
+    def _on_role(self, command: RoleChange) -> None:
+        self.counters.role_changed(self.now, command.role, command.term, command.leader, command.reason)
+        role, term, leader = command.role, command.term, command.leader or "unknown"
+        fields = (self.identity.name, role, term, leader, command.reason)
+        _raft_log.info("%s: %s in term %d, leader %s: %s", *fields, role=role, term=term, leader=command.leader)
+        self.leader_tasks = None
+        if self.core.provisional_senders:
+            self.connect()  # a leader has other addresses for those names: see `sender_check.stand_in`
+        if command.role == LEADER:
+            clock = self.wall_clock if self.elastic is not None else None
+            self.leader_tasks = LeaderTasks(self.core, self.machine, self.options, self.reads.add, self._epoch, clock)
+        if command.leader is not None:
+            self.refusals.clear()
+            self.own.renew_now()
+            self.membership_requests.advance_all()
+            self.temporary_demotion.update()
+
+    def _on_membership(self, command: MembershipChange) -> None:
+        self.connect()
+        problem = protocol.objection(command.membership.protocol, self.identity.max_version)
+        if problem:
+            self.fail(IdentityError(problem))
+            return
+        if self.elastic is not None:
+            self.elastic.on_membership(command.index, command.membership, command.committed)
+        if command.committed:
+            self.keep_group(command.membership.group_number, self.identity.fingerprint)
+            self.membership_requests.advance_all()
+            self.temporary_demotion.update()
+
+    def keep_group(self, number: int, fingerprint: int) -> None:
+        """Record durably that this member belongs to the given group."""
+        if number and (number, fingerprint) != (self.identity.group_number, self.identity.fingerprint):
+            self.identity = self.identity._replace(group_number=number, fingerprint=fingerprint)
+            self.inbox.forget_headers()
+            self._full_disk.write_identity()
+
+    def _on_send_snapshot(self, command: SendSnapshot) -> None:
+        data = self.snapshots.read(command.index, command.offset)
+        if data:
+            self.send(command.to, SnapshotChunk(self.core.term, command.index, command.offset, data))
+        else:
+            self.core.snapshot_unreadable(self.now, command.to, command.index)
+
+    def _on_taken(self, command: ProposalsTaken) -> None:
+        if not self.outbox.taken(command.stream, command.expected, self.now):
+            self.restart_outbox()
+
+    def _on_halt(self, command: Halt) -> None:
+        if self.core.removed:
+            # The reason includes a remedy, which an elastic group applies automatically.
+            reason = command.reason if self.elastic is None else "this member has left the group or was removed"
+            _raft_log.info("%s: stopped: %s", self.identity.name, reason)
+            self.end(IdentityError(command.reason))
+        self.fail(IdentityError(f"this member stopped because continuing would be unsafe: {command.reason}"))
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # Periodic work.
+
+    def _housekeep(self) -> None:
+        """Do the work that is too expensive for every loop iteration. Runs once per heartbeat while anything is
+        pending."""
+        self._housekeeping_due = self.now + self.options.heartbeat
+        self._full_disk.housekeep()
+        self._expire_proposals()
+        if self.core.leader is None:
+            self.outbox.prune()
+            self.reads.prune()
+        elif self.leader_tasks is not None:
+            self.leader_tasks.expire_sessions()
+        self.requests.housekeep()
+        self.service.housekeep()
+        self.membership_requests.advance_all()
+
+    def connect(self) -> None:
+        self.inbox.forget_headers()
+        addresses = self.peers() | self.discovery.dialled
+        if self.elastic is not None:
+            addresses |= self.elastic.recovery.dialled
+        self.peer_monitor.set_peers(addresses)
+        self._set_peers(addresses)
+
+    def peers(self) -> dict[str, str]:
+        """Return the names and addresses of the other members."""
+        return self.joining.peers()
+
+    def reply(self, route: bytes, frame: bytes) -> bool:
+        """Send a frame back over the connection identified by `route`."""
+        return self.service.reply(route, frame)
+
+
+def member_of(loop: Loop) -> Replica:
+    """Return the member that runs on `loop`."""
+    member = loop.engine
+    assert isinstance(member, Replica), "expected the event loop of a member, got that of a client"
+    return member

@@ -1,0 +1,234 @@
+"""Builds the data for the status page, which shows one member's view of its group. The size of the data is bounded,
+however large the state is."""
+
+from __future__ import annotations
+
+import json
+import time
+from itertools import islice
+from typing import Any, Protocol
+
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.lock_table import LockRecord
+from coord._consensus.machine.transaction_table import INTENT, Decision
+from coord._consensus.paxos.engine import Paxos
+from coord._consensus.paxos.operations import DECISION
+from coord._consensus.raft.quorum import majority
+from coord._consensus.raft.roles import LEADER
+from coord._consensus.security.permissions import ELECTION
+from coord._consensus.wire.job_pause import active_pauses
+from coord._consensus.wire.owner_names import shown
+from coord._consensus.wire.shard_summary import ShardSummary, is_shard_lock
+from coord._member import queries
+from coord._member.elastic.manager import ElasticManager
+from coord._member.jobs import JobMember, job_summaries
+from coord._member.leader_history import LeaderHistory
+from coord._member.peer_monitor import PeerMonitor
+from coord._member.registers import Registers
+from coord._member.schedules import ScheduleIndex
+from coord._member.shards import ShardIndex
+from coord.options import FRAME_MARGIN_BYTES
+
+#: Maximum rows of each kind, and maximum holders and waiters shown for one lock.
+_ROWS_MAX, _REQUESTS_MAX = 200, 10
+#: Maximum number of locks scanned to find the elections.
+_LOCKS_MAX = 10_000
+#: The lists that are shortened if the report does not fit into a frame.
+_LISTS = (
+    "history",
+    "jobs",
+    "schedules",
+    "pauses",
+    "shards",
+    "elections",
+    "locks",
+    "sessions",
+    "transactions",
+    "registers",
+    "keys",
+)
+
+
+class ReportContext(queries.QueriedMember, JobMember, Protocol):
+    @property
+    def elastic(self) -> ElasticManager | None: ...
+
+    @property
+    def peer_monitor(self) -> PeerMonitor: ...
+
+    @property
+    def leaders(self) -> LeaderHistory: ...
+
+    @property
+    def registers(self) -> Registers: ...
+
+    @property
+    def schedule_index(self) -> ScheduleIndex: ...
+
+    @property
+    def shard_index(self) -> ShardIndex: ...
+
+
+def report_of(replica: ReportContext) -> dict[str, Any]:
+    """Return the data for the status page. Call this on the event loop thread. Durations are in seconds. Lists may be
+    truncated, and each field that ends in `_count` gives the full length of the corresponding list."""
+    core, machine, counters = replica.core, replica.machine, replica.counters
+    every = machine.locks.records()
+    first = list(islice(every, _LOCKS_MAX))
+    locks = [lock for lock in first if not is_shard_lock(lock.name)]
+    elections = [lock for lock in locks if lock.name.startswith(ELECTION)]
+    plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
+    now = replica.group_time()
+    in_doubt, paxos = machine.transactions.unfinished(), replica.registers.paxos
+    three_phase = [] if paxos is None else _three_phase_rows(paxos)
+    # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
+    jobs = sorted(job_summaries(replica), key=lambda job: not job.failures)
+    schedules = sorted(replica.schedule_index.summaries(jobs, time.time()), key=lambda schedule: -schedule.overdue)
+    pauses = list(active_pauses(replica.schedule_index.pauses(), time.time()).values())
+    shards = sorted(replica.shard_index.summaries(), key=lambda one: (not one.unowned, one.name))
+    report = {
+        "node": core.name,
+        "role": queries.role(replica),
+        "term": core.term,
+        "leader": core.leader,
+        "quorum_ok": replica.status.quorum_ok(),
+        "quorum": majority(len(core.voters)),
+        "commit_index": core.commit,
+        "applied_index": machine.applied_index,
+        "turns": counters.iterations,
+        "lag_bounds": counters.loop_lag.bounds,
+        "lag_counts": list(counters.loop_lag.buckets),
+        "members": [_member(member, replica) for member in queries.members(replica)],
+        "history": [
+            {"ago": ago, "term": term, "leader": leader, "reason": reason}
+            for ago, term, leader, reason in reversed(replica.leaders.ago())
+        ],
+        "jobs": [job._asdict() for job in jobs[:_ROWS_MAX]],
+        "job_count": len(jobs),
+        "schedules": [schedule._asdict() for schedule in schedules[:_ROWS_MAX]],
+        "schedule_count": len(schedules),
+        "pauses": [pause._asdict() for pause in pauses[:_ROWS_MAX]],
+        "pause_count": len(pauses),
+        "shards": [_shard_set(one) for one in shards[:_ROWS_MAX]],
+        "shard_count": len(shards),
+        "elections": [_lock(lock, now) for lock in elections[:_ROWS_MAX]],
+        "election_count": len(elections),
+        "locks": [_lock(lock, now) for lock in plain[:_ROWS_MAX]],
+        "lock_count": len(every) - len(first) + len(plain),
+        "sessions": [_session(session) for session in queries.sessions(replica, _ROWS_MAX)],
+        "session_count": len(machine.sessions),
+        "transactions": [*three_phase[:_ROWS_MAX], *(_transaction(record, now) for record in in_doubt[:_ROWS_MAX])],
+        "transaction_count": len(in_doubt) + len(three_phase),
+        "registers": [] if paxos is None else _registers(paxos),
+        "register_count": 0 if paxos is None else paxos.acceptor.count,
+        "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(_ROWS_MAX)],
+        "key_count": len(machine.store),
+        "revision": machine.store.revision,
+    }
+    if replica.elastic is not None:
+        report["elastic"] = _elastic(replica.elastic, replica)
+    _shorten(report, replica.options.max_frame_bytes - FRAME_MARGIN_BYTES // 2)
+    return report
+
+
+def _shorten(report: dict[str, Any], bytes_max: int) -> None:
+    """Repeatedly halve the largest list until the JSON report fits in `bytes_max` bytes, and thus in a single frame."""
+    while len(json.dumps(report)) > bytes_max and any(report[name] for name in _LISTS):
+        rows = max((report[name] for name in _LISTS), key=lambda rows: len(json.dumps(rows)))
+        del rows[len(rows) // 2 :]
+
+
+def _elastic(elastic: ElasticManager, replica: ReportContext) -> dict[str, Any]:
+    """Return the elastic group's status. Only the leader reports the spares. Event times are Unix timestamps, or 0 if
+    the event has never happened."""
+    gate = replica.machine.locks.gate
+    spares = sorted(elastic.spares()) if replica.core.role == LEADER else None
+    return {
+        "voters": elastic.voters,
+        "spares": None if spares is None else spares[:_REQUESTS_MAX],
+        "spare_count": None if spares is None else len(spares),
+        "waiting_for": elastic.why(),
+        "lock_wait": gate.remaining(replica.group_time()) / NANOSECONDS,
+        "started_empty": gate.started_at,
+        "recovered": gate.recovered_at,
+        "recoveries": gate.recoveries,
+    }
+
+
+def _member(member: queries.MemberRow, replica: ReportContext) -> dict[str, Any]:
+    return {
+        "name": member.name,
+        "address": member.address,
+        "voter": member.voter,
+        "alive": member.alive,
+        "connected": member.name == replica.core.name or member.name in replica.peer_monitor.connected,
+        "lag": member.lag,
+        "silence": None if member.last_contact == float("inf") else member.last_contact,
+    }
+
+
+def _shard_set(summary: ShardSummary) -> dict[str, Any]:
+    owners = [{"name": name, "items": items} for name, items in islice(summary.owners.items(), _REQUESTS_MAX)]
+    return {**summary._asdict(), "owners": owners, "owner_count": len(summary.owners)}
+
+
+def _session(session: queries.SessionRow) -> dict[str, Any]:
+    requests, serves = len(session.locks) + session.waiting, session.serves[:_REQUESTS_MAX]
+    return {"owner": session.owner, "ttl": session.ttl, "requests": requests, "keys": session.keys, "serves": serves}
+
+
+def _registers(paxos: Paxos) -> list[dict[str, Any]]:
+    """Return the registers as accepted by this member, which may be behind or ahead of the decided values."""
+    cells = islice(((key, cell) for key, cell in paxos.acceptor.cells.items() if cell[2]), _ROWS_MAX)
+    return [
+        {"name": key[1:], "kind": "decision" if key[:1] == DECISION else "register", "version": cell[3]}
+        for key, cell in sorted(cells)
+    ]
+
+
+def _three_phase_rows(paxos: Paxos) -> list[dict[str, Any]]:
+    return [
+        {
+            "id": one.id,
+            "state": "blocked" if one.blocked else one.state.phase.decode() if one.state.is_decided else "undecided",
+            "owner": paxos.context.names.get(one.participants[0], ""),
+            "age": paxos.context.now - one.since,
+            "awaited": list(one.pending[:_REQUESTS_MAX]),
+        }
+        for one in paxos.commits.unfinished()
+    ]
+
+
+def _transaction(record: Decision, now: int) -> dict[str, Any]:
+    return {
+        "id": record.id,
+        "state": record.state,
+        "owner": shown(record.owner),
+        "age": max(0, now - record.since) / NANOSECONDS,
+        "awaited": [record.marker] if record.state == INTENT else list(record.pending[:_REQUESTS_MAX]),
+    }
+
+
+def _lock(lock: LockRecord, now: int) -> dict[str, Any]:
+    """Return the row for a lock. `now` is the cluster time."""
+    return {
+        "name": lock.name.removeprefix(ELECTION),
+        "permits": lock.permits,
+        "holders": [
+            {
+                "owner": shown(hold.owner),
+                "token": hold.token,
+                # JavaScript rounds numbers above 2**53.
+                "token_text": str(hold.token),
+                "held": max(0, now - hold.granted_at) / NANOSECONDS,
+                **({"cached": True} if lock.cache and (hold.session, hold.request) in lock.cache.holds else {}),
+            }
+            for hold in islice(lock.holders.values(), _REQUESTS_MAX)
+        ],
+        "holder_count": len(lock.holders),
+        "queue": [
+            {"owner": shown(waiting.owner), "waited": max(0, now - waiting.requested_at) / NANOSECONDS}
+            for waiting in lock.queue[:_REQUESTS_MAX]
+        ],
+        "queue_count": len(lock.queue),
+    }

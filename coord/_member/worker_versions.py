@@ -1,0 +1,106 @@
+"""Limits a member's advertised protocol version. Every worker on the member's host must support that version.
+
+Any worker may have to run the member next, and a worker of an older release cannot do so once the cluster protocol
+version is above its own. The leader raises that version only when every member advertises a newer one.
+
+A worker counts even if it is not attached yet, because a member that takes over may raise the version in its first loop
+iteration. Each worker holds a liveness lock in the data directory for that reason. Workers that support only version 1
+hold none, so they are found through their connections and the previous member's list of attached processes.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+
+from coord._consensus.raft.core import CORE_MESSAGES
+from coord._consensus.storage import liveness
+from coord._consensus.wire.frame import BadFrame, version_of
+from coord._consensus.wire.peer_codec import decode
+from coord._consensus.wire.peer_messages import Introduction
+from coord._consensus.wire.version import NEWEST
+from coord._member.clients.dead_owners import CLIENTS
+from coord._member.replica import Replica
+from coord._platform.logs import Log
+from coord._platform.processes import ProcessIdentity, attached, may_be_alive
+
+_log = Log("coord.host")
+
+#: Seconds for which a possible worker of version 1 still counts while it is not attached.
+_GRACE_SECONDS = 30.0
+#: The grace period while it is connected to the member's `bind` address. A worker moves to the local socket within 2 s.
+_RETURN_SECONDS = 5.0
+
+
+class WorkerVersions:
+    """Sets the advertised protocol version for a member that is shared by several workers on one host."""
+
+    def __init__(self, replica: Replica, directory: str, is_worker: Callable[[bytes], bool], lowest: int) -> None:
+        """`is_worker` returns whether a client's route belongs to a worker. `lowest` is the version that the member's
+        own settings require."""
+        self._replica, self._directory, self._is_worker, self._lowest = replica, directory, is_worker, lowest
+        #: Processes that may be version 1 workers, and until when they count, by owner. The list of attached processes
+        #: does not distinguish workers from `coord.connect` clients.
+        self._version_1: dict[str, tuple[ProcessIdentity | None, float]] = {
+            owner: (process, replica.now + _GRACE_SECONDS)
+            for owner, process in attached(os.path.join(directory, CLIENTS)).items()
+            if process.pid != os.getpid() and not liveness.exists(directory, owner.rpartition("~")[2])
+        }
+
+    def update(self) -> None:
+        """Advertise the newest version that all workers support. Reads the data directory during an upgrade."""
+        replica = self._replica
+        lowest = max(self._lowest, replica.core.membership.protocol)
+        version = NEWEST
+        if lowest < NEWEST:
+            try:
+                supported = self._supported()
+            except OSError:
+                supported = {lowest}  # a raised version cannot be taken back, so wait until the workers are known
+            # It is too late for workers below the cluster's version, so they do not hold it back any further.
+            version = min(one for one in (NEWEST, *supported) if one >= lowest)
+        if version != replica.identity.max_version:
+            if version < NEWEST:
+                _log.info(
+                    "%s: staying at protocol version %d because some workers run an older release",
+                    replica.identity.name,
+                    version,
+                )
+            replica.identity = replica.identity._replace(max_version=version)
+            replica.core.record_version(replica.identity.name, version)
+
+    def on_rejected_frame(self, frame: bytes) -> None:
+        """Advertise a newer version if a rejected frame shows that the group has already upgraded its protocol.
+        Otherwise this member could never follow the leader."""
+        identity = self._replica.identity
+        if identity.max_version == NEWEST:
+            return
+        try:
+            _, message = decode(frame, identity._replace(max_version=NEWEST))
+        except BadFrame:
+            return
+        if type(message) in CORE_MESSAGES or type(message) is Introduction:
+            self._lowest = max(self._lowest, version_of(frame))
+            self.update()
+
+    def _supported(self) -> set[int]:
+        """Return the newest protocol version that each worker supports. Workers that support `NEWEST` may be
+        omitted."""
+        now, versions = self._replica.now, liveness.versions_below(self._directory, NEWEST)
+        for client in self._replica.service.clients.values():
+            is_worker = self._is_worker(client.route)
+            if is_worker:
+                versions.add(client.version)
+            if client.version > 1:
+                self._version_1.pop(client.name, None)
+            elif is_worker:
+                self._version_1[client.name] = client.process, now + _GRACE_SECONDS
+            elif client.name in self._version_1:
+                process, until = self._version_1[client.name]
+                self._version_1[client.name] = process, min(until, now + _RETURN_SECONDS)
+        for owner, (process, until) in list(self._version_1.items()):
+            if now < until and (process is None or may_be_alive(process)):
+                versions.add(1)
+            else:
+                del self._version_1[owner]
+        return versions

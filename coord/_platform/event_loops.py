@@ -1,0 +1,172 @@
+"""Lets other threads complete a future or cancel a task on an asyncio event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import weakref
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any, Generic, TypeVar
+
+from coord._platform.threads import ReentrantEvent
+
+T = TypeVar("T")
+
+_NEVER_SECONDS = 1e9
+
+
+class ThreadsafeFuture(Generic[T]):
+    """An asyncio future that another thread completes. The result is ignored if the future was cancelled."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.future: asyncio.Future[T] = self._loop.create_future()
+
+    def set_result(self, result: T) -> None:
+        self._complete(self.future.set_result, result)
+
+    def set_exception(self, exception: BaseException) -> None:
+        if isinstance(exception, StopIteration):
+            # A future rejects StopIteration and would never complete. Coroutines convert it in the same way.
+            cause, exception = exception, RuntimeError("A function on a thread raised StopIteration.")
+            exception.__cause__ = cause
+        self._complete(self.future.set_exception, exception)
+
+    def _complete(self, settle: Callable[[Any], object], value: Any) -> None:
+        schedule_on_loop(self._loop, lambda: None if self.future.done() else settle(value))
+
+
+class TaskWaiter:
+    """The equivalent of `coord._platform.threads.Waiter` for an asyncio task.
+
+    Only the event loop keeps the waiting task alive. If the loop is closed without cancelling the task, the garbage
+    collector ends the wait, and the task withdraws its request.
+    """
+
+    def __init__(self) -> None:
+        self.answer: Any = None
+        self._loop = asyncio.get_running_loop()
+        self._answered = False
+        self._future: Callable[[], asyncio.Future[bool] | None] = lambda: None
+
+    def done(self, answer: Any) -> None:
+        self.answer = answer
+        schedule_on_loop(self._loop, self._wake)
+
+    async def wait(self, seconds: float) -> bool:
+        """Wait for the response. Return False if it does not arrive within `seconds`."""
+        if self._answered:
+            return True
+        future: asyncio.Future[bool] = self._loop.create_future()
+        self._future = weakref.ref(future)
+        # This is cheaper than `asyncio.wait`, which matters because it runs for every write.
+        timer = self._loop.call_later(min(seconds, _NEVER_SECONDS), self._settle, future)
+        try:
+            return await future
+        finally:
+            timer.cancel()
+
+    def _wake(self) -> None:
+        self._answered = True
+        self._settle(self._future())
+
+    def _settle(self, future: asyncio.Future[bool] | None) -> None:
+        if future is not None and not future.done():
+            future.set_result(self._answered)
+
+
+def outcome_of(work: Future[T]) -> asyncio.Future[T]:
+    """Wrap the concurrent future `work` in an asyncio future. Cancelling the wrapper does not cancel `work`."""
+    wrapper = ThreadsafeFuture[T]()
+
+    def complete(work: Future[T]) -> None:
+        if not work.cancelled():
+            error = work.exception()
+            wrapper.set_result(work.result()) if error is None else wrapper.set_exception(error)
+
+    work.add_done_callback(complete)
+    return wrapper.future
+
+
+def running_event_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the event loop that runs in this thread, if there is one."""
+    return asyncio._get_running_loop()
+
+
+def when_set(event: threading.Event, listener: Callable[[], None]) -> Callable[[], None]:
+    """Call `listener` at least once when `event` is set. Return a function that unsubscribes the listener."""
+    assert isinstance(event, ReentrantEvent), "Expected a coord._platform.threads.ReentrantEvent."
+    event.listeners.append(listener)
+    if event.is_set():
+        listener()
+    return lambda: event.listeners.remove(listener)
+
+
+def schedule_on_loop(loop: asyncio.AbstractEventLoop, act: Callable[[], object]) -> None:
+    """Schedule `act` on the event loop, unless the loop is closed."""
+    try:
+        loop.call_soon_threadsafe(act)
+    except RuntimeError:
+        if not loop.is_closed():
+            raise
+
+
+def this_task() -> asyncio.Task[Any]:
+    task = asyncio.current_task()
+    assert task is not None, "Must be called from an asyncio task."
+    return task
+
+
+class Interruption:
+    """Lets any thread cancel the asyncio task that is running a `with` block.
+
+    When the block exits, the CancelledError is replaced with a more specific error.
+
+    The task stays alive only as long as its event loop is open. If the loop is closed without cancelling the task, the
+    garbage collector ends the block, which releases its lock.
+    """
+
+    def __init__(self, event: threading.Event | None = None) -> None:
+        """Bind to the current task. If `event` is given, the task is interrupted when the event is set."""
+        task = this_task()
+        self.loop = task.get_loop()
+        self._task = weakref.ref(task)
+        # A timer is the one reference that a loop keeps until it closes.
+        self._anchor = weakref.ref(self.loop.call_later(_NEVER_SECONDS, id, task))
+        self._over = self.interrupted = False
+        self._unsubscribe = None if event is None else when_set(event, self.interrupt)
+
+    @property
+    def task(self) -> asyncio.Task[Any] | None:
+        """The task, or None once it has been garbage-collected."""
+        return self._task()
+
+    def is_current(self) -> bool:
+        """Return whether the caller is running in the task that `interrupt` would cancel."""
+        return running_event_loop() is self.loop and asyncio.current_task() is self._task() is not None
+
+    def interrupt(self) -> None:
+        schedule_on_loop(self.loop, self._cancel)
+
+    def _cancel(self) -> None:
+        if not self._over and (task := self._task()) is not None:
+            self._over = self.interrupted = True
+            task.cancel()
+
+    def end(self, error: BaseException | None) -> bool:
+        """Record that the block has exited. `error` is the exception that it raised, if any.
+
+        Return True if that exception is a cancellation caused only by this interruption.
+        """
+        self._over = True
+        task = self._task()
+        if (anchor := self._anchor()) is not None:
+            anchor.cancel()
+        if self._unsubscribe is not None:
+            self._unsubscribe()
+        if not self.interrupted:
+            return False
+        # Before Python 3.11, a task cannot tell whether others have cancelled it, too.
+        others = task.uncancel() if task is not None and hasattr(task, "uncancel") else 0
+        return isinstance(error, asyncio.CancelledError) and not others

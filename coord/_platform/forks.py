@@ -1,0 +1,192 @@
+"""Fork handling for the nodes and clients of a process.
+
+A forked child inherits all file descriptors but no background threads, so it closes coord's descriptors immediately. A
+lock that another thread holds during the fork stays locked forever in the child. Each fork therefore first acquires the
+locks that the child needs. This also pauses background threads between loop iterations, when they hold none of the
+application's locks.
+"""
+
+from __future__ import annotations
+
+import _thread
+import os
+import sys
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Generic, Protocol, TypeVar
+
+from coord._platform import gil, green_threads
+
+T = TypeVar("T")
+
+#: Maximum time in seconds that a fork waits for each lock. The thread that holds the lock may be stuck in disk I/O.
+_LOCK_WAIT_SECONDS = 1.0
+#: Seconds that `postponed` waits for another thread, which may hang on a disk or be interrupted by a signal handler.
+_POSTPONING_SECONDS = 0.25
+
+
+class ForkAware(Protocol):
+    """An object with resources that a forked child must release."""
+
+    def _release_in_child(self) -> None: ...
+
+
+class WeakOrderedSet(Generic[T]):
+    """An insertion-ordered set of weak references. Unlike a `WeakSet`, it can be modified while a thread iterates."""
+
+    def __init__(self) -> None:
+        self._references: dict[weakref.ref[T], None] = {}
+
+    def add(self, obj: T) -> None:
+        references = self._references
+        references[weakref.ref(obj, lambda gone: references.pop(gone, None))] = None
+
+    def discard(self, obj: T) -> None:
+        self._references.pop(weakref.ref(obj), None)
+
+    def clear(self) -> None:
+        self._references.clear()
+
+    def all(self) -> list[T]:
+        # No other thread runs while the keys are copied.
+        return [obj for reference in list(self._references) if (obj := reference()) is not None]
+
+
+#: Objects that were started in this process and not stopped.
+_started: WeakOrderedSet[ForkAware] = WeakOrderedSet()
+#: The locks that no other thread may hold during a fork, and the locks that each forking thread has acquired.
+_guarded: WeakOrderedSet[ForkGuard] = WeakOrderedSet()
+_taken: dict[int, list[Any]] = {}
+_hooks_installed = False
+#: The process that registered the objects in `_started`.
+_pid = 0
+#: This process is a child of `subprocess`, between its fork and its exec.
+_execs = False
+
+
+class ForkGuard:
+    """Holds a lock that is replaced with a fresh one in every forked child. Do not cache the `lock` attribute."""
+
+    def __init__(self) -> None:
+        # Re-entrant: a signal handler may have interrupted the thread that holds it.
+        self.lock = threading.RLock()
+        _guarded.add(self)
+
+
+#: The guard of `postponed`. Threads take it while they hold other guards, so a fork takes it last.
+_innermost = ForkGuard()
+
+
+@contextmanager
+def postponed() -> Iterator[None]:
+    """Keep other threads from forking during a short step, such as opening a file and recording its descriptor."""
+    lock = _innermost.lock
+    taken = lock.acquire(timeout=_POSTPONING_SECONDS)
+    try:
+        yield
+    finally:
+        if taken:
+            lock.release()
+
+
+def register(obj: ForkAware) -> None:
+    """Register an object whose resources must be released in every forked child."""
+    install_hooks()
+    _started.add(obj)
+
+
+def install_hooks() -> None:
+    """Install the fork hooks, which make a fork wait for guarded locks.
+
+    The hooks are installed on first use, so that importing coord has no side effects.
+    """
+    global _hooks_installed, _pid
+    run_missed_hooks()
+    _pid = os.getpid()
+    if not _hooks_installed and hasattr(os, "register_at_fork"):
+        # Pre-fork hooks run in reverse order of registration. The hook of `logging` takes a lock that the threads we
+        # wait for may need, so it must run after ours, and must therefore be registered first.
+        import logging  # noqa: F401
+
+        _hooks_installed = True
+        os.register_at_fork(
+            before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child
+        )
+
+
+def run_missed_hooks() -> None:
+    """Run Python's after-fork handling if this process was forked without it, which uWSGI does by default.
+
+    Such a child cannot start threads until the handling has run. In any other process, this function does nothing.
+    """
+    if _hooks_installed and _pid != os.getpid():
+        import ctypes
+
+        ctypes.pythonapi.PyOS_AfterFork_Child()
+
+
+def unregister(obj: ForkAware) -> None:
+    _started.discard(obj)
+
+
+def call_later_in_child(seconds: float, function: Callable[[], None]) -> None:
+    """Call `function` on a new thread after `seconds`. Use this from a fork hook in the child.
+
+    Nothing is started if the child is about to exec, because a `preexec_fn` may make calls that require a
+    single-threaded process.
+    """
+    if _execs:
+        return
+    call = green_threads.on_this_hub(function)
+
+    def wait_and_call() -> None:
+        time.sleep(seconds)
+        call()
+
+    # `Thread.start` would wait for the thread. Under gevent, that would run the parent's greenlets inside the hook.
+    _thread.start_new_thread(wait_and_call, ())
+
+
+def is_multiprocessing_child() -> bool:
+    """Return whether `multiprocessing` has started this process. Celery's pool does not use that module."""
+    process = sys.modules.get("multiprocessing.process")
+    parent = None if process is None else process.parent_process()
+    return parent is not None and parent.pid == os.getppid()
+
+
+def _before_fork() -> None:
+    taken = _taken[threading.get_ident()] = []
+    for guard in sorted(_guarded.all(), key=lambda guard: guard is _innermost):
+        lock = guard.lock
+        if lock.acquire(timeout=_LOCK_WAIT_SECONDS):
+            taken.append(lock)
+
+
+def _after_fork_in_parent() -> None:
+    for lock in _taken.pop(threading.get_ident(), ()):
+        lock.release()
+
+
+def _after_fork_in_child() -> None:
+    global _pid, _execs
+    _pid = os.getpid()
+    # The hook gets no arguments, so inspect its caller to see what forked. There is no caller if C code forked.
+    with suppress(ValueError):
+        _execs = sys._getframe(1).f_globals.get("__name__") == "subprocess"
+    _taken.clear()
+    gil.forget_all()
+    for guard in _guarded.all():
+        guard.lock = threading.RLock()
+    started = _started.all()
+    _started.clear()
+    errors = []
+    for obj in started:
+        try:
+            obj._release_in_child()
+        except Exception as error:
+            errors.append(error)  # the other objects must still release their locks
+    if errors:
+        raise errors[0]

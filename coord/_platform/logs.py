@@ -1,0 +1,211 @@
+"""Non-blocking logging. The caller returns immediately, and a background thread passes the record to `logging`.
+
+A log handler can block indefinitely on a full pipe, a slow disk or a socket, and the Raft thread must never block like
+that. (A blocked stderr once hung all reads in etcd.) The writer thread exists only while there are records to write.
+Handlers, levels and formats are left to the application.
+"""
+
+from __future__ import annotations
+
+import _thread
+import logging
+import os
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+
+from coord._platform.forks import ForkGuard
+from coord._platform.strings import printable, printable_lines
+
+#: Maximum number of queued messages. Further messages are dropped and counted.
+WAITING_MAX = 1000
+#: One message is written at most REPEATS_MAX times in REPEAT_SECONDS.
+REPEATS_MAX = 5
+REPEAT_SECONDS = 60.0
+#: Maximum number of messages tracked for rate limiting. At the limit, the history is cleared.
+_REMEMBERED_MAX = 1000
+_DROPPED = "%d messages were dropped because a log handler was too slow."
+
+
+class Log:
+    """A non-blocking version of `logging.getLogger(name)`. Pass immutable arguments, because they are formatted later.
+
+    `fields` become attributes of the record, for structured logging. The `node` field is added if the message starts
+    with the node's name. Repeated messages that differ only in float arguments are suppressed for a while, and the next
+    one reports how many were suppressed. Control characters are escaped, so a name cannot forge a log line.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._logger = blocking_logger(name)
+
+    def info(self, message: str, *args: object, **fields: object) -> None:
+        self._emit(logging.INFO, message, args, fields)
+
+    def warning(self, message: str, *args: object, **fields: object) -> None:
+        self._emit(logging.WARNING, message, args, fields)
+
+    def error(self, message: str, *args: object, **fields: object) -> None:
+        self._emit(logging.ERROR, message, args, fields)
+
+    def exception(self, message: str, *args: object, **fields: object) -> None:
+        """Log an error with the traceback of the exception being handled."""
+        self._emit(logging.ERROR, message, args, fields, with_exception=True)
+
+    def _emit(
+        self,
+        level: int,
+        message: str,
+        args: tuple[object, ...],
+        fields: dict[str, object],
+        *,
+        with_exception: bool = False,
+    ) -> None:
+        logger = self._logger
+        if not logger.isEnabledFor(level):
+            return
+        caller = sys._getframe(2)
+        raised = sys.exc_info() if with_exception else None
+        place = (caller.f_code.co_filename, caller.f_lineno)
+        if args and message.startswith("%s: "):
+            fields.setdefault("node", args[0])
+        record = logger.makeRecord(logger.name, level, *place, message, args, raised, caller.f_code.co_name, fields)
+        _writer.take(logger, record)
+
+
+def blocking_logger(name: str) -> logging.Logger:
+    """Return a regular logger that escapes control characters, for threads that can afford to block in a handler."""
+    logger = logging.getLogger(name)
+    logger.addFilter(_escape)
+    return logger
+
+
+def clean_up(log: Log, *steps: Callable[[], object]) -> None:
+    """Run all `steps` in order. If a step raises an exception, log it and continue with the remaining steps."""
+    for step in steps:
+        try:
+            step()
+        except Exception:
+            log.exception("A cleanup step failed. Continuing with the remaining steps.")
+
+
+class _Writer:
+    """Writes queued records on a background thread.
+
+    A thread that logs never waits for a lock or for another thread. This rules out `Thread.start`, which can block for
+    seconds when many threads are busy. Without a lock, the count of dropped messages may occasionally be one too low.
+    """
+
+    def __init__(self) -> None:
+        self._reset()
+
+    def _reset(self) -> None:
+        self._pid = os.getpid()
+        #: Taken by the thread that starts the writing thread, and released by the writing thread when it ends.
+        self._writing = threading.Lock()
+        #: A handler holds its stream's lock while it writes. A child forked then would deadlock on that stream.
+        self._handling = ForkGuard()
+        self._ident = 0
+        self._waiting: deque[tuple[logging.Logger, logging.LogRecord]] = deque()
+        self._dropped = 0
+        #: The start of each message's rate limit window, and its count. Only the writer thread uses this.
+        self._repeats: dict[tuple[str, str], tuple[float, int]] = {}
+
+    def take(self, logger: logging.Logger, record: logging.LogRecord) -> None:
+        if self._pid != os.getpid():
+            # This is a forked child. The writer thread does not exist here, and its lock may be held.
+            self._reset()
+        if len(self._waiting) < WAITING_MAX:
+            self._waiting.append((logger, record))
+        else:
+            self._dropped += 1
+        self._begin()
+
+    def flush(self, timeout: float) -> None:
+        deadline = time.monotonic() + timeout
+        if self._pid != os.getpid() or self._ident == threading.get_ident():
+            return
+        while (left := deadline - time.monotonic()) > 0 and self._writing.acquire(timeout=left):
+            self._writing.release()
+            if not (self._waiting or self._dropped):
+                return
+            self._begin()
+
+    def _begin(self) -> None:
+        """Start the writer thread if needed. A running writer checks the queue again after it releases the lock."""
+        if (self._waiting or self._dropped) and self._writing.acquire(blocking=False):
+            try:
+                _thread.start_new_thread(self._write, (self._writing,))
+            except RuntimeError:
+                # No thread can be started now; the next message tries again.
+                self._writing.release()
+
+    def _write(self, writing: threading.Lock) -> None:
+        self._ident = threading.get_ident()
+        try:
+            while self._waiting or self._dropped:
+                dropped, self._dropped = self._dropped, 0
+                if dropped:
+                    with self._handling.lock:
+                        logging.getLogger("coord").warning(_DROPPED, dropped)
+                if self._waiting:
+                    logger, record = self._waiting.popleft()
+                    if self._should_write(record):
+                        with self._handling.lock:
+                            logger.handle(record)
+        finally:
+            self._ident = 0
+            writing.release()
+            self._begin()
+
+    def _should_write(self, record: logging.LogRecord) -> bool:
+        key = _repeat_key(record)
+        since, times = self._repeats.get(key, (record.created, 0))
+        if record.created - since >= REPEAT_SECONDS:
+            if times > REPEATS_MAX:
+                record.msg, record.args = (
+                    f"{record.getMessage()} ({times - REPEATS_MAX} similar messages suppressed)",
+                    (),
+                )
+            since, times = record.created, 0
+        if len(self._repeats) >= _REMEMBERED_MAX:
+            self._repeats.clear()
+        self._repeats[key] = (since, times + 1)
+        return times < REPEATS_MAX
+
+
+def _escape(record: logging.LogRecord) -> bool:
+    """Escape control characters in a log record. This is a logging filter that always returns True.
+
+    A record without control characters keeps its message template, which error trackers use to group records.
+    """
+    # If an argument cannot be formatted, the handler fails in the same way, and `logging` reports that.
+    with suppress(Exception):
+        if not (message := record.getMessage()).isprintable():
+            record.msg, record.args = printable(message), ()
+    if record.exc_info:
+        trace = logging.Formatter().formatException(record.exc_info)
+        if (escaped := printable_lines(trace)) != trace:
+            record.exc_text = escaped
+    return True
+
+
+def _repeat_key(record: logging.LogRecord) -> tuple[str, str]:
+    """Return a key that is equal for repeats of the same message."""
+    args = record.args if isinstance(record.args, tuple) else ()
+    raised = record.exc_info[1] if record.exc_info else None
+    try:
+        return str(record.msg) % tuple(0.0 if isinstance(arg, float) else arg for arg in args), repr(raised)
+    except Exception:
+        # One of the application's values cannot be formatted. `logging` reports that itself.
+        return str(record.msg), ""
+
+
+_writer = _Writer()
+
+
+def flush(timeout: float) -> None:
+    """Wait up to `timeout` seconds for all queued messages to reach the handlers."""
+    _writer.flush(timeout)

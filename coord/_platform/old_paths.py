@@ -1,0 +1,92 @@
+"""Keeps the import paths of earlier releases working, for programs and for pickles.
+
+An old path imports the very module that has the new path, so classes keep their identity and `mock.patch` works.
+"""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
+from types import ModuleType
+
+#: New paths by old path, both relative to `coord`. An entry also covers its submodules, and the longest match wins.
+MOVED = {
+    # 0.2.0
+    "api": "_features",
+    "api.job_cleanup": "_features.jobs.cleanup",
+    "api.job_keys": "_features.jobs.key_history",
+    "api.job_records": "_features.jobs.records",
+    "api.job_rules": "_features.jobs.rules",
+    "api.job_run": "_features.jobs.invocation",
+    "api.once": "_features.jobs.once",
+    "api.schedule": "_features.jobs.schedule",
+    "api.schedule_job": "_features.jobs.definition",
+    "api.schedule_rules": "_features.jobs.plan",
+    "api.schedule_timer": "_features.jobs.timer",
+    "backup": "_backends.backup",
+    "calls": "_features.calls",
+    "control": "_backends.control",
+    "engine": "_client",
+    "etcd": "_backends.etcd",
+    "fencing": "_features.fencing",
+    "machine": "_consensus.machine",
+    "member": "_member",
+    "paxos": "_consensus.paxos",
+    "raft": "_consensus.raft",
+    "remote": "_client.remote",
+    "runtime": "_backends",
+    "security": "_consensus.security",
+    "storage": "_consensus.storage",
+    "system": "_platform",
+    "transactions": "_features.transactions",
+    "wire": "_consensus.wire",
+    # 0.1.0: the modules that its manual or its pickles name
+    "api.config_writes": "_features.calls.config_writes",
+    "api.status": "_features.calls.status",
+    "config_map": "public",
+    "coordinator": "public",
+    "keys": "_consensus.security.keys",
+    "leaders": "public",
+    "leadership": "public",
+    "lock": "public",
+    "participants": "_features.transactions.participants",
+    "rights": "_consensus.security.permissions",
+    "storage.memory": "testing.memory_disk",
+    "watch": "public",
+}
+
+
+def new_path(path: str) -> str | None:
+    """Return the current path of the module `path`, or None if it has not moved."""
+    package, _, inside = path.partition(".")
+    old = inside if package == "coord" else ""
+    while old and old not in MOVED:
+        old = old.rpartition(".")[0]
+    return f"coord.{MOVED[old]}{inside.removeprefix(old)}" if old else None
+
+
+def moved_module(name: str) -> ModuleType:
+    """Return the module that was `coord.<name>`, or raise AttributeError."""
+    if name not in MOVED:
+        raise AttributeError(f"module 'coord' has no attribute {name!r}")
+    return import_module(f"coord.{name}")
+
+
+class _OldPathImporter:
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        new = new_path(name)
+        if new is None or find_spec(new) is None:
+            return None
+        return ModuleSpec(name, self)  # type: ignore[arg-type]  # importlib.abc.Loader is slow to import
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = import_module(str(new_path(module.__name__)))
+
+
+# It must come first, or Python would find a submodule's file in the new package, and load a second copy.
+sys.meta_path.insert(0, _OldPathImporter())

@@ -1,0 +1,495 @@
+"""Thread synchronization primitives: waiters, events, futures, and a dispatcher thread for callbacks."""
+
+from __future__ import annotations
+
+import copy
+import heapq
+import math
+import os
+import queue
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from concurrent.futures._base import FINISHED, RUNNING
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from coord._platform.clock import clock
+from coord._platform.gil import lower_switch_interval, restore_switch_interval
+from coord._platform.logs import Log
+from coord.errors import CoordError, ForkedError, Unavailable
+
+_log = Log("coord.host")
+
+T = TypeVar("T")
+
+#: Seconds between attempts to start a thread.
+_NO_THREAD_SECONDS = 0.05
+#: Maximum time in seconds that a thread is expected to hold a condition's lock just to check some state.
+BRIEF_WAIT_SECONDS = 0.02
+#: Seconds that a waiter keeps the switch interval lowered. A response that takes longer is unlikely to arrive soon.
+_SOON = 0.1
+#: The longest time in seconds that the main thread blocks at once. See `wait_in_slices`.
+SIGNAL_CHECK_SECONDS = 1.0
+
+
+def wait_in_slices(wait: Callable[[Any], T], seconds: float | None) -> T:
+    """Call `wait(timeout)` until its result is true or `seconds` have passed, and return that result. None is forever.
+
+    Every long wait on an application's thread goes through this function. Python runs signal handlers only on the main
+    thread, and does not wake that thread if the kernel delivers the signal to one of coord's threads.
+    """
+    left = math.inf if seconds is None else seconds
+    if left <= SIGNAL_CHECK_SECONDS or threading.get_ident() != threading.main_thread().ident:
+        return wait(seconds)
+    deadline = clock() + left
+    while not (result := wait(min(left, SIGNAL_CHECK_SECONDS))) and (left := deadline - clock()) > 0:
+        pass
+    return result
+
+
+def join(thread: threading.Thread, seconds: float | None) -> None:
+    """Wait up to `seconds` for a thread that has been started to end."""
+
+    def has_ended(timeout: float | None) -> bool:
+        thread.join(timeout)
+        return not thread.is_alive()
+
+    wait_in_slices(has_ended, seconds)
+
+
+class Waitable(Protocol):
+    """An object that a thread can wait on: a condition variable whose lock the caller holds, or a `Bell`."""
+
+    def wait_for(self, predicate: Callable[[], bool], timeout: float | None = None, /) -> object: ...
+
+
+#: A function that blocks a reader's thread. Its arguments are the object to wait on, a predicate and a timeout.
+WaitFor = Callable[[Waitable, Callable[[], bool], "float | None"], object]
+
+
+class Waiter:
+    """Lets one caller wait for one response. It uses a plain lock, which is the cheapest way to block a thread."""
+
+    __slots__ = ("_lock", "answer")
+
+    def __init__(self) -> None:
+        self.answer: Any = None
+        self._lock = threading.Lock()
+        self._lock.acquire()
+
+    def done(self, answer: Any) -> None:
+        self.answer = answer
+        self._lock.release()
+
+    def wait(self, seconds: float) -> bool:
+        """Wait for the response. Return False if it does not arrive within `seconds`."""
+        # Register by thread id, so that if an interrupt skips the `finally` block, the thread's next wait cleans up.
+        thread = threading.get_ident()
+        try:
+            lower_switch_interval(thread)
+            if self._lock.acquire(timeout=_SOON if seconds > _SOON else max(0.0, seconds)):
+                return True
+        finally:
+            restore_switch_interval(thread)
+        left = min(seconds - _SOON, threading.TIMEOUT_MAX)
+        return left > 0 and wait_in_slices(lambda timeout: self._lock.acquire(timeout=timeout), left)
+
+
+#: The threads that callers wait for, each with its pid. The garbage collector may run a finalizer on such a thread. If
+#: the finalizer made a blocking API call, it would deadlock, either directly or through another thread.
+_awaited: dict[int, int] = {}
+
+
+@contextmanager
+def awaited() -> Iterator[None]:
+    """Record that other threads wait for the current thread. To avoid deadlock, it must not wait for them."""
+    number = threading.get_ident()
+    _awaited[number] = os.getpid()
+    try:
+        yield
+    finally:
+        _awaited.pop(number, None)
+
+
+def is_awaited() -> bool:
+    """Return whether other threads wait for the current thread, as marked by `awaited`."""
+    process = _awaited.get(threading.get_ident())
+    return process is not None and process == os.getpid()
+
+
+#: The threads that wait for a task of asyncio, each with a function that returns whether it is called on that task's
+#: event loop.
+_task_waits: dict[int, Callable[[], bool]] = {}
+
+
+@contextmanager
+def waiting_for_task(is_on_its_loop: Callable[[], bool]) -> Iterator[None]:
+    """Mark the current thread as waiting for an asyncio task.
+
+    The thread cannot continue while that task's event loop is blocked.
+    """
+    number = threading.get_ident()
+    _task_waits[number] = is_on_its_loop
+    try:
+        yield
+    finally:
+        _task_waits.pop(number, None)
+
+
+def needs_caller(thread: int | None) -> bool:
+    """Return whether `thread` is waiting for a task on the caller's event loop."""
+    is_on_its_loop = _task_waits.get(thread or 0)
+    return is_on_its_loop is not None and is_on_its_loop()
+
+
+def wait_for(waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> object:
+    """Block until `predicate` is true or `seconds` have passed. Another thread can end the wait with a `Cancellation`.
+
+    A thread that callers wait for must not block, so on such a thread the predicate is checked only once.
+    """
+    if is_awaited():
+        return predicate()
+    cancellation = _cancellations.get(threading.get_ident())
+    if cancellation is not None:
+        return cancellation.wait(waits, predicate, seconds)
+    if isinstance(waits, Bell):
+        return waits.wait_for(predicate, seconds)  # which waits in slices itself
+    return wait_in_slices(partial(waits.wait_for, predicate), seconds)
+
+
+class Cancelled(BaseException):
+    """Raised when a wait is cancelled. Blocking calls perform the same cleanup as for a KeyboardInterrupt."""
+
+
+class Cancellation:
+    """Lets another thread cancel a blocking call.
+
+    The cancellation takes effect in the call's current or next `wait_for` or `ReentrantEvent.wait`. A wait for the
+    response to a single request (`Waiter`) is not interrupted.
+    """
+
+    def __init__(self) -> None:
+        self._cancelled = False
+        self._waits: Waitable | None = None
+
+    def run(self, function: Callable[[], Any]) -> Any:
+        """Call `function` in this thread, and return its result."""
+        _cancellations[threading.get_ident()] = self
+        try:
+            return function()
+        finally:
+            del _cancellations[threading.get_ident()]
+
+    def cancel(self) -> None:
+        self._cancelled = True
+        waits = self._waits
+        if isinstance(waits, Bell):
+            waits.ring()
+        elif isinstance(waits, threading.Condition):
+            with waits:
+                waits.notify_all()
+
+    def wait(self, waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> object:
+        self._waits = waits
+        result = waits.wait_for(lambda: self._cancelled or predicate(), seconds)
+        if self._cancelled:
+            raise Cancelled
+        return result
+
+
+#: The active cancellation of each thread, by thread id.
+_cancellations: dict[int, Cancellation] = {}
+
+
+class Bell:
+    """Wakes waiting threads. Unlike a condition variable, it has no lock that the notifying thread must acquire. Such a
+    lock could deadlock if a signal handler interrupted its holder and then waited for the notifying thread."""
+
+    def __init__(self) -> None:
+        self._waiting: deque[Waiter] = deque()
+
+    def ring(self) -> None:
+        """Wake all waiters so that they recheck their predicates. Call this after changing the state."""
+        while self._waiting:
+            self._waiting.popleft().done(None)
+
+    def wait_for(self, predicate: Callable[[], bool], seconds: float | None = None) -> bool:
+        """Wait up to `seconds` for `predicate()` to become true, and return its final result."""
+        deadline = clock() + (math.inf if seconds is None else seconds)
+        while not predicate():
+            waiter = Waiter()
+            self._waiting.append(waiter)
+            # Check again, in case the state changed before this waiter was queued.
+            if predicate():
+                return True
+            if not waiter.wait(deadline - clock()):
+                return predicate()
+        return True
+
+
+class AtomicMax:
+    """Tracks the highest number recorded by any thread. It takes no lock, so signal handlers can use it safely."""
+
+    __slots__ = ("_negated",)
+
+    def __init__(self) -> None:
+        self._negated = [0]
+
+    @property
+    def value(self) -> int:
+        return -self._negated[0]
+
+    def raise_to(self, number: int) -> None:
+        # A compare followed by a store would not be atomic. Another thread could record a higher number in between.
+        if -number < self._negated[0]:
+            heapq.heappush(self._negated, -number)
+            del self._negated[1:]
+
+    def reset(self) -> None:
+        """Reset the maximum to zero."""
+        self._negated = [0]
+
+
+def start_thread(thread: threading.Thread, deadline: float) -> None:
+    """Start `thread`, retrying while the system is out of threads. Raises Unavailable when `clock` hits `deadline`."""
+    while True:
+        try:
+            thread.start()
+            return
+        except RuntimeError as error:
+            if clock() >= deadline:
+                raise Unavailable(
+                    f"Cannot start the thread {thread.name}: {error}. Nothing was started. Raise the thread limit of "
+                    "this process or its user (ulimit -u, or the container's pids.max), or run fewer threads."
+                ) from error
+        time.sleep(_NO_THREAD_SECONDS)  # there is no notification when a thread becomes available
+
+
+class ReentrantEvent(threading.Event):
+    """A reentrant `threading.Event`. A signal handler can use it even if the interrupted code holds its lock."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._cond = threading.Condition(threading.RLock())
+        #: Called by `set`, in its thread. They must not block.
+        self.listeners: list[Callable[[], None]] = []
+
+    def set(self) -> None:
+        super().set()
+        for listener in self.listeners[:]:
+            listener()
+
+    def wait(self, timeout: float | None = None) -> bool:
+        cancellation = _cancellations.get(threading.get_ident())
+        if cancellation is None:
+            return wait_in_slices(super().wait, timeout)
+        with self._cond:
+            return bool(cancellation.wait(self._cond, self.is_set, timeout))
+
+
+def copy_error(error: CoordError) -> CoordError:
+    """Return a copy of `error` to raise. Raising the same object repeatedly would accumulate traceback frames."""
+    return copy.copy(error).with_traceback(None)
+
+
+#: A function that a dispatcher runs. Its result is ignored.
+Task = Callable[[], object]
+
+
+class Dispatcher:
+    """Runs application callbacks in order on a dedicated thread, which starts with the first callback.
+
+    Callbacks never run on the loop thread. No method blocks on a lock, because a signal handler may have interrupted
+    another call on the same thread.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self.pid = os.getpid()
+        self._tasks: queue.SimpleQueue[Task | None] = queue.SimpleQueue()
+        self._thread: threading.Thread | None = None
+        #: Acquired permanently by the call that starts the thread, or by `close` if no thread was started.
+        self._start_lock = threading.Lock()
+        self._closed = False
+        #: True once the thread accepts no more tasks, or if the dispatcher was closed without a thread.
+        self._over = False
+
+    def run(self, task: Task) -> None:
+        """Run `task` on the dispatcher's thread. After `close`, run it on the caller's thread so that it is not
+        lost."""
+        self._tasks.put(task)
+        if self._over:
+            self._run_remaining()
+        elif self._thread is None:
+            self.ensure_started()
+
+    def ensure_started(self) -> None:
+        """Start the thread if tasks are queued. Call this periodically, because an earlier start may have failed."""
+        if self._thread is not None or self._tasks.empty() or not self._start_lock.acquire(blocking=False):
+            return
+        thread = self._thread = threading.Thread(target=self._work, name=self._name, daemon=True)
+        try:
+            thread.start()
+        except BaseException as error:
+            self._thread = None
+            self._start_lock.release()
+            if self._closed:
+                self.close()
+            if not isinstance(error, RuntimeError):
+                raise
+            _log.warning("Cannot start the callback thread, so callbacks are delayed: %s", error)
+
+    def close(self) -> None:
+        """Let the thread exit after the queued tasks. Does not wait, because the caller may itself be a callback."""
+        self._closed = True
+        if self._start_lock.acquire(blocking=False):
+            self._over = True
+            self._run_remaining()
+        else:
+            self._tasks.put(None)
+
+    @property
+    def thread(self) -> threading.Thread | None:
+        """The thread that runs the tasks, or None if it has not been started."""
+        return self._thread
+
+    @property
+    def closed(self) -> bool:
+        return self._closed
+
+    def join(self, timeout: float) -> None:
+        """Wait for the thread to exit after `close`. Returns immediately if called from that thread."""
+        thread = self._thread
+        if thread is not None and thread is not threading.current_thread() and thread.is_alive():
+            join(thread, timeout)
+
+    def _work(self) -> None:
+        while (task := self._tasks.get()) is not None:
+            attempt(task)
+        self._over = True
+        self._run_remaining()
+
+    def _run_remaining(self) -> None:
+        """Run the tasks that were queued after the thread stopped accepting them."""
+        with suppress(queue.Empty):
+            while True:
+                task = self._tasks.get_nowait()
+                if task is not None:
+                    attempt(task)
+
+
+def attempt(task: Task) -> None:
+    try:
+        task()
+    except KeyboardInterrupt:
+        raise
+    except BaseException:
+        # This includes SystemExit and asyncio.CancelledError. One callback must not kill the shared thread.
+        _log.exception("A callback raised an exception. It will be called again for the next event.")
+
+
+class _OnDemand:
+    """A field of a future that is created on first access, because only waiting threads need it.
+
+    Reading the field marks the future as in use.
+    """
+
+    def __init__(self, make: Callable[[], Any]) -> None:
+        self._make = make
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        if instance is None:
+            return self
+        fields = vars(instance)
+        fields["_in_use"] = True
+        return fields.setdefault(self._name, self._make())
+
+
+class LoopFuture(Future[Any]):
+    """A future that the loop thread completes.
+
+    The loop thread must never run application code, so callbacks run on the dispatcher's thread. That thread never
+    completes a future, so a callback may safely wait for another future.
+
+    The condition and the waiter lists are created lazily, because most futures finish before any thread waits for them.
+    Creating and completing a future takes 3 µs, compared with 9 µs with the base constructor and about 60 µs for a
+    whole pipelined write. A test compares the fields with those of `Future` on each Python version.
+    """
+
+    _condition: Any = _OnDemand(threading.Condition)
+    _waiters: Any = _OnDemand(list)
+    _done_callbacks: Any = _OnDemand(list)
+    _invoke_callbacks: Callable[[], None]
+
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        # Skip the base constructor, which creates every field. These are its field names, unchanged since Python 3.2.
+        self._dispatcher = dispatcher
+        self._in_use = False
+        self._state = RUNNING
+        self._result = self._exception = None
+
+    def set_result(self, result: Any) -> None:
+        self._result = result
+        self._finish()
+
+    def set_exception(self, exception: BaseException | None) -> None:
+        self._exception = exception
+        self._finish()
+
+    def _finish(self) -> None:
+        # The order matters. A waiting thread creates the condition first, and then checks the state.
+        self._state = FINISHED
+        if self._in_use and not self._notify_waiters(BRIEF_WAIT_SECONDS):
+            # A signal handler may have interrupted the condition's holder, and may be waiting for this thread.
+            self._dispatcher.run(self._notify_waiters)
+
+    def _notify_waiters(self, seconds: float = -1) -> bool:
+        """Wake the waiters and run the callbacks. Return False if the lock cannot be acquired within `seconds`."""
+        if not self._condition.acquire(timeout=seconds):
+            return False
+        try:
+            for waiter in self._waiters:
+                (waiter.add_result if self._exception is None else waiter.add_exception)(self)
+            self._condition.notify_all()
+        finally:
+            self._condition.release()
+        self._invoke_callbacks()
+        return True
+
+    def result(self, timeout: float | None = None) -> Any:
+        if self._state == FINISHED and self._exception is None:
+            return self._result
+        self._await(timeout)
+        return super().result(0)
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        self._await(timeout)
+        return super().exception(0)
+
+    def _await(self, timeout: float | None) -> None:
+        """Wait up to `timeout` seconds for the future to finish."""
+        if self._state != FINISHED and self._dispatcher.pid != os.getpid():
+            raise ForkedError(
+                f"This write was pending when process {self._dispatcher.pid} forked, and only that process will learn "
+                "its outcome. Wait for the future before the fork, or read the key."
+            )
+        with self._condition:
+            wait_in_slices(partial(self._condition.wait_for, self.done), timeout)
+
+    def done(self) -> bool:
+        return self._state == FINISHED
+
+    def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
+        # A callback must not reference this future. That would create a cycle for the garbage collector to free.
+        super().add_done_callback(partial(_dispatch, self._dispatcher, fn))
+
+
+def _dispatch(dispatcher: Dispatcher, fn: Callable[[Future[Any]], object], future: Future[Any]) -> None:
+    dispatcher.run(partial(fn, future))

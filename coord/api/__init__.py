@@ -1,1 +1,0 @@
-"""The user-facing handles, with one module per kind of handle."""

@@ -1,1 +1,0 @@
-"""The backends behind `coord.Node`, `coord.connect` and `coord.open`."""

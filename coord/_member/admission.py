@@ -13,19 +13,19 @@ evaluated against the current state.
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from coord._consensus.raft.membership import ADD, REPLACE, MemberChange, placeholder_name
 from coord._consensus.raft.membership_changes import record_address
 from coord._consensus.wire.frame import Identity
 from coord._consensus.wire.peer_codec import TEXT_BYTES_MAX
 from coord._consensus.wire.peer_messages import Introduction, SeedStatus, Seek
-from coord._member.elastic.spares import Spares
-from coord._member.joining import JoinContext, Joining
-from coord._member.seeds import Seeds
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError
 from coord.transports.address import parse_peer
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -35,22 +35,7 @@ _SILENT_TIMEOUTS = 2
 _WAIT = SeedStatus.MEMBER, ""
 
 
-class _HasSpares(Protocol):
-    waiting: Spares
-
-
-class AdmissionContext(JoinContext, Protocol):
-    @property
-    def seeds(self) -> Seeds: ...
-
-    @property
-    def elastic(self) -> _HasSpares | None: ...
-
-    @property
-    def joining(self) -> Joining: ...
-
-
-def answer(replica: AdmissionContext, sender: Identity, seek: Seek) -> tuple[SeedStatus, str]:
+def answer(replica: Replica, sender: Identity, seek: Seek) -> tuple[SeedStatus, str]:
     """Handle a join request. Return the status and the text of the response."""
     core, name = replica.core, sender.name
     if not is_address(seek.address):
@@ -79,7 +64,7 @@ def is_address(text: str) -> bool:
     return True
 
 
-def _admit(replica: AdmissionContext, sender: Identity, seek: Seek) -> tuple[SeedStatus, str]:
+def _admit(replica: Replica, sender: Identity, seek: Seek) -> tuple[SeedStatus, str]:
     core, name = replica.core, sender.name
     record = core.membership.members.get(name)
     if record is not None and record.incarnation == sender.incarnation:
@@ -113,7 +98,7 @@ def _admit(replica: AdmissionContext, sender: Identity, seek: Seek) -> tuple[See
     return _WAIT
 
 
-def _addresses(replica: AdmissionContext) -> str:
+def _addresses(replica: Replica) -> str:
     """Return the members' addresses, separated by spaces.
 
     Voters are listed first. Addresses that do not fit in a response are omitted.
@@ -126,7 +111,7 @@ def _addresses(replica: AdmissionContext) -> str:
     return text
 
 
-def _change(replica: AdmissionContext, kind: str, name: str, address: str) -> tuple[SeedStatus, str]:
+def _change(replica: Replica, kind: str, name: str, address: str) -> tuple[SeedStatus, str]:
     core = replica.core
     # In an elastic group, the role policy decides on promotions. Only a voter's successor is promoted directly.
     learner = replica.elastic is not None and name not in (

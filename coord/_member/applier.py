@@ -3,30 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from coord._client.base import Answers
-from coord._client.counters import Counters
-from coord._client.lock_requests import LockRequests
-from coord._client.proposals import Numbering
-from coord._client.reads import REFUSED, Confirmation, Reads
-from coord._client.session import OwnSession
-from coord._client.watches import Watches
+from coord._client.reads import REFUSED, Confirmation
 from coord._consensus.machine.replies import SESSION_ENDED
-from coord._consensus.machine.state_machine import Machine, is_plain_put
+from coord._consensus.machine.state_machine import is_plain_put
 from coord._consensus.raft.batch import COMMANDS, Batch
-from coord._consensus.raft.core import Core
 from coord._consensus.raft.messages import Apply, Command, InstallSnapshot, ReadFailed, ReadOk
 from coord._consensus.security.permissions import ELECTION
-from coord._member.clients.service import Service
 from coord._member.divergence import DivergenceCheck
-from coord._member.freshness import Freshness
-from coord._member.leader_history import LeaderHistory
-from coord._member.leader_tasks import LeaderTasks
-from coord._member.registers import Registers
-from coord._member.snapshots import Snapshots
-from coord.errors import CoordError, StorageError
-from coord.options import Options
+from coord.errors import StorageError
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 #: Number of batches applied before watches and waiting callers are notified.
 _BATCHES_PER_PUBLISH = 64
@@ -34,33 +24,10 @@ _BATCHES_PER_PUBLISH = 64
 _ENTRIES_REPLAYED = 20_000
 
 
-class ApplierContext(Protocol):
-    """The `Replica` attributes and methods that `Applier` uses."""
-
-    now: float
-    leader_tasks: LeaderTasks | None
-    counters: Counters
-    options: Options
-    core: Core
-    machine: Machine
-    snapshots: Snapshots
-    watches: Watches
-    numbering: Numbering
-    own: OwnSession
-    requests: LockRequests
-    reads: Reads
-    service: Service
-    freshness: Freshness
-    registers: Registers
-    leaders: LeaderHistory
-
-    def fail(self, error: CoordError) -> None: ...
-
-
 class Applier:
     """Applies committed entries and snapshots, and completes the writes, reads and watches that wait for them."""
 
-    def __init__(self, replica: ApplierContext, divergence: DivergenceCheck, answers: Answers) -> None:
+    def __init__(self, replica: Replica, divergence: DivergenceCheck, answers: Answers) -> None:
         """Create the applier. It appends callers' results to `answers`, and the replica delivers them at the end of the
         loop iteration."""
         self._replica = replica

@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from coord._consensus.raft import bootstrap, election, sender_check
 from coord._consensus.raft.bootstrap import INITIAL_MEMBERS_MAX, BootstrapRecord
@@ -20,10 +21,12 @@ from coord._consensus.wire.frame import Identity, fingerprint
 from coord._consensus.wire.version import features
 from coord._member.seed_list import SeedList
 from coord._member.seeds import Seeds
-from coord._member.split_brain import DiscoveryContext
 from coord._platform.logs import Log
 from coord.errors import StorageError
 from coord.transports.base import UNNAMED_PREFIX
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -44,7 +47,7 @@ class EmptySeed:
     record: BootstrapRecord = field(default_factory=BootstrapRecord)
 
 
-def is_fresh(replica: DiscoveryContext, received_at: float) -> bool:
+def is_fresh(replica: Replica, received_at: float) -> bool:
     """Return whether a response that arrived at `received_at` is still recent enough to use."""
     return replica.now <= received_at + _FRESH * replica.options.election_timeout[1]
 
@@ -52,7 +55,7 @@ def is_fresh(replica: DiscoveryContext, received_at: float) -> bool:
 class Bootstrap:
     """Runs this process's side of the protocol in which the seeds agree on the initial members."""
 
-    def __init__(self, replica: DiscoveryContext, group: str, seeds: Seeds, seed_list: SeedList) -> None:
+    def __init__(self, replica: Replica, group: str, seeds: Seeds, seed_list: SeedList) -> None:
         self._replica, self._group, self._seeds, self._seed_list = replica, group, seeds, seed_list
         self.record = seeds.record
         #: Whether a group of this name is known to exist.

@@ -13,6 +13,7 @@ See `coord._member.bootstrap` for the bootstrap, `coord._member.admission` for a
 from __future__ import annotations
 
 import math
+from typing import TYPE_CHECKING
 
 from coord._consensus.raft.bootstrap import NO_BALLOT
 from coord._consensus.raft.membership import ANY
@@ -32,9 +33,12 @@ from coord._member import admission
 from coord._member.bootstrap import Bootstrap, is_fresh
 from coord._member.seed_list import DnsSeedList, SeedList
 from coord._member.seeds import Seeds
-from coord._member.split_brain import FIRST_PROBE, DiscoveryContext, SplitBrainDetector
+from coord._member.split_brain import FIRST_PROBE, SplitBrainDetector
 from coord._platform.logs import Log
 from coord.transports.base import UNNAMED_PREFIX
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -53,7 +57,7 @@ class Discovery:
     #: The number of the elastic group that last responded, or 0.
     found_group = 0
 
-    def __init__(self, replica: DiscoveryContext, group: str, address: str, seeds: Seeds | None) -> None:
+    def __init__(self, replica: Replica, group: str, address: str, seeds: Seeds | None) -> None:
         self._replica, self._group, self._address = replica, group, address
         self._seeds = seeds = seeds or Seeds()
         self._has_seeds = bool(seeds.addresses or seeds.dns)

@@ -7,26 +7,22 @@ from the majority's (pitfall 52).
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.messages import SnapshotMeta
 from coord._consensus.raft.quorum import majority
-from coord._member.context import MemberContext
-from coord.errors import CoordError, StorageError
+from coord.errors import StorageError
 
-
-class DivergenceContext(MemberContext, Protocol):
-    """A member that can stop itself."""
-
-    def fail(self, error: CoordError) -> None: ...
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 
 class DivergenceCheck:
     """Compares this member's state hash with the hashes that the other members report."""
 
-    def __init__(self, replica: DivergenceContext) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._compared = 0
 

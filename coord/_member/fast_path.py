@@ -10,14 +10,10 @@ That is soon enough for retries and housekeeping. `FastPath.deadline` checks the
 from __future__ import annotations
 
 import math
-from typing import Protocol
+from typing import TYPE_CHECKING
 
-from coord._client.session import OwnSession
-from coord._member.clients.service import Service
-from coord._member.context import MemberContext
-from coord._member.freshness import Freshness
-from coord._member.leader_tasks import LeaderTasks
-from coord._member.snapshots import Snapshots
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 #: Heartbeats after a full iteration during which iterations may be fast. Less than one, so that a follower's next
 #: heartbeat gets a full iteration, and the work that is due around then needs no wake-up of its own.
@@ -26,20 +22,10 @@ _FAST_HEARTBEATS = 0.9
 _FULL_HEARTBEATS = 1.5
 
 
-class FastPathContext(MemberContext, Protocol):
-    """The `Replica` attributes that `FastPath` uses."""
-
-    freshness: Freshness
-    leader_tasks: LeaderTasks | None
-    own: OwnSession
-    service: Service
-    snapshots: Snapshots
-
-
 class FastPath:
     """Caches the deadline from the last full loop iteration, and tracks whether that deadline is still valid."""
 
-    def __init__(self, replica: FastPathContext) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         #: Iterations before this time may be fast.
         self.until = -math.inf

@@ -10,14 +10,16 @@ from __future__ import annotations
 
 import math
 from functools import partial
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from coord._client.age import Age
-from coord._client.reads import Confirmation, Reads
+from coord._client.reads import Confirmation
 from coord._consensus.raft.roles import FOLLOWER
 from coord._consensus.wire.peer_messages import IndexedKeepaliveResponse, Keepalive, KeepaliveResponse
 from coord._consensus.wire.version import active
-from coord._member.context import MemberContext
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 #: Heartbeats between round trips. The response takes one more, so by default a follower's staleness stays below 1 s.
 _HEARTBEATS = 5
@@ -25,15 +27,10 @@ _HEARTBEATS = 5
 _SENT_MAX = 32
 
 
-class FreshnessContext(MemberContext, Protocol):
-    @property
-    def reads(self) -> Reads: ...
-
-
 class Freshness(Age):
     """Tracks the staleness of a member's local state, and confirms the state through round trips to the leader."""
 
-    def __init__(self, replica: FreshnessContext) -> None:
+    def __init__(self, replica: Replica) -> None:
         super().__init__()
         self._replica = replica
         self.started_at = replica.now

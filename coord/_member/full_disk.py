@@ -7,28 +7,18 @@ once space is available.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol
+from typing import TYPE_CHECKING
 
-from coord._client.counters import Counters
-from coord._consensus.storage.base import Storage
 from coord._consensus.storage.wal import is_full
-from coord._consensus.wire.frame import Identity
 from coord._platform.logs import Log
-from coord.errors import CoordError, StorageError
+from coord.errors import StorageError
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 _log = Log("coord.wal")
 
 _DISK_FULL = "there is no room for the log (disk full or out of file descriptors). Writes will not be acknowledged."
-
-
-class FullDiskContext(Protocol):
-    """The `Replica` attributes and methods that `FullDisk` uses."""
-
-    identity: Identity
-    counters: Counters
-    storage: Storage
-
-    def fail(self, error: CoordError) -> None: ...
 
 
 class FullDisk:
@@ -37,7 +27,7 @@ class FullDisk:
     If a full disk prevented saving the member's identity, this class also retries that write.
     """
 
-    def __init__(self, replica: FullDiskContext, keep_group_number: Callable[[int, int], None]) -> None:
+    def __init__(self, replica: Replica, keep_group_number: Callable[[int, int], None]) -> None:
         self._replica = replica
         self._keep_group_number = keep_group_number
         self._is_full = False

@@ -9,9 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
-from coord._client.session import OwnSession
 from coord._consensus.raft.core import CORE_MESSAGES
 from coord._consensus.raft.messages import (
     Append,
@@ -40,19 +39,11 @@ from coord._consensus.wire.peer_messages import (
     RecoveryMessage,
     SeedMessage,
 )
-from coord._member.clients.service import Service
-from coord._member.context import MemberContext
-from coord._member.discovery import Discovery
-from coord._member.elastic.manager import ElasticManager
-from coord._member.freshness import Freshness
-from coord._member.joining import Joining
-from coord._member.leader_tasks import LeaderTasks
-from coord._member.membership_requests import MembershipRequests
-from coord._member.refusals import Refusals
-from coord._member.registers import Registers
-from coord._member.status import ReplicaStatus
 from coord._platform.logs import Log
 from coord.transports.base import Arrival
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 _log = Log("coord.net")
 
@@ -60,28 +51,10 @@ _log = Log("coord.net")
 _FREQUENT = {Append, AppendResponse, Heartbeat, HeartbeatResponse, LeaderPersisted, Propose, ReadRequest, ReadResponse}
 
 
-class InboxContext(MemberContext, Protocol):
-    """The `Replica` attributes that `Inbox` uses."""
-
-    elastic: ElasticManager | None
-    leader_tasks: LeaderTasks | None
-    freshness: Freshness
-    joining: Joining
-    membership_requests: MembershipRequests
-    own: OwnSession
-    refusals: Refusals
-    registers: Registers
-    discovery: Discovery
-    service: Service
-
-    @property
-    def status(self) -> ReplicaStatus: ...
-
-
 class Inbox:
     """Dispatches the frames that arrive from other members and from clients."""
 
-    def __init__(self, replica: InboxContext) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         #: Called with each frame that `decode` rejects.
         self.rejected_frame_hooks = [replica.discovery.on_rejected_frame]

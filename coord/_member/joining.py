@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from coord._consensus.raft import sender_check
 from coord._consensus.raft.initial_state import InitialState
@@ -25,11 +25,12 @@ from coord._consensus.storage.base import Recovered
 from coord._consensus.wire.frame import Identity, group_hash, same_cluster
 from coord._consensus.wire.peer_messages import Introduction
 from coord._consensus.wire.version import features
-from coord._member.context import MemberContext
-from coord._member.membership_requests import MembershipRequest, MembershipRequests
-from coord._member.refusals import Refusals
+from coord._member.membership_requests import MembershipRequest
 from coord._platform.logs import Log
 from coord.errors import StorageError
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -73,24 +74,8 @@ def start_of(
     )
 
 
-class JoinContext(MemberContext, Protocol):
-    @property
-    def membership_requests(self) -> MembershipRequests: ...
-
-    @property
-    def refusals(self) -> Refusals: ...
-
-    def connect(self) -> None:
-        """Update the transport's connections to match the current peers."""
-        ...
-
-    def keep_group(self, number: int, fingerprint: int) -> None:
-        """Record durably that this member belongs to the given group."""
-        ...
-
-
 class Joining:
-    def __init__(self, replica: JoinContext, group: str, addresses: Mapping[str, str], volatile: bool) -> None:
+    def __init__(self, replica: Replica, group: str, addresses: Mapping[str, str], volatile: bool) -> None:
         self._replica = replica
         self._volatile = volatile
         self._group = group_hash(group)

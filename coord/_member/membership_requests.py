@@ -25,13 +25,13 @@ from coord._consensus.raft.membership import (
 from coord._consensus.raft.membership_changes import Verdict, changed_by, objection, too_new
 from coord._consensus.raft.roles import LEADER
 from coord._consensus.wire.peer_messages import ChangeRequest, ChangeResponse
-from coord._member.context import MemberContext
 from coord._member.roster_changes import RosterChanges
 from coord.errors import ConfigurationError, CoordError, MembershipError, OutcomeUnknown
 from coord.transports.address import parse_peer
 
 if TYPE_CHECKING:
     from coord._consensus.wire.frame import Identity
+    from coord._member.replica import Replica
 
 #: Flags for a membership change in a client's query.
 LEARNER, FORCE = 1, 2
@@ -114,7 +114,7 @@ class MembershipRequest:
 class MembershipRequests:
     """The pending membership requests of one member."""
 
-    def __init__(self, replica: MemberContext, roster: RosterChanges) -> None:
+    def __init__(self, replica: Replica, roster: RosterChanges) -> None:
         self._replica, self._roster = replica, roster
         self._pending: list[MembershipRequest] = []
         #: Each process starts at a random number, so that late requests from its predecessor are not mistaken for its

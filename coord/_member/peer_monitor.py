@@ -18,11 +18,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from coord._consensus.raft.roles import FOLLOWER
-from coord._member.context import MemberContext
 from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, PAUSED, UP, PeerEvent
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 #: The silence that triggers a check, and the check's timeout. Both are fractions of the minimum election timeout, which
 #: reflects the pauses that members are expected to have. A single late heartbeat does not trigger a check.
@@ -31,17 +33,8 @@ SILENCE, SILENT_HEARTBEATS, CHECK_TIMEOUT = 1 / 5, 2, 1 / 10
 CHECK_TIMEOUT_MIN = 0.1
 
 
-class _HasDenials(Protocol):
-    denied: dict[str, str]
-
-
-class PeerMonitorContext(MemberContext, Protocol):
-    @property
-    def refusals(self) -> _HasDenials: ...
-
-
 class PeerMonitor:
-    def __init__(self, replica: PeerMonitorContext) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         options = replica.options
         self._silence = max(SILENT_HEARTBEATS * options.heartbeat, SILENCE * options.election_timeout[0])

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from itertools import islice
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from coord._client.view import LeaderRow, LockFacts
 from coord._consensus.machine import transaction_rows
@@ -21,13 +21,9 @@ from coord._consensus.security.permissions import ELECTION
 from coord._consensus.wire import shard_layout
 from coord._consensus.wire.owner_names import shown
 from coord._consensus.wire.timetable import SERVING
-from coord._member.context import MemberContext
-from coord._member.joining import Joining
 
-
-class QueriedMember(MemberContext, Protocol):
-    @property
-    def joining(self) -> Joining: ...
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 
 class QueriedState(Protocol):
@@ -73,7 +69,7 @@ class SessionRow(NamedTuple):
 # The group.
 
 
-def role(replica: MemberContext) -> str:
+def role(replica: Replica) -> str:
     """Return this member's role, as reported in `Status.role`. Any thread may call this."""
     core = replica.core
     if core.name not in core.membership.electorate():
@@ -81,7 +77,7 @@ def role(replica: MemberContext) -> str:
     return CANDIDATE if core.role == PRE_CANDIDATE else core.role
 
 
-def members(replica: QueriedMember) -> list[MemberRow]:
+def members(replica: Replica) -> list[MemberRow]:
     """Return a row for each member. Only the leader knows match indexes and lags. Any thread may call this."""
     core = replica.core
     leads, last_index = core.role == LEADER, core.log.last_index
@@ -148,7 +144,7 @@ def lock(replica: QueriedState, name: str) -> LockFacts:
     )
 
 
-def election_leader(replica: MemberContext, name: str) -> LeaderRow | None:
+def election_leader(replica: Replica, name: str) -> LeaderRow | None:
     """Return the leader of the election whose lock is `name`, or None if it has no leader."""
     holders = replica.machine.locks.holders(name)
     if not holders:
@@ -157,7 +153,7 @@ def election_leader(replica: MemberContext, name: str) -> LeaderRow | None:
     return hold.owner, hold.token, hold.value, max(0, replica.group_time() - hold.granted_at)
 
 
-def is_held(replica: MemberContext, name: object, session: int, request: int, token: object, shared: object) -> bool:
+def is_held(replica: Replica, name: object, session: int, request: int, token: object, shared: object) -> bool:
     """Return whether the given request holds the lock `name`.
 
     The grant must also match `token` and `shared`. Any thread may call this.
@@ -171,23 +167,23 @@ def is_held(replica: MemberContext, name: object, session: int, request: int, to
 # Two-phase commit.
 
 
-def transaction_stem(replica: MemberContext, session: int) -> tuple[str | None, int]:
+def transaction_stem(replica: Replica, session: int) -> tuple[str | None, int]:
     """Return the session's transaction ID prefix and the cluster protocol version. The prefix is None if the session
     is not open. Any thread may call this."""
     machine = replica.machine
     return transaction_rows.stem_of(machine, session, replica.identity.group_number), machine.protocol
 
 
-def transaction(replica: MemberContext, id: str) -> transaction_rows.Row:
+def transaction(replica: Replica, id: str) -> transaction_rows.Row:
     """Return the state of the transaction `id`."""
     return transaction_rows.row_of(replica.machine, id, replica.group_time())
 
 
-def unfinished_transactions(replica: MemberContext, after: str) -> tuple[transaction_rows.Row, ...]:
+def unfinished_transactions(replica: Replica, after: str) -> tuple[transaction_rows.Row, ...]:
     """Return a page of the unfinished transactions whose ids are above `after`."""
     return transaction_rows.unfinished(replica.machine, after, replica.group_time())
 
 
-def is_decided(replica: MemberContext, id: str) -> bool:
+def is_decided(replica: Replica, id: str) -> bool:
     """Return whether the transaction `id` has been decided, meaning that it is no longer in the intent state."""
     return decision_of(replica.machine, id).state != INTENT

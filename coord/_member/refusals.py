@@ -7,7 +7,7 @@ group of that name. It never responds, and discards the reason once it is in con
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from coord._consensus.raft import sender_check
 from coord._consensus.raft.membership import ANY
@@ -15,8 +15,10 @@ from coord._consensus.raft.messages import Unknown
 from coord._consensus.raft.quorum import majority
 from coord._consensus.wire.frame import Identity, group_hash
 from coord._consensus.wire.peer_codec import encode
-from coord._member.context import MemberContext
 from coord._platform.logs import Log
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -24,25 +26,8 @@ _log = Log("coord.raft")
 _UNKNOWN_PEERS_MAX = 64
 
 
-class CancellableBootstrap(Protocol):
-    """The component that searches for a group to join."""
-
-    def cancel_bootstrap(self) -> None: ...
-
-
-class RefusalContext(MemberContext, Protocol):
-    @property
-    def joining(self) -> CancellableBootstrap: ...
-
-    def send_frame(self, name: str, frame: bytes, /) -> bool: ...
-
-    def reply(self, route: bytes, frame: bytes) -> bool:
-        """Send a frame back over the connection identified by `route`."""
-        ...
-
-
 class Refusals:
-    def __init__(self, replica: RefusalContext, group: str) -> None:
+    def __init__(self, replica: Replica, group: str) -> None:
         self._replica = replica
         self._group = group
         #: The connection of the frame that is being handled.

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands
 from coord._consensus.paxos.commit_protocol import Resources
@@ -16,20 +16,22 @@ from coord._consensus.paxos.engine import Paxos
 from coord._consensus.paxos.operations import SET, SET_EXPIRING, UNSENT, RegisterCall
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.membership import ANY
-from coord._consensus.storage.base import Recovered, Storage
+from coord._consensus.storage.base import Recovered
 from coord._consensus.wire.frame import KIND_AT, Identity, common_header
 from coord._consensus.wire.frame_templates import FrameTemplate, header_key
 from coord._consensus.wire.peer_codec import number_of
 from coord._consensus.wire.peer_messages import PaxosMessages
 from coord._consensus.wire.version import active
-from coord._member.context import MemberContext
 from coord._member.decision_expiry import DecisionExpiry
 from coord._member.roster_changes import RosterChanges
-from coord._member.snapshots import Background, Snapshots
+from coord._member.snapshots import Background
 from coord._platform.gil import yield_gil
 from coord._platform.logs import Log
-from coord.errors import CoordError, StorageError
+from coord.errors import StorageError
 from coord.transports.base import Arrival
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 _log = Log("coord.registers")
 
@@ -38,17 +40,10 @@ _KIND = number_of(PaxosMessages)
 _KIND_BYTE = bytes([_KIND])
 
 
-class RegisterContext(MemberContext, Protocol):
-    failure: CoordError | None
-    storage: Storage
-    snapshots: Snapshots
-    send_frame: Callable[[str, bytes], bool]
-
-
 class Registers:
     """A member's Paxos registers. Use this class only on the event loop thread."""
 
-    def __init__(self, member: RegisterContext, recovered: Recovered, background: Background, volatile: bool) -> None:
+    def __init__(self, member: Replica, recovered: Recovered, background: Background, volatile: bool) -> None:
         self._member, self._storage, self._background = member, member.storage, background
         self.volatile = volatile
         self.paxos: Paxos | None = None

@@ -1,6 +1,6 @@
 """One member's Raft core, replicated state and storage, driven one loop iteration at a time.
 
-`turn` takes the inputs and the current time, and processes them in a fixed order. The background thread
+`iterate` takes the inputs and the current time, and processes them in a fixed order. The background thread
 (`coord._client.loop`) calls it with real frames and a real clock, and the simulation calls it with simulated ones. Both
 therefore run the same code, including any ordering bugs.
 
@@ -97,7 +97,17 @@ _ROUTINE = {Send, Persist, Apply, ProposalsTaken, ReadOk}
 
 
 class Replica(EngineBase):
+    """A member. Its components keep a reference to it, and use it only on the background thread."""
+
     outbox: Outbox
+    discovery: Discovery
+    freshness: Freshness
+    joining: Joining
+    leaders: LeaderHistory
+    reads: Reads
+    registers: Registers
+    requests: LockRequests
+    service: Service
     #: When the leader's read lease expires. Until then the local state is up to date for a reader that checks the clock
     #: before reading. The lease is suspended while entries wait to be applied, because other members may see them
     #: first.

@@ -6,7 +6,7 @@ from __future__ import annotations
 import json
 import time
 from itertools import islice
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import LockRecord
@@ -21,13 +21,11 @@ from coord._consensus.wire.owner_names import shown
 from coord._consensus.wire.shard_summary import ShardSummary, is_shard_lock
 from coord._member import queries
 from coord._member.elastic.manager import ElasticManager
-from coord._member.jobs import JobMember, job_summaries
-from coord._member.leader_history import LeaderHistory
-from coord._member.peer_monitor import PeerMonitor
-from coord._member.registers import Registers
-from coord._member.schedules import ScheduleIndex
-from coord._member.shards import ShardIndex
+from coord._member.jobs import job_summaries
 from coord.options import FRAME_MARGIN_BYTES
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 #: Maximum rows of each kind, and maximum holders and waiters shown for one lock.
 _ROWS_MAX, _REQUESTS_MAX = 200, 10
@@ -49,27 +47,7 @@ _LISTS = (
 )
 
 
-class ReportContext(queries.QueriedMember, JobMember, Protocol):
-    @property
-    def elastic(self) -> ElasticManager | None: ...
-
-    @property
-    def peer_monitor(self) -> PeerMonitor: ...
-
-    @property
-    def leaders(self) -> LeaderHistory: ...
-
-    @property
-    def registers(self) -> Registers: ...
-
-    @property
-    def schedule_index(self) -> ScheduleIndex: ...
-
-    @property
-    def shard_index(self) -> ShardIndex: ...
-
-
-def report_of(replica: ReportContext) -> dict[str, Any]:
+def report_of(replica: Replica) -> dict[str, Any]:
     """Return the data for the status page. Call this on the event loop thread. Durations are in seconds. Lists may be
     truncated, and each field that ends in `_count` gives the full length of the corresponding list."""
     core, machine, counters = replica.core, replica.machine, replica.counters
@@ -138,7 +116,7 @@ def _shorten(report: dict[str, Any], bytes_max: int) -> None:
         del rows[len(rows) // 2 :]
 
 
-def _elastic(elastic: ElasticManager, replica: ReportContext) -> dict[str, Any]:
+def _elastic(elastic: ElasticManager, replica: Replica) -> dict[str, Any]:
     """Return the elastic group's status. Only the leader reports the spares. Event times are Unix timestamps, or 0 if
     the event has never happened."""
     gate = replica.machine.locks.gate
@@ -155,7 +133,7 @@ def _elastic(elastic: ElasticManager, replica: ReportContext) -> dict[str, Any]:
     }
 
 
-def _member(member: queries.MemberRow, replica: ReportContext) -> dict[str, Any]:
+def _member(member: queries.MemberRow, replica: Replica) -> dict[str, Any]:
     return {
         "name": member.name,
         "address": member.address,

@@ -7,6 +7,7 @@ because it may shut down immediately afterwards and the roster change may need i
 from __future__ import annotations
 
 import math
+from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands
 from coord._consensus.machine.roster import MemberId, Roster
@@ -14,14 +15,16 @@ from coord._consensus.paxos.engine import Paxos
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.membership import DEMOTE, REMOVE, REPLACE, MemberChange, placeholder_name
 from coord._consensus.raft.membership_changes import objection
-from coord._member.context import MemberContext
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 #: Seconds for which a member is excluded from the acceptors after the last request to remove or demote it.
 _LEAVING_SECONDS = 10.0
 
 
 class RosterChanges:
-    def __init__(self, member: MemberContext) -> None:
+    def __init__(self, member: Replica) -> None:
         self._member = member
         self._leaving, self._leaving_until = "", -math.inf
         self._demoting = False

@@ -16,19 +16,21 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
-from coord._client.reads import Confirmation, Reads
+from coord._client.reads import Confirmation
 from coord._consensus.raft.membership import ANY, Membership
 from coord._consensus.raft.quorum import majority
 from coord._consensus.wire.frame import Identity, group_hash, same_cluster
 from coord._consensus.wire.peer_codec import encode
 from coord._consensus.wire.peer_messages import SeedStatus, Seek, SeekResponse
 from coord._consensus.wire.version import features
-from coord._member.admission import AdmissionContext
 from coord._member.seed_list import SeedList
-from coord.errors import CoordError, IdentityError
+from coord.errors import IdentityError
 from coord.transports.base import UNNAMED_PREFIX
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 #: Probes are numbered from here, so that their responses differ from those of seeds.
 FIRST_PROBE = 1 << 32
@@ -48,23 +50,10 @@ class _ProbeResponse(NamedTuple):
     received_at: float
 
 
-class DiscoveryContext(AdmissionContext, Protocol):
-    @property
-    def reads(self) -> Reads: ...
-
-    def send_frame(self, name: str, frame: bytes, /) -> bool: ...
-
-    def reply(self, route: bytes, frame: bytes) -> bool: ...
-
-    def fail(self, error: CoordError) -> None: ...
-
-
 class SplitBrainDetector:
     """Detects split brain by probing listed addresses that are not members, and responds to other groups' probes."""
 
-    def __init__(
-        self, replica: DiscoveryContext, group: str, address: str, seeds: SeedList | None, recovers: bool
-    ) -> None:
+    def __init__(self, replica: Replica, group: str, address: str, seeds: SeedList | None, recovers: bool) -> None:
         """`recovers` means that automatic recovery is enabled: if the group loses its majority, it is recreated and its
         members join the new group."""
         self._replica, self._group, self._address, self._recovers = replica, group, address, recovers

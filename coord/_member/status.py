@@ -6,37 +6,22 @@ Every result may be out of date a moment later.
 from __future__ import annotations
 
 import math
-from typing import Protocol
+from typing import TYPE_CHECKING
 
-from coord._consensus.raft.core import Core
 from coord._consensus.raft.quorum import majority
 from coord._consensus.raft.roles import LEADER
-from coord._member.freshness import Freshness
-from coord._member.refusals import Refusals
-from coord._member.seeds import Seeds
-from coord.errors import CoordError
-from coord.options import Options
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 #: Seconds for which the first plain read of a restarted member waits until its copy is up to date.
 FIRST_COPY_SECONDS = 1.0
 
 
-class StatusContext(Protocol):
-    """The `Replica` attributes that `ReplicaStatus` reads."""
-
-    now: float
-    failure: CoordError | None
-    options: Options
-    core: Core
-    freshness: Freshness
-    refusals: Refusals
-    seeds: Seeds
-
-
 class ReplicaStatus:
     """Answers queries about a replica without changing it."""
 
-    def __init__(self, replica: StatusContext) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         #: When the last Raft message of each member arrived. The replica records it.
         self.last_contact: dict[str, float] = {}

@@ -6,18 +6,22 @@ a member that a user demoted remains a learner.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from coord._consensus.raft.membership import DEMOTE, PROMOTE, MemberChange, Membership
 from coord._consensus.raft.membership_changes import objection
-from coord._member.joining import JoinContext
 from coord._member.membership_requests import MembershipRequest
 from coord._platform.logs import Log
 from coord.errors import CoordError, OutcomeUnknown
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
 
 class TemporaryDemotion:
-    def __init__(self, replica: JoinContext) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._leaving = False
         #: Whether a requested change is still in flight.

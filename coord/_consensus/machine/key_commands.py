@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from coord._consensus.machine import commands, replies
 from coord._consensus.machine.cluster_clock import TIME_MAX
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.records import Row
 from coord._consensus.machine.replies import Reply
 from coord._consensus.machine.sessions import SessionRecord
-from coord._consensus.machine.transaction_commands import CommitContext
+
+if TYPE_CHECKING:
+    from coord._consensus.machine.state_machine import Machine
 
 
 def satisfies(row: Row | None, compare: Command) -> bool:
@@ -18,7 +22,7 @@ def satisfies(row: Row | None, compare: Command) -> bool:
     return row is not None and (compare[0] == commands.COMPARE_EXISTS or row[0] == compare[2])
 
 
-def renew(state: CommitContext, session: SessionRecord, index: int, command: Command) -> Reply:
+def renew(state: Machine, session: SessionRecord, index: int, command: Command) -> Reply:
     _, _, _, _, key, ttl, expected = command
     if held := state.transactions.find_conflict((), [key]):
         return replies.DENIED, *held
@@ -36,7 +40,7 @@ def renew(state: CommitContext, session: SessionRecord, index: int, command: Com
     return replies.OK, index, 0, row[1], expires_at
 
 
-def delete_prefix(state: CommitContext, session: SessionRecord, index: int, command: Command) -> Reply:
+def delete_prefix(state: Machine, session: SessionRecord, index: int, command: Command) -> Reply:
     prefix = command[4]
     keys, more = state.store.after("", prefix, commands.PREFIX_KEYS_MAX)
     if len(keys) + more > commands.PREFIX_KEYS_MAX:

@@ -7,7 +7,7 @@ must be moved can change, so movers can copy the data at any time, even concurre
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from coord._consensus.machine import commands, replies
 from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN, Command
@@ -15,8 +15,11 @@ from coord._consensus.machine.job_usage import JOB_KEYS
 from coord._consensus.machine.lock_commands import empty_queues
 from coord._consensus.machine.replies import Reply
 from coord._consensus.machine.sessions import ENDING, SessionRecord
-from coord._consensus.machine.transaction_commands import CommitContext, decision_of
+from coord._consensus.machine.transaction_commands import decision_of
 from coord._consensus.machine.transaction_table import UNDECIDED
+
+if TYPE_CHECKING:
+    from coord._consensus.machine.state_machine import Machine
 
 #: The commands that existing holds, sessions and two-phase commits need in order to finish.
 _WINDING_UP = frozenset(
@@ -60,7 +63,7 @@ class MoveProgress(NamedTuple):
     transactions: int
 
 
-def step(state: CommitContext, sessions: Mapping[int, SessionRecord], move: Move, index: int, command: Command) -> Move:
+def step(state: Machine, sessions: Mapping[int, SessionRecord], move: Move, index: int, command: Command) -> Move:
     """Apply a `commands.move` command and return the new state of the move."""
     attempt, before, after, to, claim = command[4:]
     if (attempt, before) != (move.attempt, move.stage):
@@ -75,11 +78,11 @@ def step(state: CommitContext, sessions: Mapping[int, SessionRecord], move: Move
     return move
 
 
-def reply(state: CommitContext, move: Move, index: int, roster_epoch: int) -> Reply:
+def reply(state: Machine, move: Move, index: int, roster_epoch: int) -> Reply:
     return replies.OK, index, 0, *MoveProgress(*move, state.locks.epoch, state.time, roster_epoch, *_awaited(state))
 
 
-def is_refused(state: CommitContext, command: Command) -> bool:
+def is_refused(state: Machine, command: Command) -> bool:
     """Return whether this session command must be rejected while the group is closed for a migration to etcd."""
     kind = command[0]
     if kind == commands.COMMIT:
@@ -93,7 +96,7 @@ def is_refused(state: CommitContext, command: Command) -> bool:
     return not (keys and all(key.startswith(allowed) for key in keys))
 
 
-def _may_hand_over(state: CommitContext) -> bool:
+def _may_hand_over(state: Machine) -> bool:
     """Return whether all locks have been released and all transactions have finished.
 
     Transaction records without an owner are ignored, because recovery can report a branch during the copy and such a
@@ -103,5 +106,5 @@ def _may_hand_over(state: CommitContext) -> bool:
     return not state.locks.records() and not any(record.unfinished and record.owner for record in records)
 
 
-def _awaited(state: CommitContext) -> tuple[int, int]:
+def _awaited(state: Machine) -> tuple[int, int]:
     return len(state.locks.records()), sum(record.unfinished for record in state.transactions.records.values())

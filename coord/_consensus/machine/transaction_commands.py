@@ -4,14 +4,10 @@ that decision."""
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands, replies
 from coord._consensus.machine.commands import Command
-from coord._consensus.machine.config_store import ConfigStore
-from coord._consensus.machine.limits import Limits
-from coord._consensus.machine.lock_table import LockTable
-from coord._consensus.machine.records import Write
 from coord._consensus.machine.replies import Reply
 from coord._consensus.machine.sessions import SessionRecord
 from coord._consensus.machine.transaction_table import (
@@ -23,40 +19,19 @@ from coord._consensus.machine.transaction_table import (
     RECORDS_MAX,
     UNDECIDED,
     Decision,
-    TransactionTable,
     bytes_of,
     numbers_in,
 )
+
+if TYPE_CHECKING:
+    from coord._consensus.machine.state_machine import Machine
 
 _FULL: Reply = (replies.QUOTA, "transactions", RECORDS_MAX)
 #: From this protocol version on, commits outlive their records, and an abort can wait for its branches.
 _OUTCOMES_SINCE = commands.SINCE[commands.REPORT_BRANCH]
 
 
-class CommitContext(Protocol):
-    """The parts of the state machine that the two-phase commit commands use."""
-
-    transactions: TransactionTable
-    locks: LockTable
-    store: ConfigStore
-    limits: Limits
-    protocol: int
-
-    @property
-    def time(self) -> int: ...
-
-    def session_opened_at(self, index: int) -> SessionRecord | None: ...
-
-    def plan(
-        self, index: int, session: SessionRecord, compares: Sequence[Command], operations: Sequence[Command]
-    ) -> Reply | list[Write]: ...
-
-    def refusal(self, session: SessionRecord, writes: list[Write]) -> Reply | None: ...
-
-    def apply_operations(self, index: int, session: SessionRecord | None, operations: Sequence[Command]) -> None: ...
-
-
-def apply(state: CommitContext, session: SessionRecord, index: int, command: Command) -> Reply:
+def apply(state: Machine, session: SessionRecord, index: int, command: Command) -> Reply:
     """Apply a two-phase commit command from `session`. The command must not be a duplicate or stale."""
     if command[0] == commands.ACKNOWLEDGE:
         return _acknowledge(state, session, index, command)
@@ -65,13 +40,13 @@ def apply(state: CommitContext, session: SessionRecord, index: int, command: Com
     return _commit(state, session, index, command) if command[0] == commands.COMMIT else _resolve(state, index, command)
 
 
-def is_open(state: CommitContext, id: str) -> bool:
+def is_open(state: Machine, id: str) -> bool:
     """Return whether the transaction coordinator may still be working on transaction `id`."""
     opened, number = numbers_in(id)
     return state.session_opened_at(opened) is not None and not state.transactions.has_closed(opened, number)
 
 
-def decision_of(state: CommitContext, id: str) -> Decision:
+def decision_of(state: Machine, id: str) -> Decision:
     """Return the transaction's record. If none is stored, return a synthetic record with the inferred state."""
     table = state.transactions
     if id in table.records:
@@ -85,7 +60,7 @@ def decision_of(state: CommitContext, id: str) -> Decision:
     return Decision(id, IN_DOUBT if evicted else FORGOTTEN)
 
 
-def session_ended(state: CommitContext, session: SessionRecord) -> None:
+def session_ended(state: Machine, session: SessionRecord) -> None:
     """Update the transactions of a session that has ended. Its undecided transactions can no longer commit.
 
     The session's intents are kept, because a database may have committed them.
@@ -95,7 +70,7 @@ def session_ended(state: CommitContext, session: SessionRecord) -> None:
     _forget(state, state.transactions.of_session(session.opened))
 
 
-def _commit(state: CommitContext, session: SessionRecord, index: int, command: Command) -> Reply:
+def _commit(state: Machine, session: SessionRecord, index: int, command: Command) -> Reply:
     _, _, _, _, compares, operations, id, branches, marker = command
     table, found = state.transactions, decision_of(state, id)
     if found.state != UNDECIDED:
@@ -130,7 +105,7 @@ def _commit(state: CommitContext, session: SessionRecord, index: int, command: C
     return _keep(state, index, record)
 
 
-def _resolve(state: CommitContext, index: int, command: Command) -> Reply:
+def _resolve(state: Machine, index: int, command: Command) -> Reply:
     _, _, _, _, id, witness, committed = command
     record = decision_of(state, id)
     session = state.session_opened_at(numbers_in(id)[0])
@@ -151,7 +126,7 @@ def _resolve(state: CommitContext, index: int, command: Command) -> Reply:
     return _keep(state, index, decided._replace(state=COMMITTED, revision=index))
 
 
-def _acknowledge(state: CommitContext, session: SessionRecord, index: int, command: Command) -> Reply:
+def _acknowledge(state: Machine, session: SessionRecord, index: int, command: Command) -> Reply:
     _, _, _, _, finished, opened, ceiling, exceptions = command
     table = state.transactions
     for id, branch in finished:
@@ -164,7 +139,7 @@ def _acknowledge(state: CommitContext, session: SessionRecord, index: int, comma
     return replies.OK, index, 0
 
 
-def _report_branch(state: CommitContext, index: int, command: Command) -> Reply:
+def _report_branch(state: Machine, index: int, command: Command) -> Reply:
     _, _, _, _, id, branch, age = command
     table, record = state.transactions, decision_of(state, id)
     if id not in table.records and record.state != COMMITTED:
@@ -181,7 +156,7 @@ def _report_branch(state: CommitContext, index: int, command: Command) -> Reply:
     return _keep(state, index, record._replace(pending=(*record.pending, branch)))
 
 
-def _keep(state: CommitContext, index: int, record: Decision) -> Reply:
+def _keep(state: Machine, index: int, record: Decision) -> Reply:
     """Store a transaction record. If the transaction has finished, unpin its locks, so that the next holder sees all of
     its writes."""
     if record.pins and not record.unfinished:
@@ -192,7 +167,7 @@ def _keep(state: CommitContext, index: int, record: Decision) -> Reply:
     return _reply(record)
 
 
-def _forget(state: CommitContext, ids: Sequence[str]) -> None:
+def _forget(state: Machine, ids: Sequence[str]) -> None:
     """Remove the records of the finished transactions in `ids`.
 
     A record is kept if the transaction coordinator may still be working on the transaction.

@@ -25,13 +25,13 @@ from coord._consensus.wire.peer_messages import MemberAlive
 from coord._consensus.wire.version import active
 from coord._member import lease_file
 from coord._member.clients.context import ClientService
-from coord._member.context import MemberContext
 from coord._member.snapshots import Background
 from coord._platform.logs import Log
 from coord._platform.processes import ExitWatcher, ProcessIdentity, ProcessRegistry, attached, this_process
 
 if TYPE_CHECKING:
     from coord._member.clients.connections import AttachedClient
+    from coord._member.replica import Replica
 
 _log = Log("coord.session")
 
@@ -72,7 +72,7 @@ class DeadOwners:
     dies, and proposes closing any session of that owner that it finds.
     """
 
-    def __init__(self, replica: MemberContext, service: ClientService) -> None:
+    def __init__(self, replica: Replica, service: ClientService) -> None:
         self._replica, self._service = replica, service
         #: None until `watch` is called. No death is detected before that.
         self._deaths: ExitWatcher | None = None

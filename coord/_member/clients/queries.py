@@ -11,10 +11,9 @@ from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
-from coord._client.proposals import Maker
-from coord._client.reads import Read, Reads
+from coord._client.reads import Read
 from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import HoldRecord, Waiting
@@ -43,15 +42,13 @@ from coord._consensus.wire.version import active
 from coord._member import queries
 from coord._member.clients.context import ClientService
 from coord._member.clients.register_calls import RegisterCalls, is_allowed, readable_by
-from coord._member.context import MemberContext
-from coord._member.leader_tasks import LeaderTasks
-from coord._member.membership_requests import FORCE, LEARNER, MembershipRequest, MembershipRequests
-from coord._member.report import ReportContext, report_of
-from coord._member.snapshots import Snapshots
+from coord._member.membership_requests import FORCE, LEARNER, MembershipRequest
+from coord._member.report import report_of
 from coord.errors import CoordError
 
 if TYPE_CHECKING:
     from coord._member.clients.connections import AttachedClient
+    from coord._member.replica import Replica
 
 #: A generous estimate of a row's size in a message, excluding its key and value.
 ROW_BYTES = 64
@@ -85,34 +82,6 @@ class _Pending:
         self.poll: Callable[[], Reply | None] | None = None
 
 
-class ServiceContext(ReportContext, Protocol):
-    """The `Replica` interface that is needed to answer queries and to change the membership."""
-
-    @property
-    def membership_requests(self) -> MembershipRequests: ...
-
-    @property
-    def snapshots(self) -> Snapshots: ...
-
-    @property
-    def reads(self) -> Reads: ...
-
-    @property
-    def leader_tasks(self) -> LeaderTasks | None:
-        """The leader's tasks, or None if this member is not the leader."""
-        ...
-
-    def peers(self) -> dict[str, str]:
-        """Return the names and addresses of the other members."""
-        ...
-
-    def submit(self, maker: Maker, arguments: tuple[Any, ...], done: Callable[[Any], None]) -> bool: ...
-
-    def transfer(self, to: str | None) -> str: ...
-
-    def handed_over(self) -> str | None: ...
-
-
 class QueryService:
     """Tracks and answers the queries of all clients that are attached to one member.
 
@@ -120,7 +89,7 @@ class QueryService:
     client.
     """
 
-    def __init__(self, replica: ServiceContext, service: ClientService) -> None:
+    def __init__(self, replica: Replica, service: ClientService) -> None:
         self._replica = replica
         self._service = service
         self._pending: dict[tuple[bytes, int], _Pending] = {}
@@ -501,9 +470,7 @@ def key_row(key: str, row: Row) -> KeyRow:
     return key, *row[:6]
 
 
-def page(
-    replica: MemberContext, prefix: str, after: str, revision: int, *, values: bool
-) -> tuple[list[KeyRow], int] | None:
+def page(replica: Replica, prefix: str, after: str, revision: int, *, values: bool) -> tuple[list[KeyRow], int] | None:
     """Return the next page of keys with `prefix` as of `revision`, and the number of keys that follow the page.
 
     The keys are sorted, and the page starts after the key `after`. Returns None if `revision` is no longer in the
@@ -540,7 +507,7 @@ def page(
     return rows, 0
 
 
-def _writes_since(replica: MemberContext, revision: int) -> list[Write] | None:
+def _writes_since(replica: Replica, revision: int) -> list[Write] | None:
     """Return the writes after `revision`, oldest first, or None if the history no longer has all of them."""
     found = replica.machine.history.since(revision)
     return None if found is None else [write for _, writes in found for write in writes]

@@ -9,17 +9,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
+from typing import TYPE_CHECKING
 
 from coord._consensus.raft.roles import LEADER
 from coord._consensus.wire.client_messages import Renew, Renewed, RenewedWithAge
 from coord._consensus.wire.peer_messages import KeepaliveResponses, Keepalives
 from coord._consensus.wire.version import active
 from coord._member.clients.context import ClientService
-from coord._member.clients.queries import ServiceContext
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 
 class Renewals:
-    def __init__(self, replica: ServiceContext, service: ClientService, age: Callable[[], int]) -> None:
+    def __init__(self, replica: Replica, service: ClientService, age: Callable[[], int]) -> None:
         """Initialize the renewal queue. `age` is a function that returns the staleness of this member's state in
         nanoseconds."""
         self._replica, self._service, self._age = replica, service, age

@@ -14,7 +14,7 @@ frames are sent through `reply`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from coord._consensus.machine import command_checks, commands, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
@@ -64,7 +64,7 @@ from coord._consensus.wire.version import features
 from coord._member.clients.connections import AttachedClient
 from coord._member.clients.dead_owners import DeadOwners
 from coord._member.clients.inline_calls import PendingInlineCall
-from coord._member.clients.queries import QueryService, ServiceContext
+from coord._member.clients.queries import QueryService
 from coord._member.clients.rate_limit import RateLimiter
 from coord._member.clients.renewals import Renewals
 from coord._member.clients.session_reports import SessionReports
@@ -72,6 +72,9 @@ from coord._member.clients.subscriptions import SubscriptionService
 from coord._member.clients.welcome import members_of, welcome
 from coord._platform.logs import Log
 from coord.options import Options
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 _log = Log("coord.net")
 
@@ -92,7 +95,7 @@ SHED = (*REASONS, "flood", "silent", "unsent")
 class Service:
     """Serves all clients that are attached to one member."""
 
-    def __init__(self, replica: ServiceContext, group: str) -> None:
+    def __init__(self, replica: Replica, group: str) -> None:
         self._replica = replica
         self._options: Options = replica.options
         self._group_hash = group_hash(group)

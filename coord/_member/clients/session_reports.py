@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from coord._client.lock_request import ignore
 from coord._consensus.machine import commands, replies
@@ -29,13 +30,15 @@ from coord._consensus.wire.client_messages import (
 from coord._consensus.wire.version import active
 from coord._member.clients.connections import AttachedClient
 from coord._member.clients.context import ClientService
-from coord._member.clients.queries import ServiceContext
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 
 class SessionReports:
     """Sends each attached client the messages that concern its session."""
 
-    def __init__(self, replica: ServiceContext, service: ClientService) -> None:
+    def __init__(self, replica: Replica, service: ClientService) -> None:
         self._replica, self._service = replica, service
         #: Acknowledgements held back for the client's next reply, which saves a frame and a wake-up.
         self.taken: dict[AttachedClient, Taken] = {}

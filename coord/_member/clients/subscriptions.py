@@ -41,11 +41,12 @@ from coord._consensus.wire.client_messages import (
     WatchUpdate,
 )
 from coord._member.clients.context import ClientService
-from coord._member.clients.queries import ROW_BYTES, ServiceContext, key_row, page
+from coord._member.clients.queries import ROW_BYTES, key_row, page
 from coord._member.queries import election_leader
 
 if TYPE_CHECKING:
     from coord._member.clients.connections import AttachedClient
+    from coord._member.replica import Replica
 
 #: Maximum unacknowledged messages and bytes in flight for one watch.
 _MESSAGES_MAX = 8
@@ -119,7 +120,7 @@ class _LockWatch(_Subscription):
 class SubscriptionService:
     """Manages the watches of all clients that are attached to one member."""
 
-    def __init__(self, replica: ServiceContext, service: ClientService) -> None:
+    def __init__(self, replica: Replica, service: ClientService) -> None:
         self._replica = replica
         self._service = service
         self._watches: dict[tuple[bytes, int], _KeyWatch] = {}

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.client_codec import ADDRESS_BYTES_MAX
 from coord._consensus.wire.client_messages import OTHER_GROUP, ROWS_MAX, Welcome
-from coord._member.clients.queries import ServiceContext
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 
-def welcome(replica: ServiceContext, group_hash: int, state: str) -> Welcome:
+def welcome(replica: Replica, group_hash: int, state: str) -> Welcome:
     """Return the response to a `Hello`."""
     core, options = replica.core, replica.options
     settings = {
@@ -33,7 +37,7 @@ def welcome(replica: ServiceContext, group_hash: int, state: str) -> Welcome:
     )
 
 
-def members_of(replica: ServiceContext) -> list[tuple[str, str, bool]]:
+def members_of(replica: Replica) -> list[tuple[str, str, bool]]:
     """Return (name, address, voter) for each member.
 
     An address is left empty if it exceeds the clients' length limit.

@@ -8,12 +8,15 @@ the same data directory.
 from __future__ import annotations
 
 import math
+from typing import TYPE_CHECKING
 
 from coord._consensus.wire.frame import Identity
 from coord._consensus.wire.peer_messages import Leave
 from coord._consensus.wire.version import active
-from coord._member.context import MemberContext
 from coord._member.elastic.roles import Leaving
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 #: The fractions of its timeout after which a departure is `Leaving.URGENT` and `Leaving.FINAL`.
 _URGENT_AFTER, _FINAL_AFTER = 0.3, 0.6
@@ -25,7 +28,7 @@ _STILL_LISTED = 10
 class Departures:
     """Tracks which members are known to be shutting down gracefully. This may include the local member."""
 
-    def __init__(self, replica: MemberContext) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         #: When this member's own departure started, and when it times out.
         self.started_at = self.ends_at = math.inf

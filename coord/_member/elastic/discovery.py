@@ -7,6 +7,7 @@ only the leader. A process that has seen the group records that fact, and never 
 from __future__ import annotations
 
 import math
+from typing import TYPE_CHECKING
 
 from coord._consensus.wire.frame import Identity, group_hash, same_cluster
 from coord._consensus.wire.peer_messages import SeedStatus, Seek, SeekResponse
@@ -16,8 +17,10 @@ from coord._member.discovery import Discovery
 from coord._member.elastic.dns_bootstrap import DnsBootstrap
 from coord._member.seed_list import DnsSeedList, address_number
 from coord._member.seeds import Seeds
-from coord._member.split_brain import DiscoveryContext
 from coord._platform.logs import Log
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -36,7 +39,7 @@ _FORMER = 10
 class ElasticDiscovery(Discovery):
     """Group discovery for a member that was started with `voters=`."""
 
-    def __init__(self, replica: DiscoveryContext, group: str, address: str, seeds: Seeds | None) -> None:
+    def __init__(self, replica: Replica, group: str, address: str, seeds: Seeds | None) -> None:
         super().__init__(replica, group, address, seeds)
         self._window: list[str] = []
         self._rotate_at = -math.inf

@@ -14,6 +14,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Collection, Mapping
+from typing import TYPE_CHECKING
 
 from coord._consensus.raft.bootstrap import BootstrapRecord
 from coord._consensus.raft.membership import Membership
@@ -22,7 +23,9 @@ from coord._consensus.wire.frame import Identity
 from coord._member.bootstrap import Bootstrap, EmptySeed
 from coord._member.seed_list import DnsSeedList
 from coord._member.seeds import Seeds
-from coord._member.split_brain import DiscoveryContext
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 #: How long the DNS answer must be unchanged, in multiples of the maximum election timeout (5 s by default).
 _SETTLE = 5 / 3
@@ -38,9 +41,7 @@ class DnsBootstrap(Bootstrap):
 
     _seed_list: DnsSeedList
 
-    def __init__(
-        self, replica: DiscoveryContext, group: str, seeds: Seeds, seed_list: DnsSeedList, address: str
-    ) -> None:
+    def __init__(self, replica: Replica, group: str, seeds: Seeds, seed_list: DnsSeedList, address: str) -> None:
         super().__init__(replica, group, seeds, seed_list)
         self._address = address
         #: The accepted membership whose majority is missing, and since when.

@@ -3,44 +3,29 @@
 from __future__ import annotations
 
 import math
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from coord._consensus.raft.membership import Membership
 from coord._consensus.wire.frame import Identity
 from coord._consensus.wire.peer_messages import Leave, RecoveryMessage
-from coord._member.discovery import Discovery
 from coord._member.elastic.departures import Departures
-from coord._member.elastic.recovery import Recovery, RecoveryContext
+from coord._member.elastic.recovery import Recovery
 from coord._member.elastic.role_driver import RoleDriver
 from coord._member.elastic.roles import VOTER_SILENCE, Leaving
 from coord._member.elastic.spares import Spares
-from coord._member.freshness import Freshness
-from coord._member.joining import JoinContext
-from coord._member.registers import Registers
 from coord._member.seeds import Seeds
-from coord._member.status import ReplicaStatus
-from coord.errors import CoordError
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 #: The default time limit for leaving the group gracefully, in seconds.
 LEAVE_SECONDS = 20.0
 
 
-class ElasticContext(JoinContext, RecoveryContext, Protocol):
-    """The `Replica` attributes and methods that the components of an elastic member use."""
-
-    failure: CoordError | None
-    freshness: Freshness
-    registers: Registers
-    discovery: Discovery
-
-    @property
-    def status(self) -> ReplicaStatus: ...
-
-
 class ElasticManager:
     """Manages one member's role in an elastic group. Use it only on the event loop thread."""
 
-    def __init__(self, replica: ElasticContext, group: str, address: str, seeds: Seeds) -> None:
+    def __init__(self, replica: Replica, group: str, address: str, seeds: Seeds) -> None:
         self._replica, self._seeds = replica, seeds
         self.voters = seeds.voters
         self.waiting = Spares(replica, seeds)

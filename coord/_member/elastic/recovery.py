@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.raft.quorum import majority
@@ -26,13 +26,15 @@ from coord._consensus.wire.peer_codec import encode
 from coord._consensus.wire.peer_messages import RecoveryProbe, RecoveryReport, RecoveryState
 from coord._consensus.wire.version import active, features
 from coord._member.elastic.listed_members import ListedMembers
-from coord._member.elastic.survivor_scan import EXPECTED_TIMEOUTS, Response, ScanContext, SurvivorScan
-from coord._member.refusals import Refusals
+from coord._member.elastic.survivor_scan import EXPECTED_TIMEOUTS, Response, SurvivorScan
 from coord._member.replay import Replayed
 from coord._member.seed_list import SeedList
 from coord._member.seeds import Seeds
 from coord._platform.logs import Log
-from coord.errors import CoordError, StorageError, Unavailable
+from coord.errors import StorageError, Unavailable
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -41,24 +43,11 @@ _log = Log("coord.raft")
 _LEADERLESS = 20
 
 
-class RecoveryContext(ScanContext, Protocol):
-    """The `Replica` attributes and methods that `Recovery` uses."""
-
-    @property
-    def refusals(self) -> Refusals: ...
-
-    def connect(self) -> None: ...
-
-    def reply(self, route: bytes, frame: bytes) -> bool: ...
-
-    def fail(self, error: CoordError) -> None: ...
-
-
 class Recovery:
     """Responds to recovery probes, and takes part in automatic recovery if `Seeds.recover` is set. Nothing runs while
     the group has a leader."""
 
-    def __init__(self, replica: RecoveryContext, group: str, address: str, seeds: Seeds, seed_list: SeedList) -> None:
+    def __init__(self, replica: Replica, group: str, address: str, seeds: Seeds, seed_list: SeedList) -> None:
         self._replica, self._group, self._address, self._seeds = replica, group, address, seeds
         self._promise = seeds.promise
         self._dns = seeds.dns if seeds.recover else None

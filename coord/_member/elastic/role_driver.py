@@ -5,15 +5,19 @@ Each decision is made from the current state, so a step that is rejected or lost
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from coord._consensus.raft.membership import DEMOTE, PROMOTE, MemberChange, MemberRecord, Membership, placeholder_name
 from coord._consensus.raft.progress import Progress
 from coord._member.elastic.departures import Departures
 from coord._member.elastic.roles import TRANSFER, VOTE_MOVES_AFTER, MemberAssessment, RoleStep, next_step
-from coord._member.joining import JoinContext
 from coord._member.roster_changes import RosterChanges
 from coord._member.seed_list import SeedList
 from coord._member.seeds import Seeds
 from coord._platform.logs import Log
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -27,7 +31,7 @@ class RoleDriver:
     """Promotes, demotes and removes members according to the role policy while this member is the leader."""
 
     def __init__(
-        self, replica: JoinContext, seeds: Seeds, seed_list: SeedList, departures: Departures, roster: RosterChanges
+        self, replica: Replica, seeds: Seeds, seed_list: SeedList, departures: Departures, roster: RosterChanges
     ) -> None:
         self._seed_list = seed_list
         self._replica, self._seeds, self._departures, self._roster = replica, seeds, departures, roster

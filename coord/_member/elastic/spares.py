@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from coord._member.context import MemberContext
+from typing import TYPE_CHECKING
+
 from coord._member.elastic.roles import EXTRA_MEMBERS
 from coord._member.seeds import Seeds
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 #: How long a host counts as a spare after its last request, in multiples of the maximum election timeout.
 _COUNTS_FOR = 5
@@ -14,7 +18,7 @@ _SPARES_MAX = 4096
 class Spares:
     """Tracks the hosts that this leader has rejected because the group is full."""
 
-    def __init__(self, replica: MemberContext, seeds: Seeds) -> None:
+    def __init__(self, replica: Replica, seeds: Seeds) -> None:
         self._replica, self._members_max = replica, seeds.voters + EXTRA_MEMBERS
         #: By name: when it was last rejected, oldest first.
         self._rejected_at: dict[str, float] = {}

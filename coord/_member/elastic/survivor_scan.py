@@ -11,27 +11,21 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
 from coord._consensus.wire.frame import Identity, group_hash
 from coord._consensus.wire.peer_codec import encode
 from coord._consensus.wire.peer_messages import RecoveryProbe, RecoveryReport
 from coord._consensus.wire.version import features
-from coord._member.context import MemberContext
 from coord._member.seeds import DnsAnswer
 from coord.transports.base import UNNAMED_PREFIX
+
+if TYPE_CHECKING:
+    from coord._member.replica import Replica
 
 #: How long an address stays expected (30 s by default), and how long a report or a DNS answer is valid after it was
 #: requested (6 s by default). Both are multiples of the maximum election timeout.
 EXPECTED_TIMEOUTS, _FRESH = 10, 2
-
-
-class ScanContext(MemberContext, Protocol):
-    """The `Replica` methods that `SurvivorScan` uses to probe other processes."""
-
-    def send_frame(self, name: str, frame: bytes, /) -> bool: ...
-
-    def peers(self) -> dict[str, str]: ...
 
 
 class Response(NamedTuple):
@@ -44,7 +38,7 @@ class Response(NamedTuple):
 class SurvivorScan:
     """Probes all known addresses for surviving processes while the group has no leader."""
 
-    def __init__(self, replica: ScanContext, group: str, address: str, dns: Callable[[bool], DnsAnswer]) -> None:
+    def __init__(self, replica: Replica, group: str, address: str, dns: Callable[[bool], DnsAnswer]) -> None:
         self._replica, self._group, self._address, self._dns = replica, group_hash(group), address, dns
         self._expected_seconds = EXPECTED_TIMEOUTS * replica.options.election_timeout[1]
         self._valid_seconds = _FRESH * replica.options.election_timeout[1]

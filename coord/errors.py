@@ -17,7 +17,23 @@ class CoordError(Exception):
     """The base class. `except coord.CoordError` catches every operational error that this package raises."""
 
 
-class Unavailable(CoordError, TimeoutError):
+class RetryableError(CoordError):
+    """The base class of temporary failures. The call had no effect, so back off and repeat it."""
+
+
+class CheckRequiredError(CoordError):
+    """The base class of failures after which you must check the current state before you retry."""
+
+
+class OwnershipError(CoordError):
+    """The base class for a lost lock or leadership. Stop the protected work, because another process may do it now."""
+
+
+class PermanentError(CoordError):
+    """The base class of failures that a retry does not fix. Change the configuration, the environment or the code."""
+
+
+class Unavailable(RetryableError, TimeoutError):
     """The request timed out and definitely had no effect.
 
     The group has no leader or no quorum, or this process cannot reach it. It is safe to retry.
@@ -29,7 +45,7 @@ class Unavailable(CoordError, TimeoutError):
         self.leader = leader
 
 
-class OutcomeUnknown(CoordError, TimeoutError):
+class OutcomeUnknown(CheckRequiredError, TimeoutError):
     """The request timed out. It may have taken effect, may still take effect, or may never take effect.
 
     Check the current state before you retry, unless the operation is idempotent.
@@ -41,7 +57,7 @@ class OutcomeUnknown(CoordError, TimeoutError):
         self.leader = leader
 
 
-class Conflict(CoordError):
+class Conflict(CheckRequiredError):
     """A comparison failed because the key is not at the expected revision. Nothing was changed.
 
     Use `entry` to recompute the value, then retry the write. `ConfigMap.update` does this for you.
@@ -62,14 +78,14 @@ class MembershipError(Conflict):
     """
 
 
-class LockTimeout(CoordError, TimeoutError):
+class LockTimeout(RetryableError, TimeoutError):
     """The lock was not granted in time, and the request was removed from the queue.
 
     The caller does not hold the lock. Retry later, use a longer timeout, or call `lock.describe()` to find the holder.
     """
 
 
-class LockLost(CoordError):
+class LockLost(OwnershipError):
     """The lock was lost before it was released, because its session ended or its lease expired.
 
     Another process may hold the lock now, so stop the protected work. A resource that checks fencing tokens rejects
@@ -77,14 +93,14 @@ class LockLost(CoordError):
     """
 
 
-class LeadershipLost(CoordError):
+class LeadershipLost(OwnershipError):
     """Leadership was lost before the leader resigned, because its session ended or its lease expired.
 
     Another candidate may be the leader now. Stop the leader's work, and campaign again when ready.
     """
 
 
-class StaleToken(CoordError):
+class StaleToken(OwnershipError):
     """The resource has already accepted a newer fencing token, so nothing was written.
 
     Another process has acquired the lock in the meantime. Stop the protected work, because a retry cannot succeed.
@@ -100,25 +116,25 @@ class StaleToken(CoordError):
         self.newest = newest
 
 
-class NotHeld(CoordError, RuntimeError):
+class NotHeld(PermanentError, RuntimeError):
     """This handle does not hold the lock or leadership. Nothing was changed. This indicates a bug in the caller."""
 
 
-class AlreadyHeld(CoordError, RuntimeError):
+class AlreadyHeld(PermanentError, RuntimeError):
     """This handle already holds the lock, and locks are not re-entrant. Nothing was changed.
 
     Use one handle per holder.
     """
 
 
-class SessionExpired(CoordError):
+class SessionExpired(OwnershipError):
     """Deprecated and never raised. An expired session raises `LockLost` or `LeadershipLost` instead.
 
     The class remains so that programs that catch it keep working.
     """
 
 
-class QuotaExceeded(CoordError):
+class QuotaExceeded(PermanentError):
     """The write was rejected because it would exceed a limit on the replicated state. It had no effect.
 
     The message names the limit. Delete unused data, or raise the limit to the same value on every member. A group with
@@ -126,11 +142,11 @@ class QuotaExceeded(CoordError):
     """
 
 
-class QueueFull(CoordError):
+class QueueFull(RetryableError):
     """The request was rejected because a queue is full. It had no effect. Back off, then retry."""
 
 
-class Compacted(CoordError):
+class Compacted(CheckRequiredError):
     """The requested history has been compacted. Read the current state, then watch from its revision."""
 
     def __init__(self, *args: object, revision: int = 0) -> None:
@@ -139,22 +155,22 @@ class Compacted(CoordError):
         self.revision = revision
 
 
-class UnstorableValue(CoordError, ValueError):
+class UnstorableValue(PermanentError, ValueError):
     """The config map cannot store this value. Nothing was changed.
 
     The message starts with the path to the offending item, for example `config["a"][3]: set ...`.
     """
 
 
-class TooStale(CoordError):
+class TooStale(RetryableError):
     """The local copy is older than `max_age` allows. Retry later, raise `max_age`, or use a linearizable read."""
 
 
-class ConfigurationError(CoordError, ValueError):
+class ConfigurationError(PermanentError, ValueError):
     """A setting is invalid, so nothing was started. The message names the setting and suggests a fix."""
 
 
-class IdentityError(CoordError):
+class IdentityError(PermanentError):
     """The member's identity is invalid.
 
     It belongs to a different group, its disk was wiped, or its name or data directory is already in use.
@@ -163,14 +179,14 @@ class IdentityError(CoordError):
     """
 
 
-class StorageError(CoordError, OSError):
+class StorageError(PermanentError, OSError):
     """The disk failed or its data is corrupt. The member has stopped and acknowledges no further writes.
 
     Free up disk space or replace the disk, then restart. A member that has lost its data must join as a new member.
     """
 
 
-class AuthenticationError(CoordError):
+class AuthenticationError(PermanentError):
     """Authentication failed because one side does not trust the other's CURVE key, or the key lacks permission.
 
     The call had no effect.
@@ -185,11 +201,11 @@ class HandshakeFailed(AuthenticationError, Unavailable):
     """
 
 
-class ForkedError(CoordError, RuntimeError):
+class ForkedError(PermanentError, RuntimeError):
     """A forked child used its parent's node, client or lock. Nothing was sent. Create a new one after the fork."""
 
 
-class ClosedError(CoordError, RuntimeError):
+class ClosedError(PermanentError, RuntimeError):
     """A node or client was used before it started or after it stopped. Nothing was sent.
 
     Calls that were in flight during shutdown report their own outcome. A stopped node or client cannot be restarted, so
@@ -197,14 +213,14 @@ class ClosedError(CoordError, RuntimeError):
     """
 
 
-class Unsupported(CoordError):
+class Unsupported(PermanentError):
     """This coordinator does not support the call, for example because it uses etcd or runs on Windows.
 
     The call had no effect. The message suggests an alternative.
     """
 
 
-class Moved(CoordError):
+class Moved(PermanentError):
     """The group was closed by `coord move`, so the call had no effect. Connect to the address in `to`."""
 
     def __init__(self, *args: object, to: str = "") -> None:
@@ -213,7 +229,7 @@ class Moved(CoordError):
         self.to = to
 
 
-class TransactionAborted(CoordError):
+class TransactionAborted(CheckRequiredError):
     """The transaction was aborted, and none of its changes will take effect. Retry it if `retryable` is true."""
 
     def __init__(self, reason: str = "", retryable: bool = False) -> None:
@@ -269,7 +285,7 @@ class RegisterUnknown(OutcomeUnknown):
         return type(self), self.args
 
 
-class HeuristicMixed(CoordError):
+class HeuristicMixed(CheckRequiredError):
     """The transaction may be partially committed, because some participants may have reached a different outcome.
 
     This is not repaired automatically. Compare their data with that of the other participants, and correct it.
@@ -287,7 +303,7 @@ class HeuristicMixed(CoordError):
         return f"transaction {self.id} may be partially committed: {self.why}. Check and correct the data of {names}."
 
 
-#: The public exception classes, base class first. Those in `KINDS` are not included.
+#: The public exception classes, base class first. Those in `GROUPS` and `KINDS` are not included.
 ERRORS: tuple[type[CoordError], ...] = (
     CoordError,
     Unavailable,
@@ -320,7 +336,10 @@ ERRORS: tuple[type[CoordError], ...] = (
 #: More specific subclasses, for callers that need to handle these cases separately.
 KINDS: tuple[type[CoordError], ...] = (MembershipError, TransactionInDoubt, RegisterUnknown, HandshakeFailed)
 
+#: The base classes that group the errors by what the caller should do. They are never raised directly.
+GROUPS: tuple[type[CoordError], ...] = (RetryableError, CheckRequiredError, OwnershipError, PermanentError)
+
 # Users write coord.Conflict, so tracebacks and pickles use that name, too.
-for _error in (*ERRORS, *KINDS):
+for _error in (*ERRORS, *GROUPS, *KINDS):
     _error.__module__ = "coord"
 del _error

@@ -38,6 +38,12 @@ TREE: dict[str, tuple[type[BaseException], ...]] = {
     "TransactionAborted": (),
     "HeuristicMixed": (),
 }
+#: All other errors are permanent.
+GROUPS = {
+    "RetryableError": "Unavailable LockTimeout QueueFull TooStale",
+    "CheckRequiredError": "OutcomeUnknown Conflict Compacted TransactionAborted HeuristicMixed",
+    "OwnershipError": "LockLost LeadershipLost StaleToken SessionExpired",
+}
 
 
 def test_the_tree_is_whole() -> None:
@@ -49,6 +55,8 @@ def test_the_tree_is_whole() -> None:
         "MembershipError",
         "RegisterUnknown",
         "TransactionInDoubt",
+        "PermanentError",
+        *GROUPS,
         *TREE,
     }
     assert issubclass(coord.TransactionInDoubt, coord.OutcomeUnknown)
@@ -57,10 +65,12 @@ def test_the_tree_is_whole() -> None:
 @pytest.mark.parametrize("name", TREE)
 def test_each_error_is_what_users_catch(name: str) -> None:
     error = getattr(coord, name)
-    assert error.__bases__ == (coord.CoordError, *TREE[name])
+    group = getattr(coord, next((group for group in GROUPS if name in GROUPS[group].split()), "PermanentError"))
+    assert error.__bases__ == (group, *TREE[name])
+    assert group.__bases__ == (coord.CoordError,)
 
 
-@pytest.mark.parametrize("error", errors.ERRORS, ids=lambda error: error.__name__)
+@pytest.mark.parametrize("error", [*errors.ERRORS, *errors.GROUPS], ids=lambda error: error.__name__)
 def test_each_error_is_public_named_and_explained(error: type[coord.CoordError]) -> None:
     assert getattr(coord, error.__name__) is error
     assert error.__name__ in coord.__all__

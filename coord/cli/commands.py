@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -10,28 +11,41 @@ from coord._version import __version__
 from coord.cli.output import EXIT_CODES
 from coord.cli.parser import Parser
 
-#: In the order of `coord --help`.
-COMMANDS = (
-    *("demo", "node", "status", "members", "leader", "history", "transfer", "member", "get", "put", "delete", "ls"),
-    *("watch", "register", "lock", "session", "txn", "run-if-leader", "job", "once", "shards", "snapshot", "recover"),
-    *("move", "hash", "bench", "doctor", "keygen", "monitoring", "completion", "wal"),
-)
+#: The commands under each heading of `coord --help`.
+_GROUPS = {
+    "Everyday use": "status job once lock run-if-leader shards get put delete ls watch demo",
+    "Operating a group": "doctor keygen monitoring node members leader history transfer member session snapshot "
+    "recover completion",
+    "Advanced": "txn register move hash wal bench",
+}
+COMMANDS = tuple(" ".join(_GROUPS.values()).split())
 #: These commands may run a member, which must survive the replacement of the package.
 _RUN_A_MEMBER = ("demo", "node", "once", "bench")
 
 
+class _MainParser(Parser):
+    def format_help(self) -> str:
+        """Add the headings, because argparse cannot group subcommands. The list stays one indented block."""
+        text = super().format_help()
+        for heading, names in _GROUPS.items():
+            # Python 3.14 may start the name with a colour code.
+            first = rf"(?m)^(?=    (?:\x1b\[[\d;]*m)?{names.split()[0]}\b)"
+            text = re.sub(first, f"    \n    {heading}:\n", text, count=1)
+        return text
+
+
 def build_parser(command: str = "") -> Parser:
     """Build the argument parser. If `command` is known, load only the module that implements it."""
-    parser = Parser(
+    parser = _MainParser(
         prog="coord",
-        description="Run, inspect and manage a coord group, which provides distributed locks, leader elections\n"
-        "and a replicated config map to Python processes.",
+        description="Run, inspect and manage a coord group, which provides scheduled jobs, locks,\n"
+        "leader election and a replicated config map to Python processes.",
         epilog=EXIT_CODES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--version", action="version", version=f"coord {__version__}")
     parser.set_defaults(parser=parser)  # for `coord completion`
-    subparsers = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    subparsers = parser.add_subparsers(title="commands", metavar="COMMAND", required=True, parser_class=Parser)
     if command in _RUN_A_MEMBER:
         import coord.public  # noqa: F401
     needs_all = command not in COMMANDS or command == "completion"

@@ -11,15 +11,17 @@ from __future__ import annotations
 import os
 import re
 import socket
-import threading
+import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from itertools import product
 
 from coord._consensus.raft.membership import is_name
 from coord._platform.clock import clock
+from coord._platform.dns import Lookup
 from coord._platform.strings import split_list, variable
-from coord._platform.threads import wait_for
+from coord._platform.threads import wait_in_slices
 from coord.errors import ConfigurationError, Unavailable
 from coord.transports.address import endpoint_of, parse_peer
 
@@ -212,39 +214,21 @@ def resolve(wanted: DnsName, timeout: float = RESOLVE_SECONDS, look_up: LookUp |
     Raises ConfigurationError for too many members or for an invalid or duplicate name, and Unavailable if DNS does not
     list all members in time.
     """
-    lookup = look_up or host_names
-    deadline = clock() + timeout
-    outcome: list[list[str] | OSError] = []
-    updated = threading.Condition()
-
-    def work() -> None:
-        # Runs on a separate thread, because an unresponsive name server can block a lookup for minutes.
-        while clock() < deadline:
-            try:
-                found: list[str] | OSError = lookup(wanted.host)
-            except OSError as error:
-                found = error
-            with updated:
-                outcome[:] = [found]
-                updated.notify_all()
-                if enough(found) or updated.wait_for(lambda: clock() >= deadline, _RETRY_SECONDS):
-                    return
-
-    def enough(found: list[str] | OSError) -> bool:
-        return not isinstance(found, OSError) and len(found) >= wanted.members
-
-    thread = threading.Thread(target=work, name="coord-discovery", daemon=True)
-    thread.start()
-    with updated:
-        wait_for(updated, lambda: bool(outcome) and enough(outcome[0]), max(0.0, deadline - clock()))
-        last = outcome[0] if outcome else OSError("no name server has answered")
-    if isinstance(last, OSError) or len(last) < wanted.members:
-        known = str(last) if isinstance(last, OSError) else f"it lists {', '.join(last) or 'none'}"
-        raise Unavailable(
-            f"{wanted.field}: the DNS name {wanted.host} did not list {wanted.members} members within {timeout:g} s: "
-            f"{known}. Configure DNS to list members even if they are not ready, or list the members explicitly."
-        )
-    return _named(wanted, last)
+    deadline, known = clock() + timeout, ""
+    while True:
+        lookup = Lookup(partial(look_up or host_names, wanted.host))
+        hosts = lookup.wait(deadline - clock())
+        if hosts is not None and len(hosts) >= wanted.members:
+            return _named(wanted, hosts)
+        if hosts is not None or clock() < deadline or not known:  # keep the last answer if this lookup timed out
+            known = lookup.error if hosts is None else f"it lists {', '.join(hosts) or 'none'}"
+        wait_in_slices(time.sleep, max(0.0, min(_RETRY_SECONDS, deadline - clock())))
+        if clock() >= deadline:
+            raise Unavailable(
+                f"{wanted.field}: the DNS name {wanted.host} did not list {wanted.members} members within "
+                f"{timeout:g} s: {known}. Configure DNS to list members even if they are not ready, or list the "
+                "members explicitly."
+            )
 
 
 def host_names(host: str) -> list[str]:

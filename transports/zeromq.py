@@ -22,6 +22,7 @@ from functools import partial
 import zmq
 
 from coord._platform import forks
+from coord._platform.dns import Lookup
 from coord._platform.logs import Log, clean_up
 from coord.errors import ConfigurationError
 from coord.transports import routes
@@ -34,7 +35,6 @@ from coord.transports.incoming import IncomingConnections
 from coord.transports.link import Link, Services, milliseconds
 from coord.transports.listeners import Listeners
 from coord.transports.poller import Poller
-from coord.transports.resolver import AddressResolver
 from coord.transports.router import Router
 
 #: Earlier versions let an unauthenticated peer crash the process (CVE-2020-15166 and older issues).
@@ -137,7 +137,8 @@ class ZeroMQTransport:
         self._router: Router | None = None
         self._direct: Direct | None = None
         self._poller: Poller | None = None
-        self._resolver: AddressResolver | None = None
+        #: libzmq could resolve names itself, but a slow name server would then stall every connection.
+        self._lookups: dict[Address, Lookup[list[Target]]] = {}
         self._listeners: Listeners | None = None
         self._incoming: IncomingConnections | None = None
         self._links: dict[str, Link] = {}
@@ -181,7 +182,6 @@ class ZeroMQTransport:
         try:
             self._poller = Poller()
             self._poller.wake()  # so that a `wake` that came before this is not lost
-            self._resolver = AddressResolver(self._poller.wake)
             self._direct = Direct(self._poller, self._max_frame_bytes, self._dropped, wanted=self._wants_direct)
             self._context = self._take_context()
             _open.add(self)
@@ -212,8 +212,6 @@ class ZeroMQTransport:
         links, self._links = self._links, {}
         # Close the sockets first, because their context and paths cannot be released while they are open.
         steps: list[Callable[[], object]] = [link.close for link in links.values()]
-        if self._resolver is not None:
-            steps.append(self._resolver.close)
         if self._listeners is not None:
             steps.append(self._listeners.close)
         if self._direct is not None:
@@ -335,11 +333,18 @@ class ZeroMQTransport:
         return b""
 
     def _resolve(self, address: Address) -> None:
-        assert self._resolver is not None
         if address.fixed:
             self._take_targets(address, look_up(address), "")
-        else:
-            self._resolver.submit(address)
+        elif address not in self._lookups:
+            assert self._poller is not None
+            self._lookups[address] = Lookup(partial(look_up, address), self._poller.wake)
+
+    def _take_lookups(self) -> None:
+        for address, lookup in list(self._lookups.items()):
+            if lookup.is_done:
+                del self._lookups[address]
+                reason = lookup.error if lookup.result is None else "the host name does not resolve to any address"
+                self._take_targets(address, lookup.result or [], reason)
 
     def _take_targets(self, address: Address, targets: list[Target], reason: str) -> None:
         for link in list(self._links.values()):
@@ -407,11 +412,9 @@ class ZeroMQTransport:
         if self._closed:
             return
         assert self._poller is not None
-        assert self._resolver is not None
         self._poller.poll(self.prepare_to_sleep(timeout))
-        if self._resolver.found:
-            for address, targets, reason in self._resolver.results():
-                self._take_targets(address, targets, reason)
+        if self._lookups:
+            self._take_lookups()
         if self._links_due < math.inf and self._links_due <= (now := self._clock()):
             for link in self._links.values():
                 if link.due <= now:

@@ -6,17 +6,17 @@ Unlike `peers="dns+tcp://...?members=3"` (`coord.peer_list`), the addresses have
 from __future__ import annotations
 
 import ipaddress
+import os
 import re
 import socket
-import threading
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
-from coord._member.seeds import DnsAnswer
 from coord._platform.clock import clock
+from coord._platform.dns import DnsAnswer, Lookup
 from coord._platform.logs import Log
 from coord._platform.strings import split_list
-from coord._platform.threads import join
 from coord.errors import ConfigurationError
 from coord.transports.address import HOST_BYTES_MAX, endpoint_of
 
@@ -102,18 +102,17 @@ def look_up_seeds(seeds: DnsSeeds, family: int = socket.AF_UNSPEC) -> DnsAnswer:
 
 
 class DnsResolver:
-    """Resolves DNS seeds in the background, for use as `Seeds.dns`. Only one thread may call it at a time.
+    """Keeps the addresses of DNS seeds current, for use as `Seeds.dns`. Only one thread may call it at a time.
 
-    Each lookup runs on a daemon thread that ends with it, and at most one is in flight. There is no lock and no idle
-    thread, so there is nothing to close, and a forked child can keep using the object.
+    At most one lookup is in flight. A forked child can keep using the object.
     """
 
     def __init__(self, seeds: DnsSeeds, family: int = socket.AF_UNSPEC) -> None:
         self.seeds = seeds
         #: Passed to `look_up_seeds`.
         self.family = family
-        self._answer = DnsAnswer()
-        self._thread: threading.Thread | None = None
+        self._answer, self._pid = DnsAnswer(), os.getpid()
+        self._lookup: Lookup[DnsAnswer] | None = None
 
     def __str__(self) -> str:
         """Return the seeds as the user wrote them. The control socket reports this to `coord doctor`."""
@@ -121,26 +120,28 @@ class DnsResolver:
 
     def __call__(self, urgent: bool) -> DnsAnswer:
         """Return the latest DNS result, and start a lookup if one is due. This never waits for a name server."""
-        idle = self._thread is None or not self._thread.is_alive()
-        answer = self._answer
-        if idle and clock() >= answer.resolved_at + (URGENT_SECONDS if urgent else IDLE_SECONDS):
-            thread = threading.Thread(target=self._refresh, name="coord-dns", daemon=True)
-            try:
-                thread.start()
-                self._thread = thread
-            except RuntimeError as error:  # there are too many threads, or the interpreter is exiting
-                self._answer = DnsAnswer((), f"the DNS name {self.seeds.host} cannot be looked up ({error})", clock())
-        return answer
+        self._collect()
+        if self._lookup is None and clock() >= self._answer.resolved_at + (URGENT_SECONDS if urgent else IDLE_SECONDS):
+            self._lookup, self._pid = Lookup(partial(look_up_seeds, self.seeds, self.family)), os.getpid()
+        return self._answer
 
     def wait(self, timeout: float) -> DnsAnswer:
         """Start a lookup if one is due, wait up to `timeout` seconds for it, and return the latest DNS result."""
         self(True)
-        if self._thread is not None:
-            join(self._thread, max(0.0, timeout))
+        if self._lookup is not None:
+            self._lookup.wait(timeout)
+        self._collect()
         return self._answer
 
-    def _refresh(self) -> None:
-        before, answer = self._answer, look_up_seeds(self.seeds, self.family)
+    def _collect(self) -> None:
+        lookup = self._lookup
+        if lookup is None or not lookup.is_done:
+            return
+        self._lookup = None
+        if lookup.result is None and self._pid != os.getpid():
+            return  # a fork interrupted it, so repeat it immediately
+        failure = DnsAnswer((), f"the DNS name {self.seeds.host} cannot be looked up ({lookup.error})", clock())
+        before, answer = self._answer, lookup.result or failure
         self._answer = answer
         if answer.error and answer.error != before.error:
             _log.warning("%s: %s. Retrying. Check the name if this persists.", self.seeds, answer.error)

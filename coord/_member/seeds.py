@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
@@ -13,17 +12,7 @@ from coord._consensus.storage.directory import DataDirectory
 from coord._consensus.storage.listed_members import load_listed_members, save_listed_members
 from coord._consensus.storage.promise import Promise, load_promise, save_promise
 from coord._consensus.storage.seen_group import has_seen_group, record_seen_group
-
-
-class DnsAnswer(NamedTuple):
-    """The result of the latest DNS lookup. The default value means that no lookup has finished yet."""
-
-    #: As `tcp://IP:PORT`. If the lookup failed, they are empty or outdated.
-    addresses: tuple[str, ...] = ()
-    #: Why the lookup failed, or "".
-    error: str = ""
-    #: When the lookup started, on the clock of `Replica.now`.
-    resolved_at: float = -math.inf
+from coord._platform.dns import DnsAnswer
 
 
 class Seeds(NamedTuple):

@@ -8,17 +8,18 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import threading
 import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 
 from coord._backends.control.client import ControlClient
 from coord._consensus.security.keys import Keys
 from coord._consensus.storage.directory import IDENTITY, LOCK, is_locked
 from coord._consensus.storage.files import OsFiles
 from coord._platform.clock import clock
+from coord._platform.dns import Lookup
 from coord.client import Client
 from coord.errors import CoordError
 from coord.transports.address import Address, look_up, parse_bind
@@ -108,20 +109,12 @@ def hosts_of(addresses: Mapping[str, str], timeout: float) -> dict[str, list[str
     A member's list is empty if its host name is unknown or is not resolved in time.
     """
     parsed = {name: parse_bind(address) for name, address in addresses.items()}
-    found: dict[str, list[str]] = {name: [] for name, address in parsed.items() if not address.path}
-
-    def work(name: str) -> None:
-        with contextlib.suppress(OSError, UnicodeError):
-            found[name] = [str(target.sockaddr[0]).partition("%")[0] for target in look_up(parsed[name])]
-
-    # An unresponsive name server can block these threads for minutes, so they are joined only until the deadline.
-    threads = [threading.Thread(target=work, args=(name,), name="coord-look-up", daemon=True) for name in found]
-    for thread in threads:
-        thread.start()
+    lookups = {name: Lookup(partial(look_up, address)) for name, address in parsed.items() if not address.path}
     deadline = clock() + timeout
-    for thread in threads:
-        thread.join(max(0.0, deadline - clock()))
-    return dict(found)
+    return {
+        name: [str(target.sockaddr[0]).partition("%")[0] for target in lookup.wait(deadline - clock()) or ()]
+        for name, lookup in lookups.items()
+    }
 
 
 @dataclass(frozen=True)

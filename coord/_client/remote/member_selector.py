@@ -20,7 +20,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
 from coord._consensus.wire.client_messages import Declined
-from coord._member.seeds import DnsAnswer
+from coord._platform.dns import DnsAnswer
 
 #: Seconds after which the next address is dialled too, and how long each may take to answer with Welcome.
 STAGGER, WELCOME_TIMEOUT = 0.15, 1.5

@@ -17,7 +17,7 @@ from coord._consensus.wire.frame import Identity, group_hash
 from coord._consensus.wire.peer_codec import encode
 from coord._consensus.wire.peer_messages import RecoveryProbe, RecoveryReport
 from coord._consensus.wire.version import features
-from coord._member.seeds import DnsAnswer
+from coord._platform.dns import DnsAnswer
 from coord.transports.base import UNNAMED_PREFIX
 
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ from coord._backends.dns_seeds import DnsResolver, DnsSeeds, look_up_seeds
 from coord._backends.member_config import MemberConfig
 from coord._consensus.security.keys import generate
 from coord._consensus.storage.directory import open_directory
-from coord._member.seeds import DnsAnswer
+from coord._platform.dns import DnsAnswer
 from coord.cli.checks import ERROR, PASSED, WARNING, MemberSetup, check_file_system
 from coord.cli.dns_check import check_dns
 from support.ports import free_port
@@ -103,7 +103,8 @@ def test_lookups_per_minute(
     for step in range(240):
         now = step / 4
         resolver(urgent)
-        resolver._thread.join(MAX_WAIT)
+        if resolver._lookup is not None:
+            resolver._lookup.wait(MAX_WAIT)
     assert dns.lookups == lookups
 
 

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from coord._platform.dns import Lookup
 from coord.errors import ConfigurationError
 from coord.transports import link
 from coord.transports.address import is_local, look_up, parse_bind, parse_peer
-from coord.transports.resolver import AddressResolver
 from coord.transports.zeromq import ZeroMQTransport
 from support.transport_harness import GREETING, READY_ROUTER, Member, TransportHarness, poll_for, until
 from support.waiting import MAX_WAIT
@@ -165,7 +165,7 @@ def test_a_name_is_looked_up_in_another_thread(tcp_harness: TransportHarness, dn
     a, b = tcp_harness.start("a"), tcp_harness.start("b")
     a.transport.set_peers({"b": named(tcp_harness.address("b"), "b.example")})
     until(lambda: a.kinds("b") == ["up"], a, b)
-    assert dns.threads == {"coord-resolver"}
+    assert dns.threads == {"coord-dns"}
     assert a.transport.send("b", b"x")
     until(lambda: b.frames == [b"x"], b)
 
@@ -279,30 +279,22 @@ def test_a_name_known_before_is_kept_when_the_server_fails(tcp_harness: Transpor
     until(lambda: a.kinds("b")[-1] == "up", a, b)
 
 
-def test_a_resolver_that_cannot_start_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lookup_that_cannot_start_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
     notified = threading.Event()
-    resolver = AddressResolver(notified.set)
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", refuse)
-        resolver.submit(parse_peer("tcp://b.example:7400"))
+        lookup = Lookup(list, notified.set)
     assert notified.is_set()
-    assert [(address.host, targets, reason) for address, targets, reason in resolver.results()] == [
-        ("b.example", [], "can't start new thread")
-    ]
+    assert (lookup.is_done, lookup.wait(MAX_WAIT), lookup.error) == (True, None, "can't start new thread")
 
 
-def test_a_resolver_deduplicates_pending_lookups(dns: FakeDns) -> None:
+def test_pending_lookups_are_not_repeated(tcp_harness: TransportHarness, dns: FakeDns) -> None:
     dns.answering.clear()
-    notified = threading.Semaphore(0)
-    resolver = AddressResolver(notified.release)
-    for host in ("b", "c", "c", "c"):
-        resolver.submit(parse_peer(f"tcp://{host}.example:7400"))
-    dns.answering.set()
-    assert notified.acquire(timeout=MAX_WAIT) and notified.acquire(timeout=MAX_WAIT)
-    assert [address.host for address, _, _ in resolver.results()] == ["b.example", "c.example"]
-    resolver.close()
-    resolver.submit(parse_peer("tcp://d.example:7400"))
-    assert dns.lookups == 2
+    a, before = tcp_harness.start("a"), set(threading.enumerate())
+    a.transport.set_peers({"b": "tcp://b.example:7400"})
+    for peer in "cde":
+        a.transport.set_peers({peer: "tcp://c.example:7400"})
+    assert [thread.name for thread in set(threading.enumerate()) - before].count("coord-dns") == 2

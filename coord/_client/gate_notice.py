@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 
-from coord._consensus.machine import replies
+from coord._consensus.machine import fields, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._platform.logs import Log
 
@@ -43,9 +43,10 @@ class GateNotice:
 
 def ttl_refusal(reply: replies.Reply) -> str:
     """Return an error message if `reply` rejects a TTL as too long, and "" otherwise."""
-    if reply[0] != replies.QUOTA or reply[1] not in (replies.SESSION_TTL, replies.HOLD_TTL):
+    if reply[0] != replies.QUOTA or reply[fields.QUOTA_NAME] not in (replies.SESSION_TTL, replies.HOLD_TTL):
         return ""
-    setting, limit = "session_ttl" if reply[1] == replies.SESSION_TTL else "ttl", reply[2] / NANOSECONDS
+    setting = "session_ttl" if reply[fields.QUOTA_NAME] == replies.SESSION_TTL else "ttl"
+    limit = reply[fields.QUOTA_LIMIT] / NANOSECONDS
     return (
         f"Its {setting} is longer than the members' session_ttl of {limit:g} s, which a group with voters= does not "
         f"allow. Use {setting}={limit:g} or less, or raise session_ttl on the members."

@@ -190,7 +190,8 @@ def refusal(request: LockRequest, reply: replies.Reply) -> CoordError:
     if too_long := ttl_refusal(reply):
         return QuotaExceeded(f"The request for lock {name!r} was refused and had no effect. {too_long}")
     if status == replies.QUOTA:
-        return QuotaExceeded(f"lock {name!r} would exceed the limit max_{reply[1]}={reply[2]}. Nothing was changed.")
+        _, option, limit = reply
+        return QuotaExceeded(f"lock {name!r} would exceed the limit max_{option}={limit}. Nothing was changed.")
     if status == replies.NOT_ALLOWED:
         return not_allowed(reply[1])
     if to := replies.moved_to(reply):

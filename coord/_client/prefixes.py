@@ -6,6 +6,7 @@ from collections import Counter
 from typing import Generic, TypeVar
 
 from coord._client.proposals import Proposal
+from coord._consensus.machine import fields
 from coord._consensus.machine.commands import DELETE, DELETE_PREFIX, PUT, TRANSACTION
 
 T = TypeVar("T")
@@ -57,7 +58,7 @@ class PrefixIndex(Generic[T]):
         """Return whether `proposal` is a config write that may change a key under one of the indexed prefixes."""
         kind, arguments = proposal.kind, proposal.arguments
         if kind == TRANSACTION:
-            return any(self.matching(operation[1]) for operation in arguments[1])
+            return any(self.matching(operation[fields.KEY]) for operation in arguments[1])
         if kind == DELETE_PREFIX:
             return self.overlaps(arguments[0])
         return kind in (PUT, DELETE) and bool(self.matching(arguments[0]))

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from coord._client.gate_notice import ttl_refusal
 from coord._client.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
-from coord._consensus.machine import commands, replies, sessions
+from coord._consensus.machine import commands, fields, replies, sessions
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.wire.owner_names import shown
@@ -141,7 +141,8 @@ class OwnSession:
     def _refused(self, reply: replies.Reply) -> None:
         name, first = shown(self._context.identity.name), self.refusal is None
         why = ttl_refusal(reply) or (
-            f"The group has reached max_sessions={reply[2]}. Stop other clients or raise the limit; this process "
+            f"The group has reached max_sessions={reply[fields.QUOTA_LIMIT]}. "
+            "Stop other clients or raise the limit; this process "
             "retries automatically."
         )
         self.refusal = QuotaExceeded(f"{name!r} cannot open a session, which it needs for writes and locks. {why}")

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import LockRecord
 from coord._consensus.machine.transaction_table import INTENT, Decision
+from coord._consensus.paxos import fields
 from coord._consensus.paxos.engine import Paxos
 from coord._consensus.paxos.operations import DECISION
 from coord._consensus.raft.quorum import majority
@@ -157,9 +158,13 @@ def _session(session: queries.SessionRow) -> dict[str, Any]:
 
 def _registers(paxos: Paxos) -> list[dict[str, Any]]:
     """Return the registers as accepted by this member, which may be behind or ahead of the decided values."""
-    cells = islice(((key, cell) for key, cell in paxos.acceptor.cells.items() if cell[2]), _ROWS_MAX)
+    cells = islice(((key, cell) for key, cell in paxos.acceptor.cells.items() if cell[fields.CELL_VALUE]), _ROWS_MAX)
     return [
-        {"name": key[1:], "kind": "decision" if key[:1] == DECISION else "register", "version": cell[3]}
+        {
+            "name": key[1:],
+            "kind": "decision" if key[:1] == DECISION else "register",
+            "version": cell[fields.CELL_VERSION],
+        }
         for key, cell in sorted(cells)
     ]
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from coord._client.proposals import Maker
 from coord._client.watches import Event
-from coord._consensus.machine import commands
+from coord._consensus.machine import commands, fields
 from coord._consensus.machine.replies import OK
 from coord._consensus.machine.values import Value
 from coord._features import config_map as maps
@@ -242,8 +242,8 @@ class Transaction(ConfigChanges):
         """Apply the changes and return their revision."""
         self._committed = True
         reply = await _write(self._bridge, commands.transaction, maps.changes_of(self._sync), self._timeout)
-        self.revision = reply[1]
-        return reply[1]
+        self.revision = reply[fields.OK_REVISION]
+        return reply[fields.OK_REVISION]
 
     async def __aenter__(self) -> Transaction:
         return self
@@ -265,6 +265,6 @@ async def _write(
     await bridge.run(steps.write(caller, loop, maker, arguments, timeout, replies, TaskWaiter), timeout)
     reply = replies[-1]
     if reply[0] == OK:
-        return reply[0], reply[1], reply[2]
+        return reply[0], reply[fields.OK_REVISION], reply[fields.OK_CHANGED]
     # Building the Conflict error may require a read.
     return await bridge.call(lambda: writes.outcome(reply, caller.view.config))

@@ -15,7 +15,7 @@ from coord._backends.etcd.layout import ONE_KEY, from_etcd, new_lease, purpose_o
 from coord._backends.etcd.lock_state import TAKEN, LockState
 from coord._backends.etcd.locks import still_exists
 from coord._backends.etcd.session import NO_DEADLINE, EtcdSession
-from coord._consensus.machine import commands, replies
+from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.replies import Reply
@@ -32,9 +32,10 @@ ReadResults = dict[str | Command, list[kv.Pair]]
 def _changes_in(command: Command) -> tuple[Sequence[Command], Sequence[Command]]:
     """Convert a put, delete or transaction to a list of compares and a list of operations."""
     if command[0] == commands.TRANSACTION:
-        return command[4], command[5]
-    expected = [] if command[-1] == commands.ANY else [commands.compare_revision(command[4], command[-1])]
-    return expected, [(command[0], *command[4:-1])]
+        return command[fields.COMPARES], command[fields.OPERATIONS]
+    key, *arguments, expected = command[fields.ARGUMENTS :]
+    compares = [] if expected == commands.ANY else [commands.compare_revision(key, expected)]
+    return compares, [(command[0], key, *arguments)]
 
 
 class ConfigWrite:
@@ -51,7 +52,7 @@ class ConfigWrite:
             return refusal
         # Most keys have no lease. Assuming so saves a read.
         is_plain = not self._compares and len(self._puts) == len(self._operations)
-        seen = {} if is_plain and not any(put[4] for put in self._puts) else self._read()
+        seen = {} if is_plain and not any(put[fields.PUT_TTL] for put in self._puts) else self._read()
         retries = self._session.gateway.retries("write to the config map")
         while isinstance(guards := self._evaluate(seen), list):
             leases = {key: self._lease(key, ephemeral, ttl, seen) for _, key, _, ephemeral, ttl in self._puts}
@@ -67,8 +68,8 @@ class ConfigWrite:
         return guards
 
     def _over_quota(self) -> Reply | None:
-        options, sizes = self._session.options, [len(put[2]) for put in self._puts]
-        size = sum(sizes) + sum(len(operation[1].encode()) for operation in self._operations)
+        options, sizes = self._session.options, [len(put[fields.PUT_VALUE]) for put in self._puts]
+        size = sum(sizes) + sum(len(operation[fields.KEY].encode()) for operation in self._operations)
         if self._is_transaction and size > options.max_transaction_bytes:
             return replies.QUOTA, "transaction_bytes", options.max_transaction_bytes
         if max(sizes, default=0) > options.max_value_bytes:
@@ -81,11 +82,11 @@ class ConfigWrite:
         spans = {key: kv.one(layout.key(key)) for _, key, *_ in self._operations}
         for compare in self._compares:
             if compare[0] == commands.COMPARE_HOLD:
-                spans[compare] = kv.under(layout.lock(compare[1]) + TAKEN)
+                spans[compare] = kv.under(layout.lock(compare[fields.KEY]) + TAKEN)
             elif compare[0] == commands.COMPARE_EMPTY:
-                spans[compare] = {**kv.under(layout.key(compare[1])), "limit": 1}
+                spans[compare] = {**kv.under(layout.key(compare[fields.KEY])), "limit": 1}
             else:
-                spans[compare[1]] = kv.one(layout.key(compare[1]))
+                spans[compare[fields.KEY]] = kv.one(layout.key(compare[fields.KEY]))
         try:
             return dict(zip(spans, self._session.read(*spans.values())[1], strict=True)) if spans else {}
         except QuotaExceeded:
@@ -100,8 +101,9 @@ class ConfigWrite:
         for compare in self._compares:
             kind, name = compare[:2]
             if kind == commands.COMPARE_HOLD:
-                hold = LockState(layout.lock(name), 0, seen[compare]).holders.get((compare[2], compare[3]))
-                if hold is None or hold.token != compare[4]:
+                _, _, holder, request, token = compare
+                hold = LockState(layout.lock(name), 0, seen[compare]).holders.get((holder, request))
+                if hold is None or hold.token != token:
                     return replies.HOLD_GONE, name
                 guards[compare] = still_exists(hold)
             elif kind == commands.COMPARE_EMPTY:
@@ -206,9 +208,9 @@ def _is_satisfied(compare: Command, found: list[kv.Pair]) -> bool:
     if compare[0] == commands.COMPARE_EXISTS:
         return bool(found)
     if compare[0] == commands.COMPARE_VALUE:
-        return bool(found and from_etcd(found[0].value) == compare[2])
+        return bool(found and from_etcd(found[0].value) == compare[fields.EXPECTED])
     assert compare[0] == commands.COMPARE_REVISION, f"Unhandled compare type {compare[0]}."
-    return bool(_pair(found).revision == compare[2])
+    return bool(_pair(found).revision == compare[fields.EXPECTED])
 
 
 def _pair(found: list[kv.Pair]) -> kv.Pair:

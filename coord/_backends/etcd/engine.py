@@ -34,7 +34,7 @@ from coord._client.proposals import Numbering, Proposal
 from coord._client.reads import Read
 from coord._client.remote.session_state import SessionState
 from coord._client.session import OwnSession
-from coord._consensus.machine import command_checks, commands, replies
+from coord._consensus.machine import command_checks, commands, fields, replies
 from coord._consensus.wire.client_messages import GONE, HELD, WAITING
 from coord._consensus.wire.frame import Identity
 from coord._platform.logs import Log
@@ -403,9 +403,9 @@ def _execute(session: EtcdSession, locks: SessionLocks, payload: bytes) -> repli
     if kind in _WRITES:
         return config.ConfigWrite(session, command).run()
     if kind == commands.RENEW_KEY:
-        return config.renew(session, *command[4:])
+        return config.renew(session, *command[fields.ARGUMENTS :])
     if kind == commands.DELETE_PREFIX:
-        return config.delete_prefix(session, command[4])
+        return config.delete_prefix(session, command[fields.NAME])
     if kind in _LOCK_HANDLERS:
         return _LOCK_HANDLERS[kind](locks, command)
     raise Unsupported(f"This call (command {kind}) is not supported on etcd. Nothing was changed.")

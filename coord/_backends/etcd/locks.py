@@ -21,7 +21,7 @@ from coord._backends.etcd.layout import OTHER, new_lease, to_etcd
 from coord._backends.etcd.lock_reads import read_for
 from coord._backends.etcd.lock_state import DELAY, EXCLUSIVE, SHARED, TAKEN, WAITING, ClaimKey, LockClaim, LockState
 from coord._backends.etcd.session import NO_DEADLINE, EtcdSession, SessionEnded
-from coord._consensus.machine import replies
+from coord._consensus.machine import fields, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.replies import Reply
@@ -61,8 +61,8 @@ class SessionLocks:
         return updates
 
     def acquire(self, command: Command) -> Reply:
-        _, id, request, _, name, shared, permits, priority, wait, delay, reclaim, value = command[:12]
-        session, ttl = self._session, command[12] / NANOSECONDS if command[12:] else math.inf
+        _, id, request, _, name, shared, permits, priority, wait, delay, reclaim, value, *hold_ttl = command
+        session, ttl = self._session, hold_ttl[0] / NANOSECONDS if hold_ttl else math.inf
         seconds = -(-delay // NANOSECONDS)
         claim = LockClaim(session.owner, id, request, shared, permits, priority, seconds, _text(value), time.time_ns())
         # Most locks are free. Assuming so saves a read.
@@ -107,15 +107,15 @@ class SessionLocks:
         self._lose(name, claim)
 
     def release(self, command: Command) -> Reply:
-        name, request, _, successor = command[4:]
+        name, request, _, successor = command[fields.ARGUMENTS :]
         if successor and request in self._requests:
             with suppress(QuotaExceeded, IdentityError, Unavailable):
                 self._name_successor(name, successor)
         reply = self.cancel(command)
-        return reply if reply[2] else replies.NOT_HELD_REPLY
+        return reply if reply[fields.OK_CHANGED] else replies.NOT_HELD_REPLY
 
     def cancel(self, command: Command) -> Reply:
-        return self._delete(*command[4:6])
+        return self._delete(command[fields.NAME], command[fields.REQUEST])
 
     def close(self, command: Command) -> Reply:
         """End the session. Locks that are held with a TTL are released first, because they may use separate leases."""
@@ -126,7 +126,8 @@ class SessionLocks:
         return replies.OK, self._session.revision, 0
 
     def renew(self, command: Command) -> Reply:
-        name, request, ttl = command[4], command[5], command[6] / NANOSECONDS
+        name, request, nanoseconds = command[fields.ARGUMENTS :]
+        ttl = nanoseconds / NANOSECONDS
         id, retries = (self._session.id, request), self._session.gateway.retries(f"renew lock {name!r}")
         while (hold := self._read(name, TAKEN).holders.get(id)) and request in self._requests:
             if revision := self._session.commit([still_exists(hold)], self._puts(name, hold.claim, ttl)):
@@ -137,7 +138,9 @@ class SessionLocks:
 
     def set_value(self, command: Command) -> Reply:
         def write(state: LockState, hold: ClaimKey) -> Reply | None:
-            put = kv.put(hold.pair.key, hold.claim._replace(value=_text(command[7])).encode(), hold.pair.lease)
+            put = kv.put(
+                hold.pair.key, hold.claim._replace(value=_text(command[fields.LOCK_VALUE])).encode(), hold.pair.lease
+            )
             revision = self._session.commit([still_exists(hold)], [put])
             return (replies.OK, revision, 1) if revision else None
 
@@ -148,7 +151,7 @@ class SessionLocks:
             if hold.claim.shared or hold.claim.permits != 1:
                 return replies.NOT_HELD_REPLY
             left = max(0.0, self._requests[hold.claim.request].ends_at - clock())
-            token = self._take(command[4], state, hold.claim._replace(shared=True), [hold], left)
+            token = self._take(command[fields.NAME], state, hold.claim._replace(shared=True), [hold], left)
             return (replies.GRANTED, token, 0) if token else None
 
         return self._while_held(command, write)
@@ -168,7 +171,7 @@ class SessionLocks:
         return replies.OK, kv.revision_of(answer), found
 
     def _while_held(self, command: Command, write: Callable[[LockState, ClaimKey], Reply | None]) -> Reply:
-        name, request, token = command[4:7]
+        name, request, token, *_ = command[fields.ARGUMENTS :]
         retries = self._session.gateway.retries(f"update the held lock {name!r}")
         while True:
             state = self._read(name, TAKEN)

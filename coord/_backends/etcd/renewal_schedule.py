@@ -11,7 +11,7 @@ import math
 from typing import NamedTuple
 
 from coord._client.proposals import Proposal
-from coord._consensus.machine import commands
+from coord._consensus.machine import commands, fields
 from coord.options import Options
 
 #: Maximum seconds between verified renewals of an idle session. Only a verified renewal detects a revoked permission.
@@ -71,5 +71,7 @@ def uses_lease(proposal: Proposal) -> bool:
     if proposal.kind == commands.PUT:
         return any(proposal.arguments[2:3])
     if proposal.kind == commands.TRANSACTION:
-        return any(operation[0] == commands.PUT and operation[3] for operation in proposal.arguments[1])
+        return any(
+            operation[0] == commands.PUT and operation[fields.PUT_EPHEMERAL] for operation in proposal.arguments[1]
+        )
     return proposal.kind in (commands.ACQUIRE, commands.ACQUIRE_FOR)

@@ -19,7 +19,7 @@ from coord._client.proposals import Proposal
 from coord._client.remote.engine import Remote
 from coord._client.remote.queries import Query
 from coord._client.remote.subscriptions import BEGINNING, KeyMirror, KeySubscription
-from coord._consensus.machine import commands, replies
+from coord._consensus.machine import commands, fields, replies
 from coord._consensus.wire.client_messages import OK, QueryResponse
 from coord._platform.threads import AtomicMax
 from coord.errors import CoordError
@@ -185,8 +185,8 @@ class Caches:
 
     def _replied(self, proposal: Proposal, reply: replies.Reply) -> None:
         status = reply[0]
-        if status == replies.CONFLICT and reply[2] is not None:
-            self.saw(reply[2][1])
+        if status == replies.CONFLICT and reply[fields.CONFLICT_ROW] is not None:
+            self.saw(reply[fields.CONFLICT_ROW][fields.ROW_REVISION])
         elif status in (replies.CONFLICT, replies.OWNED_BY_OTHER):
             self.doubt()
         elif status == replies.OK:
@@ -198,10 +198,11 @@ class Caches:
         compares = arguments[0] if kind == commands.TRANSACTION else ()
         if kind == commands.RENEW_KEY:
             for cache in index.matching(arguments[0]):
-                self.saw(reply[3])
-                cache.mirror.renewed(arguments[0], *reply[3:])
-        elif index.is_written_by(proposal) or any(index.matching(compare[1]) for compare in compares):
-            if reply[2]:
-                self.saw(reply[1])
+                *_, revision, expires_at = reply
+                self.saw(revision)
+                cache.mirror.renewed(arguments[0], revision, expires_at)
+        elif index.is_written_by(proposal) or any(index.matching(compare[fields.KEY]) for compare in compares):
+            if reply[fields.OK_CHANGED]:
+                self.saw(reply[fields.OK_REVISION])
             else:
                 self.doubt()

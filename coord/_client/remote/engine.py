@@ -25,7 +25,7 @@ from coord._client.remote.queries import Queries, Query
 from coord._client.remote.session_state import Holding, SessionState
 from coord._client.remote.subscriptions import Subscriptions
 from coord._client.session import OwnSession
-from coord._consensus.machine import commands, replies, sessions
+from coord._consensus.machine import commands, fields, replies, sessions
 from coord._consensus.machine.lock_table import LockEvent
 from coord._consensus.wire.client_messages import (
     BYTES,
@@ -222,7 +222,7 @@ class Remote(EngineBase):
                 locks.released(proposal.arguments[1])
             elif index > known.complete and reply[0] != replies.DENIED and not locks.is_known(sequence):
                 if reply[0] == replies.GRANTED:
-                    locks.granted(sequence, Holding(reply[1], reply[2], shared))
+                    locks.granted(sequence, Holding(reply[fields.GRANTED_TOKEN], reply[fields.GRANTED_SLOT], shared))
                 else:
                     locks.waits(sequence)
                 if known.updates_index >= index:
@@ -469,7 +469,7 @@ class Remote(EngineBase):
         known, locks = self.machine, self.machine.locks
         if sequence == 0:
             if reply[0] == replies.OK:
-                known.opened(reply[1])
+                known.opened(reply[fields.OK_REVISION])
             self.own.opened(reply)
             return
         proposal = self.numbering.find(sequence)
@@ -494,7 +494,9 @@ class Remote(EngineBase):
         elif proposal.kind == commands.DOWNGRADE and reply[0] == replies.GRANTED:
             # The caller must see the new mode and token even if their update was lost.
             if (hold := locks.hold(known.session, request := proposal.arguments[1])) is not None:
-                self._events += locks.change([(request, hold.state, reply[1], reply[2], True)])
+                self._events += locks.change(
+                    [(request, hold.state, reply[fields.GRANTED_TOKEN], reply[fields.GRANTED_SLOT], True)]
+                )
         elif proposal.kind == commands.CLOSE_SESSION:
             known.ended()
         if replies.lacks_value(reply):
@@ -518,12 +520,12 @@ class Remote(EngineBase):
                 proposal.done(answer)
                 return
             row = answer.value
-            whole = replies.CONFLICT, reply[1], None if row is None else tuple(row[1:])
+            whole = replies.CONFLICT, reply[fields.CONFLICT_KEY], None if row is None else tuple(row[1:])
             if self.replied is not None:
                 self.replied(proposal, whole)
             proposal.done(whole)
 
-        self.queries.add(Query("get", (reply[1],), fetched, min_index=self.seen.value))
+        self.queries.add(Query("get", (reply[fields.CONFLICT_KEY],), fetched, min_index=self.seen.value))
 
     # ----------------------------------------------------------------------------------------------------------------
     # The steps of a loop iteration.

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgpack
 
+from coord._consensus.machine import fields
 from coord._consensus.machine.commands import (
     ABSENT,
     ACKNOWLEDGE,
@@ -98,7 +99,11 @@ def decode(payload: bytes, version: int = ANY_VERSION) -> Command:
     if check is None or SINCE.get(command[0], version) > version:
         raise BadCommand(f"no operation has the number {command[0]}")
     check(command)
-    if version < 2 and command[0] == TRANSACTION and any(one[0] in _COMPARES_OF_VERSION_2 for one in command[4]):
+    if (
+        version < 2
+        and command[0] == TRANSACTION
+        and any(one[0] in _COMPARES_OF_VERSION_2 for one in command[fields.COMPARES])
+    ):
         raise BadCommand("this condition cannot be used until all members run a release that supports it")
     return command
 
@@ -109,11 +114,13 @@ def sender(payload: bytes) -> tuple[int, int] | None:
     try:
         command = unpack(payload)
         if command[0] == OPEN_SESSION and len(command) > 1:
-            _need(_is_session(command[1]), "session")
-            return command[1], 0
+            _need(_is_session(command[fields.SESSION]), "session")
+            return command[fields.SESSION], 0
         if command[0] >= CLOSE_SESSION and len(command) > 2:
-            _need(_is_session(command[1]) and _is_number(command[2], 1), "session and sequence")
-            return command[1], command[2]
+            _need(
+                _is_session(command[fields.SESSION]) and _is_number(command[fields.SEQUENCE], 1), "session and sequence"
+            )
+            return command[fields.SESSION], command[fields.SEQUENCE]
     except BadCommand:
         pass
     return None
@@ -170,7 +177,7 @@ def _is_session(field: object) -> bool:
 def _check_sender(command: Command, length: int) -> None:
     if len(command) != length:
         raise BadCommand(f"the command has {len(command)} fields, expected {length}")
-    session, sequence, low_water = command[1], command[2], command[3]
+    _, session, sequence, low_water = command[: fields.ARGUMENTS]
     if not (
         type(session) is type(sequence) is type(low_water) is int
         and 0 < session <= UNSIGNED_MAX
@@ -196,7 +203,9 @@ def _check_open(command: Command) -> None:
 
 
 def _check_expire(command: Command) -> None:
-    _need(len(command) == 3 and _is_session(command[1]) and _is_number(command[2], 0), "session or term")
+    _need(len(command) == 3, "session or term")
+    _, session, term = command
+    _need(_is_session(session) and _is_number(term, 0), "session or term")
 
 
 def _check_tick(command: Command) -> None:
@@ -204,29 +213,39 @@ def _check_tick(command: Command) -> None:
 
 
 def _check_limits(command: Command) -> None:
-    _need(len(command) == 3 and _is_number(command[1], 0), "index")
+    _need(len(command) == 3, "index")
+    _, index, limits = command
+    _need(_is_number(index, 0), "index")
     try:
-        read_limits(command[2])
+        read_limits(limits)
     except ValueError as error:
         raise BadCommand(str(error)) from error
 
 
 def _check_report(command: Command) -> None:
-    _need(len(command) == 4 and is_text(command[1], OWNER_BYTES_MAX), "owner")
-    _need(_is_number(command[2], 1) and _is_number(command[3], 0, UNSIGNED_MAX), "state hash report")
+    _need(len(command) == 4, "owner")
+    _, owner, index, state_hash = command
+    _need(is_text(owner, OWNER_BYTES_MAX), "owner")
+    _need(_is_number(index, 1) and _is_number(state_hash, 0, UNSIGNED_MAX), "state hash report")
 
 
 def _check_epoch(command: Command) -> None:
-    _need(len(command) == 2 and _is_number(command[1], 1, EPOCH_MAX), "epoch")
+    _need(len(command) == 2, "epoch")
+    _, epoch = command
+    _need(_is_number(epoch, 1, EPOCH_MAX), "epoch")
 
 
 def _check_close_gate(command: Command) -> None:
-    _need(len(command) == 5 and _is_number(command[1], 1, EPOCH_MAX), "epoch")
-    _need(_is_number(command[2], 1) and _is_number(command[3], 0) and type(command[4]) is bool, "gate parameters")
+    _need(len(command) == 5, "epoch")
+    _, epoch, wait, unix_time, recovered = command
+    _need(_is_number(epoch, 1, EPOCH_MAX), "epoch")
+    _need(_is_number(wait, 1) and _is_number(unix_time, 0) and type(recovered) is bool, "gate parameters")
 
 
 def _check_limit_ttl(command: Command) -> None:
-    _need(len(command) == 2 and _is_number(command[1], 0), "ttl")
+    _need(len(command) == 2, "ttl")
+    _, ttl = command
+    _need(_is_number(ttl, 0), "ttl")
 
 
 def _check_roster(command: Command) -> None:
@@ -250,25 +269,28 @@ def _check_put(command: Command) -> None:
 
 def _check_delete(command: Command) -> None:
     _check_sender(command, 6)
-    _need(is_text(command[4], KEY_BYTES_MAX), "key")
-    _need(_is_number(command[5], ANY), "expected revision")
+    key, expected = command[fields.ARGUMENTS :]
+    _need(is_text(key, KEY_BYTES_MAX), "key")
+    _need(_is_number(expected, ANY), "expected revision")
 
 
 def _check_renew_key(command: Command) -> None:
     _check_sender(command, 7)
-    _need(is_text(command[4], KEY_BYTES_MAX), "key")
-    _need(_is_number(command[5], 1) and _is_number(command[6], ANY), "TTL or revision")
+    key, ttl, expected = command[fields.ARGUMENTS :]
+    _need(is_text(key, KEY_BYTES_MAX), "key")
+    _need(_is_number(ttl, 1) and _is_number(expected, ANY), "TTL or revision")
 
 
 def _check_delete_prefix(command: Command) -> None:
     _check_sender(command, 5)
-    _need(is_text(command[4], KEY_BYTES_MAX), "prefix")
+    _need(is_text(command[fields.NAME], KEY_BYTES_MAX), "prefix")
 
 
 def _check_move(command: Command) -> None:
     _check_sender(command, 9)
-    _need(command[5] in ("", *STAGES), "stage")
-    check_move(command[4], *command[6:])
+    attempt, before, after, to, claim = command[fields.ARGUMENTS :]
+    _need(before in ("", *STAGES), "stage")
+    check_move(attempt, after, to, claim)
 
 
 def check_move(attempt: object, stage: object, to: object, claim: object) -> None:
@@ -280,7 +302,8 @@ def check_move(attempt: object, stage: object, to: object, claim: object) -> Non
 
 def _check_transaction(command: Command) -> None:
     _check_sender(command, 6)
-    check_changes(command[4], command[5])
+    compares, operations = command[fields.ARGUMENTS :]
+    check_changes(compares, operations)
 
 
 def check_branches(id: object, branches: Any, marker: object) -> None:
@@ -292,19 +315,21 @@ def check_branches(id: object, branches: Any, marker: object) -> None:
 
 def _check_commit(command: Command) -> None:
     _check_sender(command, 9)
-    check_changes(command[4], command[5])
-    check_branches(*command[6:])
+    compares, operations, id, branches, marker = command[fields.ARGUMENTS :]
+    check_changes(compares, operations)
+    check_branches(id, branches, marker)
 
 
 def _check_resolve(command: Command) -> None:
     _check_sender(command, 7)
-    check_branches(command[4], (), command[5])
-    _need(type(command[6]) is bool, "outcome")
+    id, witness, committed = command[fields.ARGUMENTS :]
+    check_branches(id, (), witness)
+    _need(type(committed) is bool, "outcome")
 
 
 def _check_acknowledge(command: Command) -> None:
     _check_sender(command, 8)
-    finished, opened, ceiling, exceptions = command[4:]
+    finished, opened, ceiling, exceptions = command[fields.ARGUMENTS :]
     _need(type(finished) is type(exceptions) is tuple and _is_number(opened, 0) and _is_number(ceiling, 0), "numbers")
     _need(all(_is_number(number, 1, ceiling) for number in exceptions), "open transactions")
     for pair in finished:
@@ -313,13 +338,16 @@ def _check_acknowledge(command: Command) -> None:
 
 
 def _check_id_prefix(command: Command) -> None:
-    _need(len(command) == 2 and _is_number(command[1], 1, UNSIGNED_MAX), "id prefix")
+    _need(len(command) == 2, "id prefix")
+    _, prefix = command
+    _need(_is_number(prefix, 1, UNSIGNED_MAX), "id prefix")
 
 
 def _check_report_branch(command: Command) -> None:
     _check_sender(command, 7)
-    check_branches(command[4], command[5:6], "")
-    _need(command[6] is None or _is_number(command[6], 0), "age")
+    id, branch, age = command[fields.ARGUMENTS :]
+    check_branches(id, (branch,), "")
+    _need(age is None or _is_number(age, 0), "age")
 
 
 def check_changes(compares: Any, operations: Any) -> None:
@@ -335,24 +363,29 @@ def check_changes(compares: Any, operations: Any) -> None:
             _need(len(operation) == 5, "put")
             _check_put_fields(*operation[1:])
         else:
-            _need(operation[0] == DELETE and len(operation) == 2 and is_text(operation[1], KEY_BYTES_MAX), "delete")
-        keys.add(operation[1])
+            _need(
+                operation[0] == DELETE and len(operation) == 2 and is_text(operation[fields.KEY], KEY_BYTES_MAX),
+                "delete",
+            )
+        keys.add(operation[fields.KEY])
     _need(len(keys) == len(operations), "operations (duplicate key)")
 
 
 def _check_compare(compare: object) -> None:
     if type(compare) is not tuple or len(compare) < 2 or type(compare[0]) is not int:
         raise BadCommand("invalid comparison")
-    if compare[0] == COMPARE_REVISION:
-        _need(len(compare) == 3 and is_text(compare[1], KEY_BYTES_MAX) and _is_number(compare[2], ABSENT), "comparison")
-    elif compare[0] == COMPARE_VALUE:
-        _need(len(compare) == 3 and is_text(compare[1], KEY_BYTES_MAX) and type(compare[2]) is bytes, "comparison")
-    elif compare[0] in (COMPARE_EXISTS, COMPARE_EMPTY):
-        _need(len(compare) == 2 and is_text(compare[1], KEY_BYTES_MAX), "comparison key")
+    kind, has_key = compare[0], is_text(compare[fields.KEY], KEY_BYTES_MAX)
+    if kind == COMPARE_REVISION:
+        _need(len(compare) == 3 and has_key and _is_number(compare[fields.EXPECTED], ABSENT), "comparison")
+    elif kind == COMPARE_VALUE:
+        _need(len(compare) == 3 and has_key and type(compare[fields.EXPECTED]) is bytes, "comparison")
+    elif kind in (COMPARE_EXISTS, COMPARE_EMPTY):
+        _need(len(compare) == 2 and has_key, "comparison key")
     else:
-        _need(compare[0] == COMPARE_HOLD and len(compare) == 5, "comparison type")
-        _need(is_text(compare[1], LOCK_NAME_BYTES_MAX) and _is_session(compare[2]), "lock or session")
-        _need(_is_number(compare[3], 1) and _is_number(compare[4], 1), "request or token")
+        _need(kind == COMPARE_HOLD and len(compare) == 5, "comparison type")
+        _, name, session, request, token = compare
+        _need(is_text(name, LOCK_NAME_BYTES_MAX) and _is_session(session), "lock or session")
+        _need(_is_number(request, 1) and _is_number(token, 1), "request or token")
 
 
 def _check_acquire(command: Command) -> None:
@@ -374,29 +407,31 @@ def _check_hold(command: Command, length: int) -> None:
     """Validate the fields common to all commands on a held lock: the sender, the lock name, the request and the
     token."""
     _check_sender(command, length)
-    _need(is_text(command[4], LOCK_NAME_BYTES_MAX), "lock name")
-    _need(_is_number(command[5], 1) and _is_number(command[6], 1), "request or token")
+    name, request, token, *_ = command[fields.ARGUMENTS :]
+    _need(is_text(name, LOCK_NAME_BYTES_MAX), "lock name")
+    _need(_is_number(request, 1) and _is_number(token, 1), "request or token")
 
 
 def _check_release(command: Command) -> None:
     _check_hold(command, 8)
-    successor = command[7]
+    *_, successor = command
     _need(type(successor) is str and (not successor or is_text(successor, OWNER_BYTES_MAX)), "successor")
 
 
 def _check_cancel(command: Command) -> None:
     _check_sender(command, 6)
-    _need(is_text(command[4], LOCK_NAME_BYTES_MAX) and _is_number(command[5], 1), "lock or request")
+    name, request = command[fields.ARGUMENTS :]
+    _need(is_text(name, LOCK_NAME_BYTES_MAX) and _is_number(request, 1), "lock or request")
 
 
 def _check_recall(command: Command) -> None:
     _check_sender(command, 5)
-    _need(is_text(command[4], LOCK_NAME_BYTES_MAX), "lock name")
+    _need(is_text(command[fields.NAME], LOCK_NAME_BYTES_MAX), "lock name")
 
 
 def _check_revoke(command: Command) -> None:
     _check_sender(command, 8)
-    name, holder, token, delivered = command[4:]
+    name, holder, token, delivered = command[fields.ARGUMENTS :]
     _need(is_text(name, LOCK_NAME_BYTES_MAX) and type(delivered) is bool, "lock name or flag")
     _need(_is_number(holder, 1, UNSIGNED_MAX) and _is_number(token, 1), "holder or token")
 
@@ -413,7 +448,7 @@ def _check_renew_hold(command: Command) -> None:
 
 def _check_set_value(command: Command) -> None:
     _check_hold(command, 8)
-    _need(is_lock_value(command[7]), "lock value")
+    _need(is_lock_value(command[fields.LOCK_VALUE]), "lock value")
 
 
 def _check_downgrade(command: Command) -> None:

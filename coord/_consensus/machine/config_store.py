@@ -10,7 +10,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from operator import itemgetter
 from struct import Struct
+from typing import Final
 
+from coord._consensus.machine import fields
 from coord._consensus.machine.digests import MASK, record_digest
 from coord._consensus.machine.expiry import Expiry
 from coord._consensus.machine.job_usage import JOB_KEYS, JobUsage
@@ -28,6 +30,11 @@ _fix, _unfix = _FIXED.pack, _FIXED.unpack_from
 #: (revision, writes in progress, rows, index, last completed change). During a change, the rows may already contain
 #: some of the writes while the revision is still the old one, so readers must undo those writes.
 _Version = tuple[int, Sequence[Write], dict[str, bytes], KeyIndex, "_Undo"]
+_REVISION: Final = 0
+_WRITES: Final = 1
+_ROWS: Final = 2
+_INDEX: Final = 3
+_UNDO: Final = 4
 
 #: How many keys a long operation processes before it yields the GIL.
 STRIDE = 256
@@ -35,7 +42,7 @@ STRIDE = 256
 
 def pack(row: Row) -> bytes:
     """Encode `row` in the store's packed format."""
-    return _fix(*row[1:]) + row[0]
+    return _fix(*row[1:]) + row[fields.ROW_VALUE]
 
 
 def unpack(packed: bytes) -> Row:
@@ -212,10 +219,10 @@ class ConfigStore:
         rows, digest, size = self._rows, 0, 0
         for key, row in sorted(records.items()) if isinstance(records, Mapping) else records:
             rows[key] = pack(row)
-            digest += row[6]
-            size += key_bytes(key) + len(row[0]) + RECORD_OVERHEAD_BYTES
-            if row[5]:
-                self._expiry.set(key, row[5])
+            digest += row[fields.ROW_DIGEST]
+            size += key_bytes(key) + len(row[fields.ROW_VALUE]) + RECORD_OVERHEAD_BYTES
+            if row[fields.ROW_EXPIRES_AT]:
+                self._expiry.set(key, row[fields.ROW_EXPIRES_AT])
         self._digest, self.state_bytes = digest & MASK, size
         self._index = KeyIndex(rows, ordered=True)
         #: The part of the keys and of `state_bytes` that belongs to jobs.
@@ -227,14 +234,14 @@ class ConfigStore:
     @property
     def revision(self) -> int:
         """The log index of the last entry that changed a key, or 0 if no key has changed yet."""
-        return self._version[0]
+        return self._version[_REVISION]
 
     def __len__(self) -> int:
         while True:
             version = self._version
-            count = len(version[2])
+            count = len(version[_ROWS])
             if self._version is version:
-                return count if not version[1] else len(self.freeze())
+                return count if not version[_WRITES] else len(self.freeze())
 
     def get(self, key: str) -> KeyRecord | None:
         """Return the record of `key`, or None."""
@@ -246,21 +253,21 @@ class ConfigStore:
         # A bare lookup could see one key of a change and then, in the same thread, another key as it was before.
         while True:
             version = self._version
-            packed = version[2].get(key)
+            packed = version[_ROWS].get(key)
             if self._version is version:
                 break
-        for name, before, _ in version[1]:
+        for name, before, _ in version[_WRITES]:
             if name == key:
-                return None if before is None else before[0]
+                return None if before is None else before[fields.ROW_VALUE]
         return None if packed is None else packed[_VALUE:]
 
     def _read(self, key: str) -> Row | None:
         while True:
             version = self._version
-            packed = version[2].get(key)
+            packed = version[_ROWS].get(key)
             if self._version is version:
                 break
-        for name, before, _ in version[1]:
+        for name, before, _ in version[_WRITES]:
             if name == key:
                 return before
         return None if packed is None else unpack(packed)
@@ -303,12 +310,12 @@ class ConfigStore:
         A block that lies entirely within the prefix stays the same object until one of its keys is created or deleted.
         The result may reflect part of a change that is in progress.
         """
-        return pieces(self._version[3].blocks(), prefix)
+        return pieces(self._version[_INDEX].blocks(), prefix)
 
     def packed_rows(self, keys: Iterable[str]) -> list[bytes | None]:
         """Return the packed row of each key (None for a missing key), for cheap comparisons. The result may reflect
         part of a change that is in progress."""
-        return list(map(self._version[2].get, keys))
+        return list(map(self._version[_ROWS].get, keys))
 
     # -- the apply thread
 
@@ -329,38 +336,38 @@ class ConfigStore:
                 size += key_bytes(key) + RECORD_OVERHEAD_BYTES
                 keys += 1
             else:
-                size -= len(before[0])
+                size -= len(before[fields.ROW_VALUE])
             if after is None:
                 size -= key_bytes(key) + RECORD_OVERHEAD_BYTES
                 keys -= 1
             else:
-                size += len(after[0])
+                size += len(after[fields.ROW_VALUE])
         return size, keys
 
     def commit(self, revision: int, writes: Sequence[Write], size: int) -> None:
         """Apply the non-empty `writes` atomically. `size` is the byte count that `sizes_after` returned."""
-        rows, index, newest = self._rows, self._index, self._version[4]
-        self._version = (self._version[0], writes, rows, index, newest)
+        rows, index, newest = self._rows, self._index, self._version[_UNDO]
+        self._version = (self._version[_REVISION], writes, rows, index, newest)
         newest.next = undo = _undo_of(writes)
         for key, before, after in writes:
             if after is None:
                 assert before is not None, "deleting a missing key must not produce a write"
                 del rows[key]
                 index.discard(key)
-                self._digest -= before[6]
-                if before[5]:
+                self._digest -= before[fields.ROW_DIGEST]
+                if before[fields.ROW_EXPIRES_AT]:
                     self._expiry.set(key, 0)
                 continue
             rows[key] = pack(after)
-            self._digest += after[6]
+            self._digest += after[fields.ROW_DIGEST]
             if before is None:
                 index.add(key)
-                if after[5]:
-                    self._expiry.set(key, after[5])
+                if after[fields.ROW_EXPIRES_AT]:
+                    self._expiry.set(key, after[fields.ROW_EXPIRES_AT])
             else:
-                self._digest -= before[6]
-                if before[5] != after[5]:
-                    self._expiry.set(key, after[5])
+                self._digest -= before[fields.ROW_DIGEST]
+                if before[fields.ROW_EXPIRES_AT] != after[fields.ROW_EXPIRES_AT]:
+                    self._expiry.set(key, after[fields.ROW_EXPIRES_AT])
         self.state_bytes = size
         self.jobs.count(writes)
         self._version = (revision, (), rows, index, undo)
@@ -394,8 +401,8 @@ class ConfigStore:
             return None
         digest = record_digest(key.encode(), value, revision, created, version, 0, 0)
         writes = ((key, before, (value, revision, created, version, 0, 0, digest)),)
-        newest = self._version[4]
-        self._version = (self._version[0], writes, rows, index, newest)
+        newest = self._version[_UNDO]
+        self._version = (self._version[_REVISION], writes, rows, index, newest)
         undo = _Undo()
         undo.writes, undo.next = writes, None
         newest.next = undo
@@ -428,7 +435,9 @@ class ConfigStore:
             held = self._rows.get(key)
             if differs(packed, held):
                 before, after = None if held is None else unpack(held), unpack(packed)
-                found.setdefault(after[1] if after[1] > self.revision else last, []).append((key, before, after))
+                found.setdefault(
+                    after[fields.ROW_REVISION] if after[fields.ROW_REVISION] > self.revision else last, []
+                ).append((key, before, after))
         for key, packed in self._rows.items():
             if key not in newer._rows:
                 found.setdefault(last, []).append((key, unpack(packed), None))

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import chain, islice
 
+from coord._consensus.machine import fields
 from coord._consensus.machine.config_store import STRIDE, ConfigStore, Frozen, differs, pack, revision_in, unpack
 from coord._consensus.machine.records import CHANGE_OVERHEAD_BYTES, DELETE, PUT, KeyChange, KeyRecord, Write
 
@@ -42,9 +43,9 @@ class ChangeHistory:
         for key, before, after in writes:
             size += len(key)
             if before is not None:
-                size += len(before[0])
+                size += len(before[fields.ROW_VALUE])
             if after is not None:
-                size += len(after[0])
+                size += len(after[fields.ROW_VALUE])
         self.add(revision, writes, size)
 
     def add(self, revision: int, writes: Sequence[Write], size: int) -> None:

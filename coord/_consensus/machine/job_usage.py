@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from coord._consensus.machine import fields
 from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES
 from coord._consensus.machine.records import Write
 
@@ -40,7 +41,9 @@ class JobUsage:
                 continue
             keys = (after is not None) - (before is not None)
             size = keys * (len(key.encode()) + RECORD_OVERHEAD_BYTES)
-            size += (0 if after is None else len(after[0])) - (0 if before is None else len(before[0]))
+            size += (0 if after is None else len(after[fields.ROW_VALUE])) - (
+                0 if before is None else len(before[fields.ROW_VALUE])
+            )
             self.keys += keys
             self.bytes += size
             if key.startswith(RECORDS):

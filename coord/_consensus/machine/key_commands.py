@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from coord._consensus.machine import commands, replies
+from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.cluster_clock import TIME_MAX
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.records import Row
@@ -18,8 +18,10 @@ if TYPE_CHECKING:
 def satisfies(row: Row | None, compare: Command) -> bool:
     """Return whether a key's row satisfies a comparison of its revision, existence or value."""
     if compare[0] == commands.COMPARE_REVISION:
-        return bool(compare[2] == (commands.ABSENT if row is None else row[1]))
-    return row is not None and (compare[0] == commands.COMPARE_EXISTS or row[0] == compare[2])
+        return bool(compare[fields.EXPECTED] == (commands.ABSENT if row is None else row[fields.ROW_REVISION]))
+    return row is not None and (
+        compare[0] == commands.COMPARE_EXISTS or row[fields.ROW_VALUE] == compare[fields.EXPECTED]
+    )
 
 
 def renew(state: Machine, session: SessionRecord, index: int, command: Command) -> Reply:
@@ -33,15 +35,15 @@ def renew(state: Machine, session: SessionRecord, index: int, command: Command) 
     row = state.store.row(key)
     if row is None:
         return replies.CONFLICT, key, None
-    if row[4] not in (0, session.id):
-        return replies.OWNED_BY_OTHER, key, row[4]
+    if row[fields.ROW_SESSION] not in (0, session.id):
+        return replies.OWNED_BY_OTHER, key, row[fields.ROW_SESSION]
     expires_at = min(state.time + ttl, TIME_MAX)
     state.store.renew(key, row, expires_at)
-    return replies.OK, index, 0, row[1], expires_at
+    return replies.OK, index, 0, row[fields.ROW_REVISION], expires_at
 
 
 def delete_prefix(state: Machine, session: SessionRecord, index: int, command: Command) -> Reply:
-    prefix = command[4]
+    prefix = command[fields.NAME]
     keys, more = state.store.after("", prefix, commands.PREFIX_KEYS_MAX)
     if len(keys) + more > commands.PREFIX_KEYS_MAX:
         return replies.QUOTA, "prefix_keys", commands.PREFIX_KEYS_MAX

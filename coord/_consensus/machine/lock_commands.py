@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from coord._consensus.machine import commands, replies
+from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.hold_ttls import Ttl
 from coord._consensus.machine.limits import Limits
@@ -84,7 +84,7 @@ def _acquire(table: LockTable, session: SessionRecord, limits: Limits, index: in
     )
     session.requests[request] = name
     if command[0] == commands.ACQUIRE_FOR:
-        table.ttls.put((id, request), Ttl(command[12], request))
+        table.ttls.put((id, request), Ttl(command[fields.HOLD_TTL], request))
     if slot >= 0:
         if reclaimed:
             table.lift_delay(lock, slot)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
-from coord._consensus.machine import commands, replies
+from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN, Command
 from coord._consensus.machine.job_usage import JOB_KEYS
 from coord._consensus.machine.lock_commands import empty_queues
@@ -65,7 +65,7 @@ class MoveProgress(NamedTuple):
 
 def step(state: Machine, sessions: Mapping[int, SessionRecord], move: Move, index: int, command: Command) -> Move:
     """Apply a `commands.move` command and return the new state of the move."""
-    attempt, before, after, to, claim = command[4:]
+    attempt, before, after, to, claim = command[fields.ARGUMENTS :]
     if (attempt, before) != (move.attempt, move.stage):
         return move
     if after == OPEN:
@@ -87,10 +87,14 @@ def is_refused(state: Machine, command: Command) -> bool:
     kind = command[0]
     if kind == commands.COMMIT:
         # A caller that retries a decided transaction must get the decision.
-        return decision_of(state, command[6]).state == UNDECIDED
+        return decision_of(state, command[fields.COMMIT_ID]).state == UNDECIDED
     if kind not in (commands.PUT, commands.TRANSACTION):
         return kind not in _WINDING_UP
-    keys = [command[4]] if kind == commands.PUT else [operation[1] for operation in command[5]]
+    keys = (
+        [command[fields.NAME]]
+        if kind == commands.PUT
+        else [operation[fields.KEY] for operation in command[fields.OPERATIONS]]
+    )
     # A job that could not record its end would run again in etcd.
     allowed = (ENDING, *JOB_KEYS) if state.locks.records() else (ENDING,)
     return not (keys and all(key.startswith(allowed) for key in keys))

@@ -5,6 +5,7 @@ Building the row and its digest is most of the cost of a put, so this is done on
 
 from __future__ import annotations
 
+from coord._consensus.machine import fields
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.digests import record_digest
 from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES, Limits
@@ -27,15 +28,15 @@ class Overwrites:
         path."""
         before, limits, length = self._last.get(key), self._limits, len(value)
         if before is None and (row := self._store.row(key)) is not None:
-            if row[4] or row[5]:
+            if row[fields.ROW_SESSION] or row[fields.ROW_EXPIRES_AT]:
                 return False
             before = row[:4]
         if before is None:
             after = value, revision, revision, 1
             size, keys = self._size + length + len(key) + RECORD_OVERHEAD_BYTES, self._keys + 1
         else:
-            after = value, revision, before[2], before[3] + 1
-            size, keys = self._size + length - len(before[0]), self._keys
+            after = value, revision, before[fields.ROW_CREATED], before[fields.ROW_VERSION] + 1
+            size, keys = self._size + length - len(before[fields.ROW_VALUE]), self._keys
         if length > limits.value_bytes or size > limits.state_bytes or keys > limits.keys:
             return False
         self._last[key] = after

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from coord._consensus.machine import commands, replies
+from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.job_usage import JobUsage
 from coord._consensus.machine.records import Write
@@ -146,7 +146,7 @@ def _ends_live_session(state: Machine, write: Write) -> bool:
     These keys are small, and there is at most one per session.
     """
     key, _, after = write
-    if after is None or len(after[0]) > _ENDING_VALUE_BYTES_MAX:
+    if after is None or len(after[fields.ROW_VALUE]) > _ENDING_VALUE_BYTES_MAX:
         return False
     try:
         session = int(key.removeprefix(ENDING), 16)

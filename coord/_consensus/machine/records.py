@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from coord._consensus.machine import fields
 from coord._consensus.machine.digests import record_digest
 
 #: A record as a plain tuple with the fields of `KeyRecord`. The garbage collector stops tracking plain tuples of
@@ -53,7 +54,7 @@ class KeyChange(NamedTuple):
 
 def make_row(key: bytes, value: bytes, revision: int, before: Row | None, session: int, expires_at: int) -> Row:
     """Return the row that replaces `before` when `value` is written at `revision`. `key` is UTF-8 encoded."""
-    created, version = (revision, 1) if before is None else (before[2], before[3] + 1)
+    created, version = (revision, 1) if before is None else (before[fields.ROW_CREATED], before[fields.ROW_VERSION] + 1)
     digest = record_digest(key, value, revision, created, version, session, expires_at)
     return value, revision, created, version, session, expires_at, digest
 

@@ -14,6 +14,7 @@ import msgpack
 from coord._consensus.machine import (
     command_checks,
     commands,
+    fields,
     gate_commands,
     key_commands,
     lock_commands,
@@ -252,7 +253,7 @@ class Machine:
         elif operation == commands.REPORT_HASH:
             self._report_hash(command)
         elif operation == commands.SET_ID_PREFIX:
-            self.transactions.id_prefix = command[1]
+            _, self.transactions.id_prefix = command
         elif operation == commands.SET_ROSTER:
             if command[1] == self.roster.epoch + 1:
                 self.roster = read_roster(command[1:])
@@ -270,7 +271,7 @@ class Machine:
     def _apply_in_session(self, index: int, command: Command) -> Outcome:
         """Apply a session's command exactly once. A duplicate gets the cached reply, or STALE if the reply was already
         acknowledged (pitfall 51)."""
-        operation, id, sequence, low_water = command[0], command[1], command[2], command[3]
+        operation, id, sequence, low_water = command[: fields.ARGUMENTS]
         session = self._sessions.live.get(id)
         if session is None:
             return id, sequence, replies.ENDED_REPLY
@@ -345,7 +346,7 @@ class Machine:
                 return None
             before = writes[0][1]
             size = CHANGE_OVERHEAD_BYTES + len(key) + len(value)
-            self.history.add(index, writes, size if before is None else size + len(before[0]))
+            self.history.add(index, writes, size if before is None else size + len(before[fields.ROW_VALUE]))
             self._pending.append((index, writes, False))
         elif not overwrites.put(index, key, value):
             return None
@@ -461,14 +462,16 @@ class Machine:
     ) -> Reply | list[Write]:
         """Return the writes that a transaction would make, or an error reply if the transaction is rejected."""
         table = self.transactions
-        if table.intent_bytes and (held := table.find_conflict(compares, [operation[1] for operation in operations])):
+        if table.intent_bytes and (
+            held := table.find_conflict(compares, [operation[fields.KEY] for operation in operations])
+        ):
             return replies.DENIED, *held
         for compare in compares:
             if compare[0] == commands.COMPARE_HOLD:
                 if not self.locks.is_held(*compare[1:]):
-                    return replies.HOLD_GONE, compare[1]
+                    return replies.HOLD_GONE, compare[fields.KEY]
                 continue
-            key = compare[1]
+            key = compare[fields.KEY]
             if compare[0] == commands.COMPARE_EMPTY:
                 first = self.store.first_with(key)
                 if first is not None:
@@ -481,7 +484,7 @@ class Machine:
         writes: list[Write] = []
         size = 0
         for operation in operations:
-            key = operation[1]
+            key = operation[fields.KEY]
             before = self.store.row(key)
             size += key_bytes(key)
             if operation[0] == commands.PUT:
@@ -500,9 +503,10 @@ class Machine:
         Pass None for `session` if the session has ended. Ephemeral puts are then applied as deletes.
         """
         writes: list[Write] = []
-        for kind, key, *put in operations:
+        for operation in operations:
+            kind, key, *put = operation
             before = self.store.row(key)
-            if kind == commands.PUT and (session is not None or not put[1]):
+            if kind == commands.PUT and (session is not None or not operation[fields.PUT_EPHEMERAL]):
                 writes.append(self._plan_put(index, session or _NO_SESSION, key, before, *put))
             elif before is not None:
                 writes.append((key, before, None))
@@ -513,7 +517,7 @@ class Machine:
     ) -> Write:
         """Return the write for a put. An ephemeral key keeps its owning session until it is deleted, even after a plain
         put. Every put replaces or clears the key's TTL."""
-        owner = session.id if ephemeral else 0 if before is None else before[4]
+        owner = session.id if ephemeral else 0 if before is None else before[fields.ROW_SESSION]
         expires_at = self._clock.after(ttl) if ttl else 0
         return key, before, make_row(key.encode(), value, index, before, owner, expires_at)
 
@@ -533,9 +537,9 @@ class Machine:
             if after is None:
                 continue
             puts = True
-            if before is not None and before[4] and before[4] != session.id:
-                return replies.OWNED_BY_OTHER, key, before[4]
-            if len(after[0]) > self.limits.value_bytes:
+            if before is not None and before[fields.ROW_SESSION] and before[fields.ROW_SESSION] != session.id:
+                return replies.OWNED_BY_OTHER, key, before[fields.ROW_SESSION]
+            if len(after[fields.ROW_VALUE]) > self.limits.value_bytes:
                 return replies.QUOTA, "value_bytes", self.limits.value_bytes
         return quotas.size_refusal(self, writes) if puts else None
 
@@ -545,8 +549,8 @@ class Machine:
             return
         self.store.commit(index, writes, size)
         for key, before, after in writes:
-            owned_before = 0 if before is None else before[4]
-            owned_after = 0 if after is None else after[4]
+            owned_before = 0 if before is None else before[fields.ROW_SESSION]
+            owned_after = 0 if after is None else after[fields.ROW_SESSION]
             if owned_before != owned_after:
                 if owned_before:
                     self._sessions.live[owned_before].keys.discard(key)
@@ -628,4 +632,4 @@ def is_plain_put(payload: bytes) -> bool:
 
 def _revision(row: Row | None) -> int:
     """Return a row's revision for use in comparisons, or ABSENT if the key does not exist."""
-    return commands.ABSENT if row is None else row[1]
+    return commands.ABSENT if row is None else row[fields.ROW_REVISION]

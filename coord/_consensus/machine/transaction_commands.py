@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from coord._consensus.machine import commands, replies
+from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.replies import Reply
 from coord._consensus.machine.sessions import SessionRecord
@@ -84,17 +84,26 @@ def _commit(state: Machine, session: SessionRecord, index: int, command: Command
         return writes
     if (refusal := state.refusal(session, writes)) is not None:
         return refusal
-    holds = [state.locks.hold(one[2], one[3]) for one in compares if one[0] == commands.COMPARE_HOLD]
+    holds = [
+        state.locks.hold(one[fields.HOLD_SESSION], one[fields.HOLD_REQUEST])
+        for one in compares
+        if one[0] == commands.COMPARE_HOLD
+    ]
     pins = tuple(sorted({(hold.name, hold.slot, hold.shared) for hold in holds if hold is not None}))
     record = Decision(id, COMMITTED, session.owner, state.time, index, marker, branches, pins)
     if marker:
         # An ephemeral key keeps its session after a plain put, and that session may end before the put is applied.
-        owned = {key for key, _, after in writes if after is not None and after[4]}
-        operations = tuple((*one[:3], True, one[4]) if one[1] in owned else one for one in operations)
+        owned = {key for key, _, after in writes if after is not None and after[fields.ROW_SESSION]}
+        operations = tuple(
+            commands.put_operation(one[fields.KEY], one[fields.PUT_VALUE], True, one[fields.PUT_TTL])
+            if one[fields.KEY] in owned
+            else one
+            for one in operations
+        )
         compares = tuple(one for one in compares if one[0] != commands.COMPARE_HOLD)
         # The intent only needs to reserve the key. Compared values could make its record too long for a snapshot row.
         compares = tuple(
-            commands.compare_exists(one[1]) if one[0] == commands.COMPARE_VALUE else one for one in compares
+            commands.compare_exists(one[fields.KEY]) if one[0] == commands.COMPARE_VALUE else one for one in compares
         )
         if table.intent_bytes + bytes_of(compares + operations) > state.limits.state_bytes:
             return replies.QUOTA, "state_bytes", state.limits.state_bytes

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from coord._consensus.machine import commands
+from coord._consensus.machine import commands, fields
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.digests import MASK, transaction_digest
 from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES
@@ -71,7 +71,10 @@ def numbers_in(id: str) -> tuple[int, int]:
 
 def bytes_of(changes: Iterable[Command]) -> int:
     """Return the number of bytes that these comparisons and operations count towards the state size limit."""
-    return sum(RECORD_OVERHEAD_BYTES + len(one[1]) + (len(one[2]) if one[0] == commands.PUT else 0) for one in changes)
+    return sum(
+        RECORD_OVERHEAD_BYTES + len(one[fields.KEY]) + (len(one[fields.PUT_VALUE]) if one[0] == commands.PUT else 0)
+        for one in changes
+    )
 
 
 class TransactionTable:
@@ -128,9 +131,10 @@ class TransactionTable:
 
     def _held_by(self, record: Decision) -> list[tuple[dict[str, set[str]], str]]:
         held = [
-            (self._empty if one[0] == commands.COMPARE_EMPTY else self._compared, one[1]) for one in record.compares
+            (self._empty if one[0] == commands.COMPARE_EMPTY else self._compared, one[fields.KEY])
+            for one in record.compares
         ]
-        return held + [(self._written, one[1]) for one in record.operations]
+        return held + [(self._written, one[fields.KEY]) for one in record.operations]
 
     def unfinished(self) -> list[Decision]:
         """Return the unfinished transactions, oldest first. Thread-safe."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from coord._consensus.machine.key_index import KeyIndex
 from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES
-from coord._consensus.paxos import synod
+from coord._consensus.paxos import fields, synod
 from coord._consensus.paxos.context import CELL, DROPPED, PROMISED, PaxosContext, Row
 from coord._consensus.paxos.expiring import expires
 from coord._consensus.paxos.messages import ACCEPTED, KEYS, PROMISE, REFUSED, VALUE, Message
@@ -49,23 +49,23 @@ class Acceptor:
         cell = self.cell(key)
         after = synod.promise(cell, ballot)
         if after is None:
-            self._context.send(sender, (REFUSED, id, key, cell[0]))
+            self._context.send(sender, (REFUSED, id, key, cell[fields.CELL_PROMISED]))
             return
-        if after[0] != cell[0]:
+        if after[fields.CELL_PROMISED] != cell[fields.CELL_PROMISED]:
             self._change((PROMISED, key, ballot))
         self._context.reply(sender, (PROMISE, id, key, *cell[1:], self.floor, self._full()))
 
     def on_accept(self, sender: int, message: Message) -> None:
-        key, context = message[2], self._context
+        key, context = message[fields.KEY], self._context
         cell = self.cell(key)
-        after = synod.accept(cell, message[3:])
+        after = synod.accept(cell, message[fields.BALLOT :])
         if after is None:
-            context.send(sender, (REFUSED, message[1], key, cell[0]))
+            context.send(sender, (REFUSED, message[fields.ID], key, cell[fields.CELL_PROMISED]))
             return
         if after is not cell:
             self._keep(key, after)
             context.rows.append((CELL, key, *after))
-        context.reply(sender, (ACCEPTED, message[1], key, self._full()))
+        context.reply(sender, (ACCEPTED, message[fields.ID], key, self._full()))
 
     def on_read(self, sender: int, message: Message) -> None:
         _, id, key = message
@@ -79,8 +79,8 @@ class Acceptor:
         rows, size = [], 0
         for key in keys[:_PAGE_KEYS]:
             cell = self.cells[key]
-            rows.append((key, cell[1], bool(cell[2])))
-            size += len(cell[2])
+            rows.append((key, cell[fields.CELL_ACCEPTED], bool(cell[fields.CELL_VALUE])))
+            size += len(cell[fields.CELL_VALUE])
             if size >= _PAGE_BYTES:
                 break
         self._context.reply(sender, (KEYS, id, tuple(rows), len(rows) < len(keys) + rest, self.floor))
@@ -88,8 +88,8 @@ class Acceptor:
     def on_drop(self, sender: int, message: Message) -> None:
         _, key, ballot = message
         cell = self.cells.get(key)
-        if cell is not None and cell[1] == ballot and not cell[2]:
-            self._change((DROPPED, key, max(parts_of(cell[0])[0], cell[3]) + 1))
+        if cell is not None and cell[fields.CELL_ACCEPTED] == ballot and not cell[fields.CELL_VALUE]:
+            self._change((DROPPED, key, max(parts_of(cell[fields.CELL_PROMISED])[0], cell[fields.CELL_VERSION]) + 1))
 
     def apply(self, row: Row) -> None:
         """Apply a row, either when it is written or when it is read back from disk."""
@@ -111,17 +111,17 @@ class Acceptor:
     def _keep(self, key: str, cell: Cell) -> None:
         before = self.cells.get(key)
         self.cells[key] = cell
-        old = b"" if before is None else before[2]
-        if (expires(cell[2]) or expires(old)) and cell[2] != old:
+        old = b"" if before is None else before[fields.CELL_VALUE]
+        if (expires(cell[fields.CELL_VALUE]) or expires(old)) and cell[fields.CELL_VALUE] != old:
             self.changed_ttls[key] = None
         if before is None:
             self._index.add(key)
-        elif before[2]:
-            self.bytes -= RECORD_OVERHEAD_BYTES + len(key) + len(before[2])
+        elif before[fields.CELL_VALUE]:
+            self.bytes -= RECORD_OVERHEAD_BYTES + len(key) + len(before[fields.CELL_VALUE])
         else:
             del self.tombstones[key]
-        if cell[2]:
-            self.bytes += RECORD_OVERHEAD_BYTES + len(key) + len(cell[2])
+        if cell[fields.CELL_VALUE]:
+            self.bytes += RECORD_OVERHEAD_BYTES + len(key) + len(cell[fields.CELL_VALUE])
         else:
             self.tombstones[key] = None
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from coord._consensus.machine.roster import is_majority
+from coord._consensus.paxos import fields
 from coord._consensus.paxos import three_phase as rules
 from coord._consensus.paxos.context import COMMIT_DROPPED, COMMIT_ROW, PaxosContext, Row
 from coord._consensus.paxos.messages import COMMIT_STEP, Message
@@ -191,8 +192,9 @@ class CommitProtocol:
         return record
 
     def _send(self, record: CommitRecord, to: int, step: int, ballot: Ballot = ZERO, value: bytes = b"") -> None:
+        accepted = record.state.cell[fields.CELL_ACCEPTED]
         self._context.reply(
-            to, (COMMIT_STEP, step, record.id, record.order, record.participants, ballot, record.state.cell[1], value)
+            to, (COMMIT_STEP, step, record.id, record.order, record.participants, ballot, accepted, value)
         )
 
     def on_message(self, sender: int, message: Message) -> None:
@@ -228,13 +230,13 @@ class CommitProtocol:
                 rules.promise(record.state, ballot) if step == PREPARE else rules.accept(record.state, ballot, value)
             )
             if state is None:
-                self._send(record, sender, OUTBID, record.state.cell[0])
+                self._send(record, sender, OUTBID, record.state.cell[fields.CELL_PROMISED])
                 return
             if state == record.state:
-                self._send(record, sender, step + 1, ballot, state.cell[2])
+                self._send(record, sender, step + 1, ballot, state.cell[fields.CELL_VALUE])
                 return  # a retry shows no progress, so it must not stop this participant from taking over
             self._save(record, state)
-            self._send(record, sender, step + 1, ballot, state.cell[2])
+            self._send(record, sender, step + 1, ballot, state.cell[fields.CELL_VALUE])
         if record.round is None and not record.state.is_decided:
             self._wait(record)
 
@@ -313,7 +315,7 @@ class CommitProtocol:
             if not self._missing(record):
                 self._forget(record)
         elif record.round is None:
-            self._context.see(parts_of(record.state.cell[0])[0])
+            self._context.see(parts_of(record.state.cell[fields.CELL_PROMISED])[0])
             self._lead(record, PREPARE, self._context.new_ballot(), dict.fromkeys(record.participants, b""))
         elif record.round[0] == ASK and self._context.now >= record.deadline:
             silent = [self._context.names.get(one, "?") for one in record.participants if one not in record.answers]

@@ -11,6 +11,7 @@ import math
 from collections import deque
 from operator import itemgetter
 
+from coord._consensus.paxos import fields
 from coord._consensus.paxos.acceptor import Acceptor
 from coord._consensus.paxos.context import PaxosContext
 from coord._consensus.paxos.messages import ACCEPT, DROP, FORWARD, PREPARE, READ, REFUSED, RESULT, Message
@@ -196,8 +197,8 @@ class Proposer:
     # -- answers
 
     def _awaits(self, message: Message, phase: int) -> _Key | None:
-        key = self.active.get(message[2])
-        return key if key is not None and key.phase == phase and key.request[1] == message[1] else None
+        key = self.active.get(message[fields.KEY])
+        return key if key is not None and key.phase == phase and key.request[fields.ID] == message[fields.ID] else None
 
     def on_promise(self, sender: int, message: Message) -> None:
         if (key := self._awaits(message, PREPARE)) is None:
@@ -205,30 +206,34 @@ class Proposer:
         key.answers[sender] = message
         if self._context.roster.is_quorum(key.answers):
             # An acceptor that missed deletes may wrongly report being full. If the acceptors disagree, wait for all.
-            differ = self._limits_reached(key) and not all(promise[8] for promise in key.answers.values())
+            differ = self._limits_reached(key) and not all(
+                promise[fields.PROMISE_LIMITS] for promise in key.answers.values()
+            )
             if not differ or len(key.answers) >= len(self._context.acceptors):
                 self._when_promised(key)
 
     def _limits_reached(self, key: _Key) -> int:
-        full = [promise[8] for promise in key.answers.values() if promise[8]]
-        if not full or self._context.roster.is_quorum([one for one, promise in key.answers.items() if not promise[8]]):
+        full = [promise[fields.PROMISE_LIMITS] for promise in key.answers.values() if promise[fields.PROMISE_LIMITS]]
+        if not full or self._context.roster.is_quorum(
+            [one for one, promise in key.answers.items() if not promise[fields.PROMISE_LIMITS]]
+        ):
             return 0
         return int(max(full))
 
     def _when_promised(self, key: _Key) -> None:
         promises = key.answers.values()
-        _, _, _, _, value, version, notes, _, _ = max(promises, key=itemgetter(3))
+        _, _, _, _, value, version, notes, _, _ = max(promises, key=itemgetter(fields.BALLOT))
         self._full = self._limits_reached(key)
-        key.state = RegisterState(value, version, notes, max(promise[7] for promise in promises))
+        key.state = RegisterState(value, version, notes, max(promise[fields.PROMISE_FLOOR] for promise in promises))
         key.state.prune(self._context.names)
         self._propose(key, key.ballot)
 
     def on_accepted(self, sender: int, message: Message) -> None:
         if self.collecting:
-            self._collect(message[1], {sender})
+            self._collect(message[fields.ID], {sender})
         if (key := self._awaits(message, ACCEPT)) is None:
             return
-        context, state, self._full = self._context, key.state, message[3]
+        context, state, self._full = self._context, key.state, message[fields.ACCEPTED_LIMITS]
         key.answers[sender] = message
         if not context.roster.is_quorum(key.answers):
             return
@@ -237,8 +242,8 @@ class Proposer:
             min(context.now - key.started_at, 3 * context.round_time + 0.001) - context.round_time
         ) / 8
         if not state.value and not context.roster.incoming and any(call.kind == COLLECT for call in key.calls):
-            self.collecting[message[1]] = (DROP, key.name, key.ballot), set(context.acceptors)
-            self._collect(message[1], set(key.answers))
+            self.collecting[message[fields.ID]] = (DROP, key.name, key.ballot), set(context.acceptors)
+            self._collect(message[fields.ID], set(key.answers))
         for origin, id, results in key.served:
             if origin != key.last_origin:
                 key.last_origin, key.contended_until = origin, context.now + _CONTENDED_SECONDS
@@ -247,7 +252,7 @@ class Proposer:
             else:
                 contended = context.now < key.contended_until
                 context.send(origin, (RESULT, id, key.name, key.ballot, state.value, state.version, results, contended))
-        key.next_ballot, key.failures = key.request[3], 0
+        key.next_ballot, key.failures = key.request[fields.BALLOT], 0
         self._schedule_round(key)
 
     def _collect(self, id: int, accepted: set[int]) -> None:
@@ -263,12 +268,15 @@ class Proposer:
             return
         key.answers[sender] = message
         is_quorum = self._context.roster.is_quorum
-        if is_quorum([number for number, answer in key.answers.items() if answer[3] == message[3]]):
-            self._answer(key, message[4], message[5], ())
+        if is_quorum(
+            [number for number, answer in key.answers.items() if answer[fields.BALLOT] == message[fields.BALLOT]]
+        ):
+            *_, value, version = message
+            self._answer(key, value, version, ())
             self._schedule_round(key)
         elif is_quorum(key.answers):
             self._requeue_reads(key)
-            self._yield_to(key, max(answer[3] for answer in key.answers.values()))
+            self._yield_to(key, max(answer[fields.BALLOT] for answer in key.answers.values()))
 
     def _requeue_reads(self, key: _Key) -> None:
         if key.phase == READ:
@@ -292,7 +300,7 @@ class Proposer:
     def on_result(self, sender: int, message: Message) -> None:
         _, _, _, ballot, value, version, results, contended = message
         key, context = self._awaits(message, FORWARD), self._context
-        if key is None or len(results) != len(key.request[4]):
+        if key is None or len(results) != len(key.request[fields.FORWARD_OPERATIONS]):
             return
         context.see(parts_of(ballot)[0])
         key.owner, key.owner_until = ballot, context.now + contended * _CONTENDED_SECONDS
@@ -305,16 +313,18 @@ class Proposer:
             self._schedule_round(key)
 
     def on_refused(self, sender: int, message: Message) -> None:
-        key = self.active.get(message[2])
-        if key is None or key.phase not in (PREPARE, ACCEPT, FORWARD) or key.request[1] != message[1]:
+        key = self.active.get(message[fields.KEY])
+        if key is None or key.phase not in (PREPARE, ACCEPT, FORWARD) or key.request[fields.ID] != message[fields.ID]:
             return
         self.counts["conflicts"] += 1
         if key.phase == ACCEPT:
             for origin, id, _ in key.served:
                 if origin != self._context.me:
-                    self._context.send(origin, (REFUSED, id, key.name, message[3]))
+                    self._context.send(origin, (REFUSED, id, key.name, message[fields.BALLOT]))
         # Redirect only to higher ballots, so that a batch is never forwarded in a cycle.
-        self._yield_to(key, ZERO if key.phase == FORWARD and message[3] <= key.owner else message[3])
+        self._yield_to(
+            key, ZERO if key.phase == FORWARD and message[fields.BALLOT] <= key.owner else message[fields.BALLOT]
+        )
 
     def _yield_to(self, key: _Key, ballot: Ballot) -> None:
         """Retry the key's calls by forwarding them to the member that owns `ballot`. If that is not possible, start a

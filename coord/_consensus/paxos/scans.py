@@ -75,10 +75,10 @@ class Pages:
         if self._context.roster.is_quorum(page.answers):
             answers = page.answers.values()
             # Beyond the end of the shortest page, some acceptors of this quorum have not reported their keys.
-            end = min((answer[2][-1][0] for answer in answers if answer[3]), default=None)
-            rows = sorted(row for answer in answers for row in answer[2] if end is None or row[0] <= end)
+            end = min((keys[-1][0] for _, _, keys, more, _ in answers if more), default=None)
+            rows = sorted(row for _, _, keys, _, _ in answers for row in keys if end is None or row[0] <= end)
             newest = {key: has_value for key, _, has_value in rows}
-            self._answer(page, (OK, max(answer[4] for answer in answers), tuple(newest.items()), end is not None))
+            self._answer(page, (OK, max(floor for *_, floor in answers), tuple(newest.items()), end is not None))
 
     def _answer(self, page: _Page, answer: Any) -> None:
         self.open.remove(page)

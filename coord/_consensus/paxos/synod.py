@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import struct
 
+from coord._consensus.paxos import fields
+
 #: Counter, member number and that member's start number. Big-endian, so the bytes sort in numeric order.
 Ballot = bytes
 _BALLOT = struct.Struct(">QII")
@@ -24,14 +26,15 @@ def is_ballot(field: bytes) -> bool:
 
 def promise(cell: Cell, ballot: Ballot) -> Cell | None:
     """Return the acceptor's new state after promising `ballot`, or None if the ballot is rejected."""
-    if ballot < cell[0] or ballot == cell[1]:
+    promised, accepted, value, version, notes = cell
+    if ballot < promised or ballot == accepted:
         return None
-    return ballot, cell[1], cell[2], cell[3], cell[4]
+    return ballot, accepted, value, version, notes
 
 
 def accept(cell: Cell, offered: Cell) -> Cell | None:
     """Return the acceptor's new state after accepting `offered`, or None if the offer is rejected. `offered` includes
     the promise for the proposer's next round."""
-    if offered[1] == cell[1]:
+    if offered[fields.CELL_ACCEPTED] == cell[fields.CELL_ACCEPTED]:
         return cell
-    return None if offered[1] < cell[0] else offered
+    return None if offered[fields.CELL_ACCEPTED] < cell[fields.CELL_PROMISED] else offered

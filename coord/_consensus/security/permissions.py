@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from coord._consensus.machine import command_checks, commands
+from coord._consensus.machine import command_checks, commands, fields
 from coord._consensus.machine.sessions import ENDING
 from coord._consensus.paxos.operations import WRITES
 from coord.errors import AuthenticationError
@@ -54,19 +54,21 @@ class Permissions(NamedTuple):
         if kind == commands.REVOKE:
             _, session, _, _, name, holder, _, _ = command
             return self._lock(name) if self.admin or holder == session else f"revoke a lock (requires {ADMIN})"
-        if kind == commands.DELETE_PREFIX and ENDING.startswith(command[4]):
-            return self._write(command[4]) or self._write(ENDING)
+        if kind == commands.DELETE_PREFIX and ENDING.startswith(command[fields.NAME]):
+            return self._write(command[fields.NAME]) or self._write(ENDING)
         if kind in (commands.PUT, commands.DELETE, commands.RENEW_KEY, commands.DELETE_PREFIX):
-            return self._write(command[4])
+            return self._write(command[fields.NAME])
         if kind in (commands.TRANSACTION, commands.COMMIT):
-            compared = [self._read(one[1]) for one in command[4] if one[0] != commands.COMPARE_HOLD]
+            compared = [
+                self._read(one[fields.KEY]) for one in command[fields.COMPARES] if one[0] != commands.COMPARE_HOLD
+            ]
             if kind == commands.COMMIT:  # a commit pins the locks that it requires
-                required = [one[1] for one in command[4] if one[0] == commands.COMPARE_HOLD]
+                required = [one[fields.KEY] for one in command[fields.COMPARES] if one[0] == commands.COMPARE_HOLD]
                 compared += map(self._lock, [TRANSACTIONS, *required])
-            return _first([*compared, *(self._write(one[1]) for one in command[5])])
+            return _first([*compared, *(self._write(one[fields.KEY]) for one in command[fields.OPERATIONS])])
         if kind in (commands.RESOLVE, commands.ACKNOWLEDGE, commands.REPORT_BRANCH):
             return self._lock(TRANSACTIONS)
-        return self._lock(command[4]) if kind >= commands.ACQUIRE else ""
+        return self._lock(command[fields.NAME]) if kind >= commands.ACQUIRE else ""
 
     def denies_query(self, query: str, arguments: tuple[Any, ...]) -> str:
         """Return the permission that this client lacks for a query, or "" if the query is allowed.

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, SupportsFloat
 
 from coord._client.moved import moved
-from coord._consensus.machine import commands, replies
+from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._consensus.security.permissions import not_allowed
@@ -100,7 +100,7 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
     """Return the state machine's reply if the write succeeded. Otherwise raise the corresponding exception."""
     status = reply[0]
     if status == replies.OK:
-        return (status, reply[1], reply[2])
+        return (status, reply[fields.OK_REVISION], reply[fields.OK_CHANGED])
     if status == replies.CONFLICT:
         _, key, current = reply
         if current is None:
@@ -124,14 +124,20 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
             f"{reply[1]!r} is ephemeral and belongs to another live session; nothing was changed", key=reply[1]
         )
     if reply[:2] == (replies.QUOTA, "prefix_keys"):
-        raise QuotaExceeded(f"more than {reply[2]} keys have this prefix; nothing was changed. Use a longer prefix.")
+        raise QuotaExceeded(
+            f"more than {reply[fields.QUOTA_LIMIT]} keys have this prefix; nothing was changed. Use a longer prefix."
+        )
     if reply[:2] == (replies.QUOTA, "transactions"):
         raise QuotaExceeded(
-            f"the group already has {reply[2]} unfinished transactions; nothing was changed. Run `coord txn ls` to "
+            f"the group already has {reply[fields.QUOTA_LIMIT]} unfinished transactions; nothing was changed. "
+            "Run `coord txn ls` to "
             "list them."
         )
     if status == replies.QUOTA:
-        raise QuotaExceeded(f"the write would exceed the limit max_{reply[1]}={reply[2]}; nothing was changed")
+        raise QuotaExceeded(
+            f"the write would exceed the limit max_{reply[fields.QUOTA_NAME]}={reply[fields.QUOTA_LIMIT]}; "
+            "nothing was changed"
+        )
     if status == replies.HOLD_GONE:
         lost = LeadershipLost if reply[1].startswith("election:") else LockLost
         raise lost(f"the transaction requires lock {reply[1]!r}, which is no longer held; nothing was changed")

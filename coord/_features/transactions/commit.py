@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 
-from coord._consensus.machine import commands, replies
+from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.transaction_table import ABORTED, COMMITTED, INTENT
 from coord._features.calls.caller import Caller
@@ -146,8 +146,8 @@ class Commit:
         if reply[0] != replies.OK:
             self._state, self._blocking_intent = ABORTED, replies.intent_in(reply)
             outcome(reply, self._caller.view.config)
-        self.revision = reply[1]
-        return str(reply[3])
+        self.revision = reply[fields.OK_REVISION]
+        return str(reply[fields.OK_STATE])
 
     def _commit_locally(self, branch: Branch) -> None:
         """Commit the one database whose local commit decides the whole transaction."""

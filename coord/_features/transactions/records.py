@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from coord._client.proposals import Maker
-from coord._consensus.machine import commands
+from coord._consensus.machine import commands, fields
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.transaction_rows import PAGE_ROWS, Row
 from coord._consensus.machine.transaction_table import FORGOTTEN, IN_DOUBT, UNDECIDED
@@ -106,7 +106,7 @@ class TransactionRecords:
     def resolve(self, id: str, witness: str = "", committed: bool = False) -> tuple[str, int]:
         """Send `commands.resolve`. Return the transaction's state and the revision at which the map was written."""
         reply = self._propose(commands.resolve, id, witness, committed)
-        return reply[3], reply[1]
+        return reply[fields.OK_STATE], reply[fields.OK_REVISION]
 
     def report(self, id: str, branch: str, age: float | None) -> str:
         """Send `commands.report_branch`, with `age` in seconds. Return the transaction's state."""

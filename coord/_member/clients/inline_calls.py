@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from coord._consensus.machine import command_checks, commands, replies
+from coord._consensus.machine import command_checks, commands, fields, replies
 from coord._consensus.raft.batch import ENTRY_OVERHEAD_BYTES
 from coord._consensus.wire.client_messages import (
     GONE,
@@ -46,7 +46,7 @@ class PendingInlineCall(NamedTuple):
         if reply[0] != replies.OK or row[1] != GONE:
             return False
         command = command_checks.unpack(self.entry[ENTRY_OVERHEAD_BYTES:])
-        return command[0] == commands.RELEASE and command[5:6] == row[:1]
+        return command[0] == commands.RELEASE and command[fields.REQUEST :][:1] == row[:1]
 
     def is_answered_by(self, message: ClientMessage) -> bool:
         if type(message) is Replies:

@@ -19,7 +19,13 @@ from simulation.rewrite import Edit, rewritten
 _OTHER_EPOCH = "epoch != context.roster.epoch"
 #: The scenario or random schedule that catches each mutant, followed by the fields of its edits.
 MUTANTS = {
-    "an accept ignores the promise": (registers, synod, "accept", "offered[1] < cell[0]", "offered[1] < cell[1]"),
+    "an accept ignores the promise": (
+        registers,
+        synod,
+        "accept",
+        "< cell[fields.CELL_PROMISED]",
+        "< cell[fields.CELL_ACCEPTED]",
+    ),
     "an accept does not raise the promise": (
         scenarios.an_accept_comes_without_its_prepare,
         synod,
@@ -51,8 +57,8 @@ MUTANTS = {
         registers,
         Proposer,
         "on_value",
-        "answer[3] == message[3]",
-        "answer[3] <= message[3]",
+        "== message[fields.BALLOT]",
+        "<= message[fields.BALLOT]",
     ),
     "a repeated batch is applied again": (
         registers,
@@ -80,7 +86,7 @@ MUTANTS = {
         scenarios.a_promise_is_older_than_the_drop,
         Acceptor,
         "on_drop",
-        "parts_of(cell[0])",
+        "parts_of(cell[fields.CELL_PROMISED])",
         "parts_of(cell[1])",
     ),
     "a retry ignores the floor": (

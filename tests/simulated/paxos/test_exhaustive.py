@@ -98,7 +98,7 @@ def test_no_order_with_two_recoveries_mixes_outcomes():
     "edit",
     [
         Edit(roster, "is_majority", "> len(of)", "> 0"),
-        Edit(synod, "accept", "offered[1] < cell[0]", "False"),
+        Edit(synod, "accept", "offered[fields.CELL_ACCEPTED] < cell[fields.CELL_PROMISED]", "False"),
         Edit(rules, "choose", "promises.values())", "promises.values(), key=lambda one: one[1] == COMMIT)"),
         Edit(rules, "may_precommit", "all(", "any("),
     ],

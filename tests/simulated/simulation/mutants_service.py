@@ -274,7 +274,12 @@ THE_MACHINE = [
     mutant(
         "a key that was written again falls due when it first was to",
         "textbook",
-        (ConfigStore, "commit", "if before[5] != after[5]:", "if not before[5] and after[5]:"),
+        (
+            ConfigStore,
+            "commit",
+            "if before[fields.ROW_EXPIRES_AT] != after[fields.ROW_EXPIRES_AT]:",
+            "if not before[5] and after[5]:",
+        ),
     ),
     mutant(
         "keys end a little early",

@@ -25,20 +25,12 @@ LINE_LENGTH = 100
 ERRORS = " ".join(
     sorted(
         (name for name in coord.__all__ if isinstance(c := getattr(coord, name), type) and issubclass(c, Exception)),
-        key=lambda name: (name != "CoordError", name),
+        key=lambda name: (name != "CoordError", getattr(coord, name) not in coord.errors.GROUPS, name),
     )
 )
 #: The heading, introduction and names of each section of `api.md`.
 SECTIONS = [
     ("Entry points", "", "open connect Node Client Coordinator Status Keys"),
-    ("Options", "See [options](options.md) for each setting's default and range.", "Options"),
-    (
-        "The config map",
-        "Guide: [config map](../guides/config-map.md).",
-        "ConfigMap Transaction Entry ABSENT Watch Event",
-    ),
-    ("Locks", "Guide: [locks](../guides/locks.md).", "Lock Hold FenceGuard LockInfo Holder WaiterInfo"),
-    ("Elections", "Guide: [elections](../guides/elections.md).", "Election Leadership Leader Observation"),
     (
         "Jobs",
         "`Coordinator.schedule` runs a function on a [schedule](../guides/schedules.md). `Coordinator.once` is for\n"
@@ -46,10 +38,25 @@ SECTIONS = [
         "A job also has [`pause`, `resume` and `trigger`](../guides/operating-jobs.md#from-python).",
         "JobRun",
     ),
+    (
+        "The config map",
+        "Guide: [config map](../guides/config-map.md).",
+        "ConfigMap Transaction Entry ABSENT Watch Event",
+    ),
+    ("Locks", "Guide: [locks](../guides/locks.md).", "Lock Hold FenceGuard LockInfo Holder WaiterInfo"),
+    ("Elections", "Guide: [elections](../guides/elections.md).", "Election Leadership Leader Observation"),
     ("Shards", "Guide: [shards](../guides/shards.md).", "Shards Shard"),
+    ("Exceptions", "See [errors](errors.md) for how to handle each exception.", ERRORS),
+    ("Options", "See [options](options.md) for each setting's default and range.", "Options"),
     ("Sessions", "", "Session"),
     ("Recipes", "", "Party Barrier DoubleBarrier Counter"),
     ("Membership", "Guide: [members](../operations/members.md).", "Cluster Member LeaderChange"),
+    ("Celery", "Guide: [integrations](../guides/integrations.md).", "contrib.celery.LeaderScheduler"),
+    (
+        "Testing",
+        "Guide: [testing](../guides/testing.md).",
+        "testing.in_memory testing.Group testing.check_participant",
+    ),
     (
         "Transactions",
         "This is an advanced feature. Guide: [transactions](../advanced/transactions.md).",
@@ -59,13 +66,6 @@ SECTIONS = [
         "Registers",
         "This is an advanced feature. Guide: [registers](../advanced/registers.md).",
         "Register RegisterEntry ThreePhaseTransaction",
-    ),
-    ("Exceptions", "See [errors](errors.md) for how to handle each exception.", ERRORS),
-    ("Celery", "Guide: [integrations](../guides/integrations.md).", "contrib.celery.LeaderScheduler"),
-    (
-        "Testing",
-        "Guide: [testing](../guides/testing.md).",
-        "testing.in_memory testing.Group testing.check_participant",
     ),
 ]
 #: The same for `api-asyncio.md`.
@@ -78,6 +78,13 @@ AIO_SECTIONS = [
     ("Membership and health", "", "Cluster Health"),
     ("Transactions and registers", "", "DistributedTransaction Transactions Register ThreePhaseTransaction"),
 ]
+#: The groups in the table of contents, by their first section.
+GROUPS = {
+    "Entry points": "Everyday use",
+    "Recipes": "Recipes, operations and tools",
+    "Transactions": "Advanced",
+    "Transactions and registers": "Advanced",
+}
 CONSTANTS = {"coord.ABSENT": "The revision of a key that does not exist."}
 #: Applications construct these classes. They get instances of all others from a method.
 CONSTRUCTED = {"coord.Node", "coord.Client", "coord.Keys", "coord.FenceGuard", "coord.testing.Group"}
@@ -105,7 +112,10 @@ def source_module(value: object) -> str:
     return next(
         name
         for name, module in list(sys.modules.items())
-        if name.startswith("coord.") and hasattr(module, "__file__") and vars(module).get(value.__name__) is value
+        if name.startswith("coord.")
+        and name == module.__name__
+        and hasattr(module, "__file__")
+        and vars(module).get(value.__name__) is value
         if any(getattr(node, "name", None) == value.__name__ for node in parse(name)[1].body)
     )
 
@@ -261,6 +271,8 @@ def page(title: str, introduction: str, package: str, sections: list[tuple[str, 
     blocks = []
     for heading, text, listed in sections:
         links = (f"[`{name}`](#{(package + name).replace('.', '').lower()})" for name in listed.split())
+        if heading in GROUPS:
+            contents.append(f"| **{GROUPS[heading]}** | |")
         contents.append(f"| {heading} | {', '.join(links)} |")
         blocks += [f"## {heading}", text]
         for name in names[heading]:

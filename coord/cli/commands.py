@@ -13,10 +13,10 @@ from coord.cli.parser import Parser
 
 #: The commands under each heading of `coord --help`.
 _GROUPS = {
-    "Everyday use": "status job once lock run-if-leader shards get put delete ls watch demo",
-    "Operating a group": "doctor keygen monitoring node members leader history transfer member session snapshot "
-    "recover completion",
-    "Advanced": "txn register move hash wal bench",
+    "Everyday use": "job once lock run-if-leader session get put delete ls watch shards status",
+    "Operating a group": "members leader history transfer node member doctor hash bench snapshot recover wal keygen "
+    "monitoring demo completion",
+    "Advanced": "txn register move",
 }
 COMMANDS = tuple(" ".join(_GROUPS.values()).split())
 #: These commands may run a member, which must survive the replacement of the package.

@@ -53,12 +53,11 @@ def test_links_of_contributing_lead_somewhere() -> None:
 def test_packages_import_in_the_order_of_the_page() -> None:
     rows = {}
     for number, cell in re.findall(r"^\| (\d+) \| (.*?) \|", section("architecture", "Packages"), re.MULTILINE):
-        for path in re.findall(r"`(coord/\w+)(?:\.py)?`", cell):
+        for path in re.findall(r"`(coord/[\w/]+)(?:\.py)?`", cell):
             rows[path.replace("/", ".")] = int(number)
 
     def row(module: str) -> int:
-        (found,) = (number for package, number in rows.items() if within(module, package))
-        return found
+        return rows[max((package for package in rows if within(module, package)), key=len)]
 
     found = {
         (name, target)
@@ -119,8 +118,10 @@ def test_docstrings_are_converted_to_markdown() -> None:
 def test_contributing_lists_the_tests_of_every_package() -> None:
     table = CONTRIBUTING.partition("### Finding the tests of a package")[2].partition("\n## ")[0]
     rows = [[re.findall(r"`(\w+)`", cell) for cell in line.split("|")[1:-1]] for line in re.findall(r"\n\| `.*", table)]
-    packages = {name.split(".")[1] for name, path in SOURCES.items() if "." in name and path.name == "__init__.py"}
-    assert {name for row in rows for name in row[0]} == packages
+    packages = [name.split(".")[1:] for name, path in SOURCES.items() if "." in name and path.name == "__init__.py"]
+    listed = {name for row in rows for name in row[0]}
+    assert listed <= {parts[-1] for parts in packages}
+    assert [parts for parts in packages if listed.isdisjoint(parts)] == [["_consensus"]]
     for column, kind in enumerate(("pure", "simulated", "real"), 1):
         directories = {path.relative_to(TESTS / kind).parts[0] for path in (TESTS / kind).glob("*/**/test_*.py")}
         assert {name for row in rows for name in row[column]} == directories - {"repository"}

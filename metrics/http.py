@@ -222,7 +222,7 @@ def _page() -> tuple[bytes, str]:
 
 
 class Guard(Protocol):
-    """The interface of `coord._platform.forks.Guard`, a lock that delays forks while any thread holds it."""
+    """The interface of `coord._platform.forks.ForkGuard`, a lock that delays forks while any thread holds it."""
 
     @property
     def lock(self) -> AbstractContextManager[Any]: ...

@@ -15,7 +15,7 @@ _BUSY_SECONDS = 0.1
 
 
 class LocalSource:
-    """Implements `coord.metrics.collector.Source`. It needs no thread."""
+    """Implements `coord.metrics.collector.MetricsSource`. It needs no thread."""
 
     def __init__(self, group: str, name: str, reader: MetricsReader) -> None:
         self.group, self.name = group, name

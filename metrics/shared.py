@@ -202,7 +202,7 @@ def _is_evicted(key: Key, ids: set[int]) -> bool:
 
 
 class SharedSource:
-    """Implements `coord.metrics.collector.Source` for all processes of a data directory. It also works in a forked
+    """Implements `MetricsSource` for all processes of a data directory. It also works in a forked
     child, and while the member is down."""
 
     def __init__(self, group: str, name: str, path: str) -> None:

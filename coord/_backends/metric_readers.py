@@ -46,7 +46,7 @@ def _paused(pauses: list[Pause], now: float) -> list[tuple[str, float]]:
 class WorkerReader:
     """Reads the metrics of a `coord.open` worker. The host's member reports the group's metrics separately.
 
-    This class implements `coord.metrics.by_name.Reader`.
+    This class implements `coord.metrics.by_name.MetricsReader`.
     """
 
     def __init__(self, caller: Caller, loop: Loop) -> None:

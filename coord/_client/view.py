@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from coord._consensus.machine.transaction_rows import Row
 
 
-#: The answer to a `coord._consensus.paxos.operations.Call`, and a function that waits for it and returns None on
-#: timeout.
+#: The answer to a `coord._consensus.paxos.operations.RegisterCall`, and a function that waits for it and returns None
+#: on timeout.
 Answered = tuple[int, int, Any, int]
 Later = Callable[[float], Answered | None]
 #: The leader of an election, as members send it: (owner, token, encoded value, nanoseconds since it was elected).

@@ -452,8 +452,8 @@ class Coordinator:
         """Decorate a function to run on a schedule. Each run happens in one of the serving processes that declare it.
 
         Does not block, and takes effect once the coordinator has started. Each run has its own thread, and works like a
-        call of `once` with the due time as its period key. Runs never overlap, only the latest due time runs, and
-        exceptions are logged.
+        call of `once` with the due time as its period key. Only the latest due time runs, and exceptions are logged.
+        Runs do not overlap, unless a run continues after it has lost its lock.
 
         Parameters named `due` and `hold` receive the due time, as an aware datetime in `tz`, and the `Hold` of the
         job's lock. To run the job manually, call `job()` for the latest due time or `job(due=...)` for an older one. A

@@ -515,7 +515,7 @@ class Replica(EngineBase):
         _raft_log.info("%s: %s in term %d, leader %s: %s", *fields, role=role, term=term, leader=command.leader)
         self.leader_tasks = None
         if self.core.provisional_senders:
-            self.connect()  # a leader has other addresses for those names: see `sender_check.stand_in`
+            self.connect()  # a leader has other addresses for those names: see `provisional_incarnation`
         if command.role == LEADER:
             clock = self.wall_clock if self.elastic is not None else None
             self.leader_tasks = LeaderTasks(self.core, self.machine, self.options, self.reads.add, self._epoch, clock)

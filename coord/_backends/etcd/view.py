@@ -59,7 +59,7 @@ def _refusal(feature: Feature) -> Callable[..., NoReturn]:
 
 
 class EtcdView:
-    """Implements `coord._client.view.View`."""
+    """Implements `coord._client.view.GroupView`."""
 
     history = transfer = change = _refusal("cluster")
     stem = transaction = transactions = await_decision = _refusal("transactions")

@@ -3,7 +3,7 @@
 Only the thread that applies commands writes. Any thread may call `hold`, `waiting` and `is_held`. The entry that
 releases a lock also grants it to the head of its queue, so clients do not poll and only the new holder is woken.
 
-The table does not modify sessions. A caller that removes a request must also delete it from `Session.requests`.
+The table does not modify sessions. A caller that removes a request must also delete it from `SessionRecord.requests`.
 """
 
 from __future__ import annotations

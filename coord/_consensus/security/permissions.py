@@ -73,7 +73,7 @@ class Permissions(NamedTuple):
     def denies_query(self, query: str, arguments: tuple[Any, ...]) -> str:
         """Return the permission that this client lacks for a query, or "" if the query is allowed.
 
-        See `coord._consensus.wire.client_messages.Ask` for the queries.
+        See `coord._consensus.wire.client_messages.QueryRequest` for the queries.
         """
         if query in ("transfer", "change"):
             return "" if self.admin else f"transfer leadership or change the membership (requires {ADMIN})"

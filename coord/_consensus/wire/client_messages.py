@@ -131,7 +131,7 @@ class Bye:
 
 @dataclass(slots=True)
 class Alive:
-    """Identifies the client's process (see `coord._platform.processes.Process`). A member on the same system ends the
+    """Identifies the client's process (see `ProcessIdentity`). A member on the same system ends the
     client's session as soon as that process dies. Sent once per connection, and not answered."""
 
     host: str
@@ -206,9 +206,9 @@ class QueryRequest:
     - "locks" (prefix, after): (names, whether there are more). In order, from the first above `after` on.
     - "leader" (lock): the holder of an election's lock: (owner, token, value, for how long it has held it), or None.
     - "hold" (lock, session, request, token, shared): whether exactly this hold exists.
-    - "pins" (lock), "stem" (session), "transaction" (id), "transactions" (after): as in `coord._client.view.View`.
+    - "pins" (lock), "stem" (session), "transaction" (id), "transactions" (after): as in `GroupView`.
     - "decided" (id): None, once that transaction is no longer an intent.
-    - "register" (ticket, kind, key, value, number): the result of that `coord._consensus.paxos.operations.Call`.
+    - "register" (ticket, kind, key, value, number): the result of that `RegisterCall`.
     - "outcome" (ticket): the result of an earlier register write.
     - "status" (): (name, role, term, leader, commit index, applied index, last index, first index, state hash, whether
       there is a quorum, age of this copy, clients). Strings, numbers, a bool; an unknown leader is "".

@@ -61,7 +61,7 @@ class _ConfigOnFirstRead:
 
 
 class LocalView:
-    """Implements `View` by reading this member's local copy of the state."""
+    """Implements `GroupView` by reading this member's local copy of the state."""
 
     def __init__(self, caller: Caller, loop: Loop) -> None:
         """Create the view. It must not be used before the loop is running."""

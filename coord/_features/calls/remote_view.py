@@ -91,7 +91,7 @@ class Position(NamedTuple):
 
 
 class RemoteView:
-    """Implements `coord._client.view.View` for a client, by querying the attached member."""
+    """Implements `coord._client.view.GroupView` for a client, by querying the attached member."""
 
     def __init__(self, caller: Caller, loop: Loop, caches: Sequence[str]) -> None:
         """Create the view. It must not be used before the loop is running."""

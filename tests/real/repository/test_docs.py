@@ -51,20 +51,25 @@ postgres://10.0.0.5/orders 30 True
 changed meanwhile: postgres://10.0.0.6/orders
 True False
 put db/url postgres://10.0.0.6/orders
+""",
+    "config-details": """\
 'workers/1' is ephemeral and belongs to another live session; nothing was changed
 busy
 False True
 """,
-    "elections": "True done True\nleads: http://10.0.0.1:8000\nfinished\nTrue True\n",
+    "elections": "done\nTrue\n",
+    "job-details": "",
     "jobs": "",
     "metrics": "",
-    "locks": """\
-reports/nightly
+    "locks": "reports/nightly\nrefunded\n",
+    "lock-details": """\
 True True True False
 True
 node held by 'node'
 True
-True
+leads: http://10.0.0.1:8000
+finished
+True True
 """,
     "members": "hello\nhello learner\n[('c', False)]\n['a']\n",
     "monitoring": "",
@@ -72,12 +77,14 @@ True
     "options": "",
     "registers": "worker-1\nworker-1\n1 10\n0 True\n",
     "schedules": "",
+    "shard-details": "{'tenants/acme': 'node'}\nTrue\n",
     "transactions": "7 ('paid',)\n1\n",
     "databases": "",
 }
 #: Pages whose code needs extra setup, and the module that tests each of them.
 ELSEWHERE = {
     "deploy": "frameworks/machines.py",
+    "deployment": "repository/test_deployment_guide.py",
     "etcd": "etcd/test_limits.py",
     "fencing": "fencing/test_guards.py",
     "index": "repository/test_readme.py",
@@ -113,26 +120,44 @@ def test_the_code_of_a_page_prints_the_expected_output(page: str, workdir: Path)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
+# elections.md
+
+
+def test_the_leader_loops_run(workdir: Path) -> None:
+    first, second, _, asynchronous = blocks(read("elections"))
+    wait = """
+for key in "poller", "refunds/poller":
+    with here.config.watch(key) as events:
+        print(next(events).value == here.name)
+here.stop()
+"""
+    swept = 'print((await anext(here.config.watch("sweeper"))).value == here.name)'
+    code = first + second + wait + asynchronous.replace("await here.wait(1)", swept)
+    assert forked_output(code, workdir) == "True\nTrue\nTrue\n"
+
+
+# ---------------------------------------------------------------------------------------------------------------------
 # shards.md
 
 #: Lets the first block poll once.
 POLL_ONCE = """
 polled.wait(60)
-here.stop()
+shards.close()
 print(polled.is_set())
 """
 #: Continues the last block until it has written a checkpoint.
 AWAIT_CHECKPOINT = """
-    with node.config.watch("offsets/", initial=True) as events:
-        print(next(iter(events)).value > 0)
+with here.config.watch("offsets/", initial=True) as events:
+    print(next(iter(events)).value > 0)
+here.stop()
 """
 
 
 def test_the_code_for_shards(workdir: Path) -> None:
-    first, tenants, checkpoint = blocks(read("shards"))
+    first, checkpoint = blocks(read("shards"))
     polling = "import threading\npolled = threading.Event()\n" + first.replace("print(", "polled.set(), (") + POLL_ONCE
-    printed = forked_output(polling + tenants + checkpoint + AWAIT_CHECKPOINT, workdir)
-    assert printed == "True\n{'tenants/acme': 'node'}\nTrue\nTrue\n"
+    printed = forked_output(polling + checkpoint + AWAIT_CHECKPOINT, workdir)
+    assert printed == "True\nTrue\n"
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -436,22 +461,22 @@ def test_every_option_has_its_real_default_and_range() -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# config-map.md
+# config-map.md and config-details.md
 
 
 def test_a_pydantic_model_is_stored_and_read_back() -> None:
     pytest.importorskip("pydantic")
-    (recipe,) = [block for block in blocks(read("config-map")) if "from pydantic" in block]
+    (recipe,) = [block for block in blocks(read("config-details")) if "from pydantic" in block]
     with coord.Node() as node:
         found: dict[str, Any] = {"config": node.config}
-        exec(compile(recipe, "docs/guides/config-map.md", "exec", dont_inherit=True), found)
+        exec(compile(recipe, "docs/reference/config-details.md", "exec", dont_inherit=True), found)
         assert (found["limit"].requests, found["limit"].window.total_seconds()) == (100, 60)
         with pytest.raises(coord.UnstorableValue, match="window"):
             node.config["limits/api"] = found["limit"].model_dump()
 
 
 def test_the_config_map_limits_match_the_code() -> None:
-    text, options = read("config-map"), coord.Options()
+    text, options = read("config-details"), coord.Options()
     for said in (
         f"1 to {KEY_BYTES_MAX} bytes in UTF-8",
         f"nested up to {DEPTH_MAX} levels deep",
@@ -465,6 +490,8 @@ def test_the_config_map_limits_match_the_code() -> None:
         f"| {options.max_keys:,} | `max_keys`",
     ):
         assert said in text
+    summary = f"{options.max_state_bytes >> 20} MiB, with values up to {options.max_value_bytes >> 10} KiB"
+    assert summary in read("config-map")
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -510,7 +537,8 @@ def test_every_file_of_a_data_directory_is_explained(workdir: Path) -> None:
 def test_the_times_of_sessions_are_the_defaults() -> None:
     options = coord.Options()
     assert (options.session_ttl, options.jeopardy, options.session_grace) == (10.0, 6.0, 45.0)
-    assert f"SUSPENDED | {options.lease:.2f} s without" in read("locks")
+    assert f"SUSPENDED | {options.lease:.2f} s without" in read("lock-details")
+    assert f"expires after {options.session_ttl:g} s (`session_ttl`)" in read("locks")
     drawn = re.findall(r">([\d.]+) s<", (DOCS / "guides" / "leases.svg").read_text(encoding="utf-8"))
     ends = (0.0, options.jeopardy, options.lease, options.session_ttl, 2 * options.session_ttl)
     assert sorted(float(seconds) for seconds in drawn) == [round(end, 2) for end in ends]

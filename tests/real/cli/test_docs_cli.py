@@ -95,8 +95,8 @@ def test_every_example_prints_the_documented_output(page: str) -> None:
         if command in ELSEWHERE:
             continue
         if "session ls" in command:
-            # A client of `doctor` may stop before it hears that its session is open, which then has to expire.
-            until(lambda: len(parsed("session", "ls", "-d", "a")) == 3, "only the members have sessions")
+            # The page shows one session for each member, and members open their sessions in the background.
+            until(lambda: len(parsed("session", "ls", "-d", "a")) == 3, "each member has a session")
         seen = printed(command)
         assert matches_page(command, seen, page), f"{command}\n{seen}"
         if command.startswith("coord transfer "):

@@ -117,6 +117,6 @@ def test_a_django_command_declares_no_schedule_and_a_run_closes_its_connection(d
 
 def test_the_guide_quotes_the_examples():
     quoted = [block.partition("\n") for block in blocks(read("integrations")) if block.startswith("# examples/")]
-    assert len(quoted) == 3
+    assert len(quoted) == 2
     for comment, _, code in quoted:
         assert code in (ROOT / comment.removeprefix("# ")).read_text()

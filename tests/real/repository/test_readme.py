@@ -12,7 +12,7 @@ import pytest
 
 import coord
 from coord.cli.commands import build_parser
-from support.pages import PAGES, ROOT, blocks, read, shell_variables, without_load_warnings
+from support.pages import DOCS, PAGES, ROOT, blocks, read, shell_variables, without_load_warnings
 from support.waiting import until
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
@@ -80,10 +80,17 @@ def test_links_resolve(target: str) -> None:
     assert (ROOT / target).is_file()
 
 
-def test_every_page_has_a_line_in_the_table() -> None:
-    listed = re.findall(r"^\| \[([\w-]+)\]\(docs/(?:\w+/)?([\w-]+)\.md\) \| ", README, re.MULTILINE)
-    assert all(name == target for name, target in listed)
-    assert sorted(name for name, _ in listed) == sorted(PAGES)
+def test_the_index_lists_every_page_once() -> None:
+    index = read("index")
+    listed = re.findall(r"\]\(([\w/-]+)\.md\)", index)
+    assert sorted(DOCS / f"{name}.md" for name in ["index", *listed]) == sorted(PAGES.values())
+    assert re.findall(r"^\w+/[\w-]+$", index, re.MULTILINE) == listed, "the toctrees differ from the lists"
+
+
+def test_the_readme_links_to_the_core_path_and_the_index() -> None:
+    core = read("index").partition("## Core path")[2].partition("\n## ")[0]
+    linked = re.findall(r"\]\(docs/(.+?)\)", README.partition("## Documentation")[2])
+    assert linked == [*re.findall(r"\]\((.+?)\)", core), "index.md"]
 
 
 def test_the_results_match_the_performance_page() -> None:

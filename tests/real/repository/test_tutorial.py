@@ -103,7 +103,7 @@ def test_the_tutorial_works_as_written(reader: Reader) -> None:
     shown = reader.types(look)
     pattern = re.sub(r"[\d:]+", r"[\\d:]+", blocks(page, "text")[0])
     assert re.match(pattern, shown), shown
-    assert re.search(r"^reports .* done ", reader.types(list_runs), re.MULTILINE)
+    until(lambda: re.search(r"^reports .* succeeded ", reader.types(list_runs), re.MULTILINE), "a run is listed")
     reader.types(kill)
     done = len(reader.sees("reports.txt", 1))
     reader.sees("reports.txt", done + 2)

@@ -1,0 +1,139 @@
+"""Run the files and commands of the deployment guide under real servers.
+
+Differences from the page: paths are temporary, servers listen on Unix sockets or loopback, and waits are shorter.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import coord
+from frameworks.server import Server
+from support.pages import blocks, read, run_shell
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
+
+PAGE = read("deployment")
+MAIN, COORDINATION, WSGI, TASKS, CONTAINER = blocks(PAGE)
+UVICORN, GUNICORN, KEYGEN, LOCAL_COMMANDS, REMOTE_COMMAND = blocks(PAGE, "sh")
+JOBS = """
+import os
+from coordination import here
+
+@here.schedule("report", 1)
+def report(due):
+    os.write(1, f"job ran in {os.getpid()}\\n".encode())
+"""
+
+
+@pytest.fixture
+def workdir(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """Change to a temporary directory whose path is short enough for Unix sockets."""
+    with tempfile.TemporaryDirectory(prefix="coord") as path, monkeypatch.context() as patch:
+        patch.chdir(path)
+        yield Path(path)
+
+
+def replace(text: str, changes: dict[str, str]) -> str:
+    for old, new in changes.items():
+        assert old in text
+        text = text.replace(old, new)
+    return text
+
+
+def server_command(block: str) -> list[str]:
+    return shlex.split(replace(block.splitlines()[-1], {"--workers 4": "--workers 2"}))
+
+
+def start_uvicorn(workdir: Path, code: str, **variables: str) -> Server:
+    pytest.importorskip("fastapi")
+    (workdir / "main.py").write_text(code)
+    return Server(workdir, *server_command(UVICORN), "--uds", "{socket}", variables=variables)
+
+
+def wait_for_workers(server: Server) -> None:
+    until(lambda: server.log().count("Application startup complete") == 2, "both workers have started")
+
+
+def job_pid(server: Server) -> int:
+    return int(until(lambda: re.findall(r"job ran in (\d+)\n", server.log()), "the job runs")[0])
+
+
+def check_clean_exit(server: Server) -> None:
+    assert server.stop() == 0
+    assert "Traceback" not in server.log()
+
+
+def test_the_fastapi_service(workdir: Path) -> None:
+    httpx = pytest.importorskip("httpx")
+    with start_uvicorn(workdir, replace(MAIN, {'"report", 10': '"report", 1', "timeout=5": "timeout=0.5"})) as server:
+        wait_for_workers(server)
+        with (
+            coord.open(data_dir=workdir / "shared", registry=None) as here,
+            httpx.Client(transport=httpx.HTTPTransport(uds=str(server.socket)), timeout=MAX_WAIT) as web,
+        ):
+            until(lambda: "reports/last" in here.config, "the job runs")
+            leaders = until(lambda: re.findall(r"([\w-]+) polls for orders", server.log()), "the leader loop runs")
+            assert len(set(leaders)) == 1
+            url = "http://localhost/charge/ada"
+            with here.lock("customer/ada"):
+                assert web.post(url).status_code == 503
+            until(lambda: web.post(url).json() == {"charged": "ada"}, "the request gets the lock")
+        assert re.search(r"^report ", run_shell(LOCAL_COMMANDS, workdir), re.MULTILINE)
+        check_clean_exit(server)
+
+
+def test_a_gunicorn_worker_runs_the_job(workdir: Path) -> None:
+    pytest.importorskip("gunicorn")
+    wsgi = f"from wsgiref.simple_server import demo_app as application\n{WSGI}"
+    for name, code in {"coordination.py": COORDINATION, "jobs.py": JOBS, "wsgi.py": wsgi}.items():
+        (workdir / name).write_text(code)
+    # gunicorn creates its control socket in one of these directories.
+    variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(workdir))
+    with Server(workdir, *server_command(GUNICORN), "--bind", "unix:{socket}", variables=variables) as server:
+        assert job_pid(server) != server.process.pid
+        check_clean_exit(server)
+
+
+def test_the_main_process_of_celery_runs_the_job(workdir: Path) -> None:
+    pytest.importorskip("celery")
+    tasks = f'from celery import Celery\napp = Celery(broker="memory://")\n{TASKS}'
+    for name, code in {"coordination.py": COORDINATION, "jobs.py": JOBS, "tasks.py": tasks}.items():
+        (workdir / name).write_text(code)
+    with Server(workdir, "celery", "-A", "tasks", "worker", "--concurrency", "1") as server:
+        assert job_pid(server) == server.process.pid
+
+
+def test_the_first_container_starts_a_group(workdir: Path) -> None:
+    httpx = pytest.importorskip("httpx")
+    port, metrics = free_port(), f"127.0.0.1:{free_port()}"
+    seeds = {"orders-coord:7400": f"localhost:{port}"}
+    loopback = {'"0.0.0.0:9464"': f'"{metrics}", bind="tcp://127.0.0.1:{port}"'}
+    call = replace(CONTAINER, {"/state/coord": "state", **seeds, **loopback})
+    code = replace(MAIN, {'here = coord.aio.open(data_dir="shared")': call})
+    secret = run_shell(KEYGEN + "printenv COORD_SECRET", workdir).split()[-1]
+    with (
+        start_uvicorn(workdir, code, COORD_SECRET=secret) as server,
+        httpx.Client(base_url=f"http://{metrics}", timeout=MAX_WAIT, trust_env=False) as web,
+    ):
+        wait_for_workers(server)
+        until(lambda: web.get("/readyz").is_success, "the container is ready")
+        paths = re.findall(r"^\| `(/\w*)` \|", PAGE, re.MULTILINE)
+        assert [web.get(path).status_code for path in paths] == [200] * 4
+        until(lambda: "report" in run_shell(replace(REMOTE_COMMAND, seeds), workdir), "the command lists the job")
+        check_clean_exit(server)
+
+
+def test_the_container_settings_match_the_kubernetes_guide() -> None:
+    """That guide's files are tested on a real cluster."""
+    kubernetes = read("kubernetes")
+    argument = re.compile(r"^    (?!data_dir|on_fork)(\w+=\S+),", re.MULTILINE)
+    assert argument.findall(CONTAINER) == argument.findall(blocks(kubernetes)[0]) != []
+    (grace,) = re.findall(r"terminationGracePeriodSeconds: (\d+)", kubernetes)
+    assert f"allows {grace} s" in PAGE

@@ -38,7 +38,8 @@ class Reader:
             stderr=subprocess.STDOUT,
             text=True,
             cwd=home,
-            env={**shell_variables(home), "HOME": str(home)},
+            # Unbuffered, print() writes word by word, and the test could read half a line.
+            env={**shell_variables(home), "HOME": str(home), "PYTHONUNBUFFERED": ""},
             start_new_session=True,
         )
 

@@ -16,7 +16,7 @@ from support.pages import PAGES, blocks
 #: A name, a dotted name or a call without arguments.
 QUOTED = re.compile(r"(?<!`)`([A-Za-z_]\w*(?:\.[A-Za-z_]\w*)*)(?:\(\))?`")
 LOGGERS = {name for path in SOURCES.values() for name in re.findall(r'Log\("(coord\.\w+)"', text(path))}
-#: Names from other software, which the source mentions without using them.
+#: Quoted words that the code need not contain: names from other software, and example values.
 FOREIGN = set((ROOT / "tests/pure/repository/foreign_names.txt").read_text().split())
 
 

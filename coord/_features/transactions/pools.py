@@ -7,11 +7,18 @@ from __future__ import annotations
 
 import gc
 import sys
-from collections.abc import Callable
+import weakref
+from collections.abc import Callable, Iterator
+from types import CodeType, FunctionType
 from typing import Any
 
 from coord._platform.callbacks import implementation
 from coord.errors import ConfigurationError
+
+#: The search for a psycopg2 pool stops after this many objects.
+_OBJECTS_MAX = 200_000
+#: The search skips containers with more references than this, so that a cache cannot use up `_OBJECTS_MAX`.
+_REFERENCES_MAX = 10_000
 
 
 class PoolFinder:
@@ -41,8 +48,7 @@ class PoolFinder:
 
     def pool_of(self, connection: Any, connect: Callable[[], Any]) -> Any:
         """Return the pool to which `connection` must be returned with `putconn`, or None if it should be closed."""
-        pool = getattr(connection, "_pool", None)
-        if isinstance(pool, loaded_class("psycopg_pool.base", "BasePool")):
+        if (pool := _psycopg_pool_of(connection)) is not None:
             return pool
         if not isinstance(connection, loaded_class("psycopg2.extensions", "connection")):
             return None
@@ -50,7 +56,7 @@ class PoolFinder:
             if _has_lent(pool, connection):
                 return pool
         if not self._is_unpooled:
-            self._psycopg2_pool = pool = next((one for one in _psycopg2_pools() if _has_lent(one, connection)), None)
+            self._psycopg2_pool = pool = _psycopg2_pool_of(connection, connect)
             self._is_unpooled = pool is None
             return pool
         return None
@@ -62,23 +68,54 @@ def loaded_class(module: str, name: str) -> Any:
     return getattr(sys.modules.get(module), name, ())
 
 
+def _psycopg_pool_of(connection: Any) -> Any:
+    """Return the pool of a psycopg 3 connection, or None. psycopg has no public API for this."""
+    pool = getattr(connection, "_pool", None)
+    return pool if isinstance(pool, loaded_class("psycopg_pool.base", "BasePool")) else None
+
+
 def _has_lent(pool: Any, connection: Any) -> bool:
+    """Return whether `pool` is the psycopg2 pool of `connection`. The only public check is to call `putconn`."""
     is_pool = issubclass(type(pool), loaded_class("psycopg2.pool", "AbstractConnectionPool"))
     return is_pool and id(connection) in getattr(pool, "_rused", ())
 
 
-def _psycopg2_pools() -> list[Any]:
-    """Scan the heap for psycopg2 pools. Callers must cache the result, because the scan is expensive.
+def _psycopg2_pool_of(connection: Any, connect: Callable[[], Any]) -> Any:
+    """Search the objects that `connect` refers to, nearest first, and return the pool of `connection` or None.
 
-    The result may also contain other objects. It omits pools that were created before a `gc.freeze()`.
-
-    There is no other way to tell `lambda: pool.getconn()` from `lambda: psycopg2.connect()`: the pool lends plain
-    connections, which have no reference to it.
+    A psycopg2 connection has no reference to its pool, so the results of `lambda: pool.getconn()` and
+    `lambda: psycopg2.connect()` are indistinguishable.
     """
-    base = loaded_class("psycopg2.pool", "AbstractConnectionPool")
-    if not base:
-        return []
-    classes = [base]
-    for kind in classes:
-        classes += kind.__subclasses__()
-    return gc.get_referrers(*classes)
+    if "psycopg2.pool" not in sys.modules:
+        return None
+    queue, seen = [connect], {id(connect)}
+    for candidate in queue:
+        if _has_lent(candidate, connection):
+            return candidate
+        if len(queue) < _OBJECTS_MAX and len(references := _references(candidate)) <= _REFERENCES_MAX:
+            new = {id(each): each for each in references if gc.is_tracked(each) and id(each) not in seen}
+            seen.update(new)
+            queue += new.values()
+    return None
+
+
+def _references(obj: Any) -> list[Any]:
+    """Return the objects that `obj` refers to. For a function, include only the globals and modules that it names."""
+    if type(obj) is weakref.ref:
+        return [obj()]
+    if type(obj) is not FunctionType:
+        return gc.get_referents(obj)
+    found: list[Any] = [obj.__closure__, obj.__defaults__, obj.__kwdefaults__, vars(obj)]
+    path = str(obj.__globals__.get("__name__")).split(".")
+    for name in _names(obj.__code__):
+        found.append(obj.__globals__.get(name))
+        # An import inside the function may be absolute, or relative to any parent package.
+        found += (sys.modules.get(".".join([*path[:depth], name])) for depth in range(len(path) + 1))
+    return found
+
+
+def _names(code: CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _names(constant)

@@ -78,8 +78,8 @@ class NodeCollector(Collector):
 
     def _shown_through_files(self) -> bool:
         """Return whether the registry already exports the files that `coord.metrics.multiprocess` writes."""
-        collectors = getattr(self._registry and self._registry(), "_collector_to_names", ())
-        return is_multiprocess() and any(isinstance(one, MultiProcessCollector) for one in list(collectors))
+        collectors = _collectors_of(self._registry and self._registry())
+        return is_multiprocess() and any(isinstance(one, MultiProcessCollector) for one in collectors)
 
     def _read(self) -> dict[str, dict[Key, float]]:
         """Read the metric values of all nodes, and return them grouped by metric family.
@@ -176,10 +176,16 @@ def unregister(source: MetricsSource, registry: CollectorRegistry) -> None:
                 logger.debug("The collector was already unregistered.")
 
 
+def _collectors_of(registry: object) -> list[Collector]:
+    """Return the collectors of `registry`, which may be None. prometheus_client has no public API for this."""
+    return list(getattr(registry, "_collector_to_names", ()))
+
+
 def _is_free(registry: CollectorRegistry) -> bool:
     """Return whether the registry's lock is available.
 
     Returns False in a signal handler that interrupted the lock's holder, where waiting for the lock would deadlock.
+    The registry's public methods have no timeout, so this function uses the private lock.
     """
     lock = getattr(registry, "_lock", None)
     if lock is None:

@@ -24,8 +24,14 @@ from coord.transports.probe import PENDING, REFUSED, Greeting, Probe
 
 _log = Log("coord.net")
 
+
+def _extension_path() -> str | None:
+    """Return the file of pyzmq's Cython extension, or None for another backend. The module has no public name."""
+    return getattr(sys.modules.get("zmq.backend.cython._zmq"), "__file__", None)
+
+
 # Look the symbol up through pyzmq's extension, because the process may have loaded another libzmq too.
-_extension = getattr(sys.modules.get("zmq.backend.cython._zmq"), "__file__", None)
+_extension = _extension_path()
 _zmq_send: Any = nonblocking.find(_extension, "zmq_send") if _extension else None
 
 _EVENTS, _POLLIN, _NOBLOCK = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.NOBLOCK)

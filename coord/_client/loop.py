@@ -404,7 +404,10 @@ class Loop:
         if is_awaited() or threading.current_thread() is self.dispatcher.thread:
             return True
         asyncio = sys.modules.get("asyncio")
-        return asyncio is not None and asyncio._get_running_loop() is not None
+        try:
+            return asyncio is not None and asyncio.get_running_loop() is not None
+        except RuntimeError:
+            return False
 
     def wait_stopped(self, timeout: float | None = None) -> bool:
         """Block until the loop thread has ended, or until `stop` has given up waiting for it.

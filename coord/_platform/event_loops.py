@@ -91,7 +91,10 @@ def outcome_of(work: Future[T]) -> asyncio.Future[T]:
 
 def running_event_loop() -> asyncio.AbstractEventLoop | None:
     """Return the event loop that runs in this thread, if there is one."""
-    return asyncio._get_running_loop()
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
 
 
 def when_set(event: threading.Event, listener: Callable[[], None]) -> Callable[[], None]:

@@ -274,7 +274,8 @@ class ReentrantEvent(threading.Event):
 
     def __init__(self) -> None:
         super().__init__()
-        self._cond = threading.Condition(threading.RLock())
+        # Event has no public way to choose its lock, so replace its condition.
+        self._cond = self._reentrant = threading.Condition(threading.RLock())
         #: Called by `set`, in its thread. They must not block.
         self.listeners: list[Callable[[], None]] = []
 
@@ -287,8 +288,8 @@ class ReentrantEvent(threading.Event):
         cancellation = _cancellations.get(threading.get_ident())
         if cancellation is None:
             return wait_in_slices(super().wait, timeout)
-        with self._cond:
-            return bool(cancellation.wait(self._cond, self.is_set, timeout))
+        with self._reentrant:
+            return bool(cancellation.wait(self._reentrant, self.is_set, timeout))
 
 
 def copy_error(error: CoordError) -> CoordError:

@@ -18,6 +18,7 @@ from coord.cli import load
 from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
 from coord.cli.load import Histogram, Result
 from coord.cli.output import DIM, GREEN, RED, Canvas, bar, print_json, style, table
+from coord.cli.subparsers import Subparsers
 from coord.client import Client, connect
 
 CALLS = {"put": load.puts, "read": load.reads, "lock": load.own_lock}
@@ -37,7 +38,7 @@ _BAR_WIDTH = 40
 _DRAW_SECONDS = 0.1
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "bench",
         help="measure the group's throughput and latency",

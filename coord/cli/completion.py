@@ -8,9 +8,10 @@ from __future__ import annotations
 import argparse
 import shlex
 from collections.abc import Iterator, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from coord._backends.control.errors import OK
+from coord.cli.subparsers import Subparsers
 
 _DESCRIPTION = """\
 Print a script that completes commands, options and file names in your shell. Add this line to ~/.bashrc:
@@ -22,7 +23,7 @@ or in ~/.zshrc, after compinit:
   eval "$(coord completion zsh)\""""
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "completion",
         help="print a completion script for bash or zsh",
@@ -60,12 +61,12 @@ def places(parser: argparse.ArgumentParser, place: str = "") -> Iterator[tuple[s
     option name (`lock run -`), and the program to run (`lock run --`).
     """
     options, words, names = {}, {}, ""
-    for action in parser._actions:
-        about = argparse.HelpFormatter("coord")._expand_help(action) if action.help else ""
+    for action in _actions_of(parser):
+        about = (action.help or "") % {**vars(action), "prog": "coord"}
         choices = dict.fromkeys(map(str, action.choices or ()), "")
-        if isinstance(action, argparse._SubParsersAction):
-            words.update({each.dest: each.help or "" for each in action._choices_actions})
-            for name, command in action.choices.items():
+        if action.nargs == argparse.PARSER:
+            words.update(_command_help(action))
+            for name, command in _commands(parser).items():
                 yield from places(command, f"{place} {name}".lstrip())
         elif action.option_strings:
             for option in action.option_strings:
@@ -84,8 +85,23 @@ def places(parser: argparse.ArgumentParser, place: str = "") -> Iterator[tuple[s
 
 def _groups(parser: argparse.ArgumentParser) -> list[str]:
     """Return the commands that have subcommands."""
-    (commands,) = (action for action in parser._actions if isinstance(action, argparse._SubParsersAction))
-    return [name for name, command in commands.choices.items() if command._subparsers is not None]
+    return [name for name, command in _commands(parser).items() if _commands(command)]
+
+
+def _commands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+    """Return the parsers of the subcommands by name."""
+    choices: Any = next((action.choices for action in _actions_of(parser) if action.nargs == argparse.PARSER), {})
+    return dict(choices)
+
+
+def _actions_of(parser: argparse.ArgumentParser) -> list[argparse.Action]:
+    """Return the arguments of `parser`. argparse has no public API to list them."""
+    return parser._actions
+
+
+def _command_help(subparsers: Any) -> dict[str, str]:
+    """Return the help text of each subcommand. argparse exposes it only as part of a formatted page."""
+    return {each.dest: each.help or "" for each in subparsers._choices_actions}
 
 
 def _cases(parser: argparse.ArgumentParser) -> str:

@@ -13,9 +13,10 @@ from coord.cli.control import add_node_arguments, add_timeout, client_of, second
 from coord.cli.json_values import from_json
 from coord.cli.output import complain, print_json, print_value, printable, show_value
 from coord.cli.reading import reader_of
+from coord.cli.subparsers import Subparsers
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "get",
         help="print a key's value; exits with 1 if the key does not exist",

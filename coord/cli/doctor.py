@@ -28,6 +28,7 @@ from coord.cli.measure import ClockRate, holder_of, host_lag, hosts_of, member_l
 from coord.cli.node import make
 from coord.cli.output import DIM, GREEN, RED, YELLOW, can_show, print_json, printable, style
 from coord.cli.settings import NodeSettings, add_arguments, settings_of
+from coord.cli.subparsers import Subparsers
 from coord.errors import ConfigurationError, Unavailable
 from coord.options import Options
 from coord.peer_list import DnsName
@@ -43,7 +44,7 @@ _WIDTH_MAX = 120
 _ANSWER_SECONDS = 5.0
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "doctor",
         help="check a member's machine and settings",

@@ -12,9 +12,10 @@ from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, table
 from coord.cli.reading import reader_of
 from coord.cli.status import UNKNOWN, for_json
+from coord.cli.subparsers import Subparsers
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("members", help="list the names and addresses of all members")
     add_node_arguments(parser)
     parser.set_defaults(func=members)

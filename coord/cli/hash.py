@@ -20,6 +20,7 @@ from coord._consensus.raft.quorum import majority
 from coord._platform.clock import clock
 from coord.cli.control import add_node_arguments, add_timeout, addresses_of
 from coord.cli.output import complain, print_json, printable, table
+from coord.cli.subparsers import Subparsers
 from coord.transports.address import Address
 
 DIVERGED, NOT_COMPARABLE = FAILED, NO_QUORUM
@@ -30,7 +31,7 @@ _PAUSE_SECONDS = 0.1
 Hashes = dict[int, dict[str, str]]
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "hash",
         help="check that the members have the same state hash",

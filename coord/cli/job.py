@@ -27,6 +27,7 @@ from coord.cli import job_output
 from coord.cli.control import add_node_arguments, seconds
 from coord.cli.job_store import job_store_of
 from coord.cli.output import print_json
+from coord.cli.subparsers import Subparsers
 
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _PART = r"(\d+(?:\.\d+)?)([smhd])"
@@ -34,7 +35,7 @@ _PART = r"(\d+(?:\.\d+)?)([smhd])"
 _Action = Callable[[JobStore, argparse.Namespace], int]
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     group = subparsers.add_parser("job", help="list, pause, resume, run, cancel or remove jobs")
     commands = group.add_subparsers(title="commands", metavar="COMMAND", required=True)
 

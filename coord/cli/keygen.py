@@ -7,9 +7,10 @@ import argparse
 from coord._backends.control.errors import FAILED, OK
 from coord._consensus.security.keys import generate
 from coord.cli.output import complain
+from coord.cli.subparsers import Subparsers
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "keygen",
         help="generate a key for encryption and authentication",

@@ -16,6 +16,7 @@ from coord.cli.init import fork_if_pid_1
 from coord.cli.output import complain, print_json, printable, table
 from coord.cli.reading import reader_of
 from coord.cli.session import SESSION_END_HELP, end_all, sessions
+from coord.cli.subparsers import Subparsers
 from coord.cli.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
 
 #: Extra seconds to wait for the node's response, beyond the request's timeout.
@@ -29,7 +30,7 @@ COORD_LOCK_NAME, COORD_SEQUENCER and COORD_LOCK_TOKEN are set in the command's e
 with each grant. Pass it to the protected resource, so that the resource can reject stale holders."""
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("lock", help="list locks, run a command under a lock, or release a lock")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 

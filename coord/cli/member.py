@@ -7,6 +7,7 @@ import argparse
 from coord._backends.control.errors import OK
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json
+from coord.cli.subparsers import Subparsers
 
 _ADD = """You can run this on any node of the group. Before or afterwards, start the new member with an empty directory:
 
@@ -24,7 +25,7 @@ _FORCE = (
 )
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("member", help="add, promote, demote, remove or replace a member of a running group")
     changes = parser.add_subparsers(title="changes", metavar="CHANGE", required=True)
 
@@ -42,9 +43,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     replace.add_argument("--force", action="store_true", help=_FORCE)
 
 
-def _parser(
-    changes: argparse._SubParsersAction[argparse.ArgumentParser], change: str, text: str, more: str = ""
-) -> argparse.ArgumentParser:
+def _parser(changes: Subparsers, change: str, text: str, more: str = "") -> argparse.ArgumentParser:
     parser = changes.add_parser(
         change,
         help=text,

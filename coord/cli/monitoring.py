@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import argparse
 import json
 
 from coord._backends.control.errors import OK
+from coord.cli.subparsers import Subparsers
 from coord.metrics import alerts, dashboard
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "monitoring",
         help="print Prometheus alert rules, a scrape configuration, or a Grafana dashboard",

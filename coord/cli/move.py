@@ -22,6 +22,7 @@ from coord._consensus.machine.move import MoveProgress
 from coord._platform.clock import clock
 from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
 from coord.cli.output import complain, print_json, printable
+from coord.cli.subparsers import Subparsers
 from coord.errors import CoordError
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ _POLL_SECONDS = 0.5
 _KEYS_SECONDS = 600.0
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "move",
         help="close the group and migrate its keys to an etcd cluster",

@@ -23,6 +23,7 @@ from coord._platform.shutdown import LEAVE_SECONDS
 from coord._platform.threads import SIGNAL_CHECK_SECONDS
 from coord.cli.output import complain, printable
 from coord.cli.settings import NodeSettings, add_arguments, settings_of
+from coord.cli.subparsers import Subparsers
 from coord.contrib import systemd
 from coord.errors import CoordError
 from coord.node import Node
@@ -32,7 +33,7 @@ from coord.transports.address import Address
 _STOP_SECONDS = 5.0
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "node",
         help="run a member of a group until SIGTERM or Ctrl-C",

@@ -25,6 +25,7 @@ from coord.cli.job_store import ANSWER_SECONDS, ControlStore
 from coord.cli.once_connection import connect
 from coord.cli.once_ls import ls
 from coord.cli.output import complain
+from coord.cli.subparsers import Subparsers
 from coord.cli.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
 from coord.errors import Conflict
 
@@ -50,7 +51,7 @@ and COORD_LOCK_TOKEN are set in the command's environment.
 If the group's only member is not running, coord starts that member from DIR temporarily."""
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("once", help="run a command once per period, or list job runs")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 

@@ -14,6 +14,7 @@ from coord._consensus.machine.commands import set_epoch
 from coord._consensus.storage.offline import StoppedDirectory, open_stopped
 from coord.cli.control import data_dir_variable
 from coord.cli.output import print_json, printable
+from coord.cli.subparsers import Subparsers
 
 _DESCRIPTION = """\
 Use this only if a majority of the members and their disks are permanently lost. It converts the data directory of a
@@ -24,7 +25,7 @@ If several members survive, run --dry-run on each. Choose the member whose last 
 ties by the highest last index."""
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "recover",
         help="create a new group from a surviving member",

@@ -8,9 +8,10 @@ from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.config import print_entry, value_of
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, printable
+from coord.cli.subparsers import Subparsers
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("register", help="read, set or list registers, or delete a decision")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 

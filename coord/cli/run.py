@@ -11,6 +11,7 @@ from coord.cli.child import NOT_RUNNABLE, Child, Signals, find
 from coord.cli.control import add_node_arguments, client_of
 from coord.cli.init import fork_if_pid_1
 from coord.cli.output import Interrupted
+from coord.cli.subparsers import Subparsers
 from coord.cli.supervisor import (
     TERMINATION_HELP,
     CommandResult,
@@ -49,7 +50,7 @@ environment. The fencing token increases with each leader. Pass it to the resour
 they can reject stale leaders."""
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "run-if-leader",
         help="run a command while this machine is the leader of an election",

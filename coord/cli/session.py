@@ -10,6 +10,7 @@ from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, printable, table
 from coord.cli.reading import reader_of
+from coord.cli.subparsers import Subparsers
 
 SESSION_END_HELP = """\
 The group stops renewing the session. Its locks can be granted again after the session TTL (10 seconds by default)
@@ -17,7 +18,7 @@ plus the lock-delay, so an owner that is still alive learns of the loss first. E
 released. The owner then opens a new session."""
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("session", help="list the sessions with their locks, or end a session")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 

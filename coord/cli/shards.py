@@ -17,12 +17,13 @@ from coord._consensus.wire.shard_summary import ShardSummary, StoredSet, read_se
 from coord.cli.control import add_node_arguments
 from coord.cli.output import print_json, table
 from coord.cli.reading import reader_of
+from coord.cli.subparsers import Subparsers
 
 #: Seconds to wait for each part of a listing.
 _TIMEOUT = 60.0
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("shards", help="list the shard sets, or the owners of a set's items")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     parser = commands.add_parser(

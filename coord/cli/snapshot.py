@@ -37,6 +37,7 @@ from coord._consensus.storage.offline import open_stopped
 from coord._consensus.wire.frame import fingerprint
 from coord.cli.control import add_timeout, addresses_of, data_dir_of
 from coord.cli.output import print_json, printable, table
+from coord.cli.subparsers import Subparsers
 from coord.node import Node
 
 MAGIC, END_MAGIC = b"coordsav", b"coordend"
@@ -65,7 +66,7 @@ _HAS_REGISTERS = (
 )
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("snapshot", help="save, inspect or restore a backup of the group's state")
     actions = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     _add_save(actions)
@@ -81,7 +82,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
     _add_restore(actions)
 
 
-def _add_save(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def _add_save(actions: Subparsers) -> None:
     parser = actions.add_parser(
         "save",
         help="save the state of the group to a file",
@@ -103,7 +104,7 @@ def _add_save(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
     parser.set_defaults(func=save)
 
 
-def _add_restore(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def _add_restore(actions: Subparsers) -> None:
     parser = actions.add_parser(
         "restore",
         help="create a data directory for a new group from a backup",

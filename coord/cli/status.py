@@ -19,6 +19,7 @@ from coord._backends.control.errors import OK, TIMEOUT, USAGE, CommandError
 from coord._platform.clock import clock
 from coord.cli.control import add_node_arguments, addresses_of, seconds
 from coord.cli.output import BOLD, GREEN, RED, YELLOW, Canvas, complain, print_json, printable, style, table
+from coord.cli.subparsers import Subparsers
 from coord.transports.address import Address
 
 _HEADER = ("NAME", "ROLE", "TERM", "ALIVE", "MATCH", "LAG", "APPLIED", "HASH", "ADDRESS")
@@ -32,7 +33,7 @@ _INTERVAL_MIN_SECONDS = 0.1
 Reply = dict[str, Any]
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "status",
         help="show the status of the group",

@@ -8,6 +8,7 @@ from typing import Any
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, printable, table
+from coord.cli.subparsers import Subparsers
 
 _RESOLVE_HELP = """\
 Without options, this command is always safe. Use the options only if no worker can reach a database any more, or if
@@ -18,7 +19,7 @@ _FOREIGN = (
 )
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("txn", help="list, inspect or resolve in-doubt transactions")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     for func, about in (

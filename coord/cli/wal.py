@@ -25,6 +25,7 @@ from coord._consensus.storage.records import (
 from coord._consensus.storage.recovery import is_segment_name, read_log
 from coord._consensus.storage.snapshots import DamagedSnapshot, is_snapshot_name, read_meta, verify_content
 from coord._platform.strings import printable
+from coord.cli.subparsers import Subparsers
 
 OK, DAMAGED, USAGE = 0, 1, 2
 #: A running member may delete a segment during a read, in which case the whole read is retried.
@@ -36,7 +37,7 @@ Row = dict[str, object]
 _DESCRIPTION = "Print or verify the log of a running or stopped member. The data directory is not modified."
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     """Add the `wal` command, with its `dump` and `verify` subcommands."""
     parser = subparsers.add_parser(
         "wal",

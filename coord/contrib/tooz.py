@@ -63,8 +63,10 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
     )
 
     def __init__(self, member_id: bytes, parsed_url: Any, options: dict[str, Any]) -> None:
-        super().__init__(_bytes(member_id), parsed_url, options)
-        hosts = [parsed_url.netloc, *self._options.get("hosts", "").split(",")]
+        self._own_id = _bytes(member_id)
+        super().__init__(self._own_id, parsed_url, options)
+        self._url_options = utils.collapse(options)
+        hosts = [parsed_url.netloc, *self._url_options.get("hosts", "").split(",")]
         self._addresses = [f"tcp://{host}" for host in hosts if host]
         self._group = parsed_url.path.strip("/") or "coord"
         self._client: Client | None = None
@@ -82,8 +84,16 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
     def _config(self) -> ConfigMap:
         return self.client.config
 
+    def _groups_to_leave(self) -> Any:
+        """Return the set of groups that tooz leaves in `stop`. Drivers must update it, but it has no public name."""
+        return self._joined_groups
+
+    def _election_hooks(self) -> Any:
+        """Return the callbacks of `watch_elected_as_leader` by group. tooz has no public API to read them."""
+        return self._hooks_elected_leader
+
     def _start(self) -> None:
-        options = self._options
+        options = self._url_options
         try:
             timeout = float(options.get("timeout", _START_SECONDS))
         except ValueError:
@@ -136,7 +146,7 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
 
     def join_group(self, group_id: bytes, capabilities: Any = None) -> Any:
         def join() -> None:
-            member = _member_key(group_id, self._member_id)
+            member = _member_key(group_id, self._own_id)
             with self._lock_of(group_id, shared=True) as hold:
                 if self._config.get(_member_key(group_id), linearizable=True) is None:
                     raise coordination.GroupNotCreated(group_id)
@@ -146,16 +156,16 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
                         change.require_revision(member, ABSENT)
                         change.put(member, utils.dumps(capabilities), ephemeral=True)
                 except Conflict:
-                    raise coordination.MemberAlreadyExist(group_id, self._member_id) from None
-            self._joined_groups.add(group_id)
+                    raise coordination.MemberAlreadyExist(group_id, self._own_id) from None
+            self._groups_to_leave().add(group_id)
 
         return self._begin(join)
 
     def leave_group(self, group_id: bytes) -> Any:
         def leave() -> None:
-            self._joined_groups.discard(group_id)
-            if not self._config.delete(_member_key(group_id, self._member_id)):
-                raise coordination.MemberNotJoined(group_id, self._member_id)
+            self._groups_to_leave().discard(group_id)
+            if not self._config.delete(_member_key(group_id, self._own_id)):
+                raise coordination.MemberNotJoined(group_id, self._own_id)
 
         return self._begin(leave)
 
@@ -172,13 +182,13 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
         return self._begin(lambda: {"capabilities": self._capabilities(group_id, member_id)})
 
     def update_capabilities(self, group_id: bytes, capabilities: Any) -> Any:
-        member = _member_key(group_id, self._member_id)
+        member = _member_key(group_id, self._own_id)
 
         def update() -> None:
             while True:
                 found = self._config.entry(member, linearizable=True)
                 if found is None:
-                    raise coordination.MemberNotJoined(group_id, self._member_id)
+                    raise coordination.MemberNotJoined(group_id, self._own_id)
                 with suppress(Conflict):  # another thread has updated it, or left, in between
                     value = utils.dumps(capabilities)
                     self._config.compare_and_set(member, value, revision=found.revision, ephemeral=True)
@@ -204,6 +214,7 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
         return utils.loads(found)
 
     def _begin(self, function: Callable[[], T]) -> Any:
+        """Run `function` on the executor that tooz starts and stops for its drivers, which has no public name."""
         return coordination.CoordinatorResult(self._executor.submit(function), translated)
 
     # -- leaders
@@ -214,7 +225,7 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
         return result
 
     def run_elect_coordinator(self) -> None:
-        for group_id, hooks in list(self._hooks_elected_leader.items()):
+        for group_id, hooks in list(self._election_hooks().items()):
             led = self._leading.get(group_id)
             if led is not None and led.held():
                 continue
@@ -224,9 +235,9 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
                     continue
                 with _released_on_error(hold), self._config.transaction() as change:
                     change.require(hold)
-                    change.put(f"tooz-leader/{_quoted(group_id)}", self._member_id, ephemeral=True)
+                    change.put(f"tooz-leader/{_quoted(group_id)}", self._own_id, ephemeral=True)
             self._leading[group_id] = hold
-            hooks.run(coordination.LeaderElected(group_id, self._member_id))
+            hooks.run(coordination.LeaderElected(group_id, self._own_id))
 
     def get_leader(self, group_id: bytes) -> Any:
         return self._begin(lambda: self._config.get(f"tooz-leader/{_quoted(group_id)}", linearizable=True))

@@ -216,18 +216,28 @@ def _task_child() -> Exemption | None:
     for name in ("multiprocessing.process", "billiard.process"):
         if (current := getattr(sys.modules.get(name), "current_process", None)) is None:
             continue
-        if getattr(getattr(current(), "_target", None), "__module__", "") in _POOLS:
+        if _target_module(current()) in _POOLS:
             return Exemption("it is a pool process", _CHILD_SECONDS)
     # A spawned child learns what it is for only after it has imported the main module. A fork server never does.
     process = sys.modules.get("multiprocessing.process")
-    if process is not None and getattr(process, "_parent_process", True) is None:
+    if process is not None and hasattr(process, "parent_process") and process.parent_process() is None:
         main = getattr(sys.modules.get("__main__"), "__name__", "")
-        if main == "__mp_main__" or getattr(process.current_process(), "_inheriting", False):
+        if main == "__mp_main__" or _is_importing_main(process.current_process()):
             return Exemption("multiprocessing has only imported the main module in it")
     # RQ sets the variable in the parent too.
     if "RQ_JOB_ID" in os.environ and any(worker.is_horse for worker in _instances("rq.worker", "BaseWorker")):
         return Exemption("it runs a single RQ job", _CHILD_SECONDS)
     return None
+
+
+def _target_module(process: object) -> str:
+    """Return the module of the function that `process` runs. No public attribute identifies a pool's process."""
+    return getattr(getattr(process, "_target", None), "__module__", "")
+
+
+def _is_importing_main(process: object) -> bool:
+    """Return whether a spawned child is still importing the main module. multiprocessing has no public API for this."""
+    return getattr(process, "_inheriting", False)
 
 
 def _django_command() -> Exemption | None:

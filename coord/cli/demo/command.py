@@ -17,6 +17,7 @@ from coord._platform.clock import clock
 from coord.cli.demo.processes import DemoGroup
 from coord.cli.demo.screen import DRAW_SECONDS, Screen
 from coord.cli.output import BOLD, CYAN, GREEN, RED, YELLOW, style
+from coord.cli.subparsers import Subparsers
 
 NAMES = ("a", "b", "c")
 #: The demo fails if one step takes longer than this; each should take a few seconds at most.
@@ -27,7 +28,7 @@ _BEFORE_KILL, _BEFORE_RESTART, _AFTER_RESTART = 2.0, 1.5, 1.0
 _DIRECTORY_BYTES_MAX = 90
 
 
-def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "demo",
         help="run three local members and watch a leader failover",

@@ -22,12 +22,17 @@ from coord._features.transactions.participants.driver import (
 )
 
 
+def _without_proxy(connection: Any) -> Any:
+    """Return the connection behind a pool's proxy, or `connection` itself. asyncpg has no public API for this."""
+    return getattr(connection, "_con", None) or connection
+
+
 class Asyncpg(PostgresDriver):
     """The driver for an asyncpg connection, or for the connection proxy that an asyncpg pool returns."""
 
     def __init__(self, connection: Any, wait: Await) -> None:
         # Statements go through the proxy, which rejects them once the pool may have given the connection away.
-        super().__init__(getattr(connection, "_con", None) or connection)
+        super().__init__(_without_proxy(connection))
         self._handle, self._wait = connection, wait
         self._roll_back: Callable[[], object] | None = None
 

@@ -21,8 +21,7 @@ def participant_for(connection: Any, adapt: Adapt, best_effort: bool) -> Any:
     already in a transaction."""
     if isinstance(connection, sys.modules["django.utils.connection"].ConnectionProxy):
         connection = sys.modules["django.db"].connections[connection.alias]
-    # `_from_testcase` is also how atomic(durable=True) recognizes the blocks that TestCase puts around a test.
-    if not all(block._from_testcase for block in connection.atomic_blocks):
+    if not all(_is_from_test_case(block) for block in connection.atomic_blocks):
         raise ConfigurationError(_in_atomic_block(connection))
     in_test_case = bool(connection.atomic_blocks)
     if not in_test_case:
@@ -39,6 +38,11 @@ def participant_for(connection: Any, adapt: Adapt, best_effort: bool) -> Any:
     if in_test_case or _is_in_memory_test_database(connection):
         return TestBlock(connection, adapt(connection.connection).guarantee)
     return DjangoConnection(connection, adapt)
+
+
+def _is_from_test_case(block: Any) -> bool:
+    """Return whether TestCase opened this atomic block. There is no public API; `durable=True` reads the same flag."""
+    return bool(block._from_testcase)
 
 
 def _in_atomic_block(connection: Any) -> str:

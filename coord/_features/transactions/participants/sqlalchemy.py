@@ -40,7 +40,10 @@ def _connections(session: Any) -> dict[Any, tuple[Any, Any, bool, bool]]:
 
 
 def is_autocommit(bind: Any) -> bool:
-    """Return whether an engine or a connection has the isolation level AUTOCOMMIT."""
+    """Return whether an engine or a connection has the isolation level AUTOCOMMIT.
+
+    The public `get_isolation_level` needs a connection, and never returns AUTOCOMMIT.
+    """
     level = bind.get_execution_options().get("isolation_level") or bind.dialect._on_connect_isolation_level
     return str(level).upper() == "AUTOCOMMIT"
 

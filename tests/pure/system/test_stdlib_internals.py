@@ -1,0 +1,64 @@
+"""The private names of the standard library that coord uses still behave as coord expects."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import threading
+from concurrent.futures import Future, wait
+from contextlib import AsyncExitStack, ExitStack, nullcontext
+from unittest.mock import MagicMock, Mock
+
+import pytest
+
+from coord._platform import scopes, threads
+from coord.cli import completion
+from support.internals import relies_on
+
+
+def test_argparse():
+    parser = argparse.ArgumentParser(add_help=False)
+    option, commands = parser.add_argument_group("group").add_argument("--option"), parser.add_subparsers()
+    commands.add_parser("run", help="run it")
+    with relies_on("ArgumentParser._actions (also used by coord.cli.parser)", completion._actions_of):
+        assert completion._actions_of(parser) == [option, commands]
+    with relies_on("_SubParsersAction._choices_actions", completion._command_help):
+        assert completion._command_help(commands) == {"run": "run it"}
+
+
+@pytest.mark.parametrize("kind", [ExitStack, AsyncExitStack])
+def test_exit_stack(kind):
+    class Identify(nullcontext):
+        def __enter__(self):
+            return scopes.exit_stack_of(sys._getframe(1))
+
+    stack = kind()
+    with relies_on("ExitStack._exit_callbacks", scopes.exit_stack_of):
+        contents = stack.enter_context(Identify())
+        assert stack.pop_all().enter_context(Identify()) is contents
+        assert stack.enter_context(Identify()) is not contents
+
+
+def test_event():
+    event = threading.Event()
+    with relies_on("Event._cond", threads.ReentrantEvent):
+        assert isinstance(event._cond, threading.Condition)
+        event._cond = MagicMock()
+        event.set()
+        event._cond.notify_all.assert_called_once()
+
+
+def test_future():
+    future, callback = Future(), Mock()
+    with relies_on("state of concurrent.futures.Future", threads.LoopFuture):
+        assert set(vars(future)) == {"_condition", "_done_callbacks", "_exception", "_result", "_state", "_waiters"}
+        future._state, future._waiters = threads.RUNNING, Mock()
+        assert future.running()
+        wait([future], timeout=0)
+        (waiter,) = future._waiters.append.call_args.args
+        assert {"add_result", "add_exception"} <= set(dir(waiter))
+        future.add_done_callback(callback)
+        future._state, future._result = threads.FINISHED, 1
+        future._invoke_callbacks()
+        callback.assert_called_once_with(future)
+        assert future.result(0) == 1

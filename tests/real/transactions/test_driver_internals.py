@@ -1,0 +1,81 @@
+"""The private names of database libraries that coord uses still behave as coord expects."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from contextlib import closing
+
+import asyncpg
+import psycopg2.pool
+import psycopg_pool
+from sqlalchemy import Column, Integer, MetaData, NullPool, Table, create_engine
+from sqlalchemy.orm import Session
+
+from coord._features.transactions import pools
+from coord._features.transactions.participants import asyncpg_driver, django, sqlalchemy
+from support.internals import relies_on
+from support.waiting import MAX_WAIT
+from transactions.databases import dsn
+
+
+def test_psycopg(postgres):
+    with (
+        psycopg_pool.ConnectionPool(dsn(postgres.port), min_size=1, timeout=MAX_WAIT) as pool,
+        pool.connection() as connection,
+        relies_on("psycopg.Connection._pool", pools._psycopg_pool_of),
+    ):
+        assert pools._psycopg_pool_of(connection) is pool
+
+
+def test_psycopg2(postgres):
+    pool = psycopg2.pool.ThreadedConnectionPool(1, 1, dsn(postgres.port))
+    with closing(pool.getconn()) as connection, relies_on("AbstractConnectionPool._rused", pools._has_lent):
+        assert pools._has_lent(pool, connection)
+        pool.putconn(connection)
+        assert not pools._has_lent(pool, connection)
+
+
+def test_asyncpg(postgres):
+    async def check():
+        url = f"postgresql://app@127.0.0.1:{postgres.port}/one?sslmode=disable"
+        async with asyncpg.create_pool(url, min_size=1) as pool, pool.acquire() as proxy:
+            with relies_on("PoolConnectionProxy._con", asyncpg_driver._without_proxy):
+                assert type(asyncpg_driver._without_proxy(proxy)) is asyncpg.Connection
+
+    asyncio.run(check())
+
+
+DJANGO = """
+from django import conf, db, setup, test
+from coord._features.transactions.participants.django import _is_from_test_case
+
+conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+setup()
+test.TestCase.setUpClass()
+with db.transaction.atomic():
+    print(*map(_is_from_test_case, db.connection.atomic_blocks))
+"""
+
+
+def test_django():
+    result = subprocess.run([sys.executable, "-c", DJANGO], capture_output=True, text=True, check=False)
+    with relies_on("Atomic._from_testcase", django._is_from_test_case):
+        assert result.stdout == "True False\n", result.stderr
+
+
+def test_sqlalchemy():
+    engine, table = create_engine("sqlite://", poolclass=NullPool), Table("t", MetaData(), Column("id", Integer))
+    with relies_on("Session.__binds", sqlalchemy.binds_of):
+        assert sqlalchemy.binds_of(Session(binds={table: engine})) == [engine]
+    with relies_on("Dialect._on_connect_isolation_level", sqlalchemy.is_autocommit):
+        assert sqlalchemy.is_autocommit(create_engine("sqlite://", isolation_level="AUTOCOMMIT"))
+        assert not sqlalchemy.is_autocommit(engine)
+    with relies_on("SessionTransaction._connections", sqlalchemy._connections):
+        with Session(engine) as session:
+            connection = session.connection()
+            assert sqlalchemy._connections(session)[engine] == (connection, connection.get_transaction(), True, True)
+        with engine.connect() as connection, Session(connection) as session:
+            session.connection()
+            assert sqlalchemy._connections(session)[connection][2:] == (True, False)

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import argparse
 import random
-import shutil
 import sys
-import tempfile
-import traceback
 from functools import partial
-from pathlib import Path
 
+from campaigns.command import Runner
 from campaigns.deployed.campaign import run
 from campaigns.deployed.injection import FAULTS
 from campaigns.faults.network import namespaces_allowed
@@ -28,18 +25,13 @@ def main() -> int:
         parser.error(f"no fault matches. The faults are: {', '.join(fault.name for fault in FAULTS)}")
     if not namespaces_allowed():
         parser.error("cannot create network namespaces. Run as root, with iproute2 and util-linux installed.")
-    directory = Path(tempfile.mkdtemp(prefix="coord-deployed-"))
-    print(f"seed {options.seed}, {options.minutes:g} minutes, in {directory}", flush=True)
-    try:
-        summary = run(directory, options.seed, 60 * options.minutes, faults, partial(print, flush=True))
-    except AssertionError:
-        traceback.print_exc()
-        print(f"FAILED with seed {options.seed}. Logs and histories are in {directory}.")
-        return 1
-    if not options.keep:
-        shutil.rmtree(directory)
-    print(f"{summary}\nclean: seed {options.seed}, {options.minutes:g} minutes")
-    return 0
+    runner, log = Runner("deployed", keep=options.keep), partial(print, flush=True)
+    name = f"seed {options.seed}, {options.minutes:g} minutes"
+    if summary := runner.attempt(
+        name, partial(run, seed=options.seed, seconds=60 * options.minutes, faults=faults, log=log)
+    ):
+        print(f"{summary}\nclean: {name}")
+    return runner.finish()
 
 
 if __name__ == "__main__":

@@ -3,31 +3,24 @@
 from __future__ import annotations
 
 import argparse
-import shutil
 import sys
-import tempfile
-import traceback
-from pathlib import Path
+from functools import partial
 
-from campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios, table
+from campaigns.command import Runner, matches, print_row, table
+from campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios
 
 
-def attempt(one: Scenario, directory: Path) -> tuple[bool, list[str]]:
-    """Run one; whether it went well, and its row."""
-    print(f"... {one.name} ({network_for(one.network) or 'not permitted here'})", flush=True)
-    if not network_for(one.network):
-        return True, [one.name, "not permitted here", *([""] * (len(HEAD) - 2))]
-    try:
-        row = run(one, directory)
-    except Exception as error:
-        traceback.print_exc()
-        first = str(error).split("\n")[0][:300].replace("|", "/")
-        print(f"    failed; what it left is in {directory}", flush=True)
-        return False, [one.name, network_for(one.network), *([""] * (len(HEAD) - 3)), f"FAILED: {first}"]
-    print(
-        "    " + ", ".join(f"{name}: {cell}" for name, cell in zip(HEAD[2:], row.cells()[2:], strict=True)), flush=True
-    )
-    return True, row.cells()
+def attempt(runner: Runner, one: Scenario) -> list[str]:
+    """Run a scenario if its network is permitted, and return its row of the table."""
+    network = network_for(one.network)
+    if not network:
+        return [one.name, "not permitted here", *([""] * (len(HEAD) - 2))]
+    if row := runner.attempt(f"{one.name} ({network})", partial(run, one)):
+        print_row(HEAD[2:], row.cells()[2:])
+        return row.cells()
+    _, error = runner.failures[-1]
+    first = str(error).split("\n")[0][:300].replace("|", "/")
+    return [one.name, network, *([""] * (len(HEAD) - 3)), f"FAILED: {first}"]
 
 
 def main() -> int:
@@ -36,19 +29,9 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="only the series of faults")
     parser.add_argument("--keep", action="store_true", help="keep the files of those that went well too")
     options = parser.parse_args()
-    chosen = [one for one in scenarios(options.quick) if all(word in one.name for word in options.words)]
-    rows, failed = [], []
-    for one in chosen:
-        place = Path(tempfile.mkdtemp(prefix="coord-faults-"))
-        well, cells = attempt(one, place)
-        rows.append(cells)
-        if not well:
-            failed.append(one.name)
-        elif not options.keep:
-            shutil.rmtree(place)
-    print(table(rows))
-    print(f"{len(rows) - len(failed)} of {len(rows)} went as demanded" + (f"; not: {failed}" if failed else ""))
-    return bool(failed)
+    runner = Runner("faults", keep=options.keep)
+    print(table(HEAD, [attempt(runner, one) for one in scenarios(options.quick) if matches(one.name, options.words)]))
+    return runner.finish()
 
 
 if __name__ == "__main__":

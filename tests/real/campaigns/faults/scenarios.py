@@ -152,9 +152,3 @@ def check(recorded: Recorded, everything: list[dict[str, list[Any]]], alone: Ite
     # Nothing of this can fail to be found for want of anything to look at.
     assert all(checked[name] for name in checked.keys() - MAY_BE_FEW), f"something was not looked at: {checked}"
     return checked
-
-
-def table(rows: Iterable[list[str]]) -> str:
-    """The rows as Markdown."""
-    lines = [HEAD, ["---"] * len(HEAD), *rows]
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from campaigns.command import print_row
 from campaigns.faults import checker, second_opinion
 from campaigns.faults.harness import QUICK, Harness
 from campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios
@@ -28,8 +29,7 @@ SCENARIOS = [
 def test_fault(one: Scenario, tmp_path: Path) -> None:
     if not network_for(one.network):
         pytest.skip("network namespaces are not permitted here")
-    row = run(one, tmp_path)
-    print(", ".join(f"{name}: {cell}" for name, cell in zip(HEAD, row.cells(), strict=True)))
+    print_row(HEAD, run(one, tmp_path).cells())
 
 
 def test_stale_linearizable_reads_are_detected(tmp_path: Path) -> None:

@@ -11,9 +11,9 @@ import sys
 import tempfile
 from pathlib import Path
 
+from campaigns.command import matches, table
 from campaigns.hostile.attacks import ATTACKS
 from campaigns.hostile.campaign import HEAD, AttackedGroup
-from campaigns.locks.measurements import table
 
 #: In memory, where there is such a place: how long a disk takes is no part of what is measured.
 PLACE = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
@@ -27,7 +27,7 @@ def main() -> int:
     outcomes = []
     with tempfile.TemporaryDirectory(prefix="coord-hostile-", dir=PLACE) as place, AttackedGroup(Path(place)) as group:
         for attack in ATTACKS:
-            if all(word in attack for word in options.words):
+            if matches(attack, options.words):
                 print(f"... {attack}", flush=True)
                 outcomes.append(group.attacked([attack], options.seconds, options.seconds))
                 print("    " + "; ".join(outcomes[-1].cells()[1:]), *outcomes[-1].errors[:3], sep="\n    ", flush=True)

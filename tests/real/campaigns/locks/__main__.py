@@ -6,31 +6,22 @@
 from __future__ import annotations
 
 import argparse
-import shutil
 import sys
-import tempfile
-import traceback
-from pathlib import Path
+from functools import partial
 
+from campaigns.command import Runner, matches, print_row, table
 from campaigns.faults.scenarios import network_for
 from campaigns.locks import measurements
 from campaigns.locks.campaign import HEAD, Campaign, Row, campaigns, run
 
 
-def attempt(campaign: Campaign) -> Row | None:
-    """Run one and print its row; None if it failed, and then what it left is there to be looked at."""
-    place = Path(tempfile.mkdtemp(prefix="coord-locks-"))
-    print(f"... {campaign.name}, {campaign.faults} faults ({network_for(campaign.network)})", flush=True)
-    try:
-        row = run(campaign, place)
-    except Exception:
-        traceback.print_exc()
-        print(f"    failed; what it left is in {place}", flush=True)
+def attempt(runner: Runner, campaign: Campaign) -> Row | None:
+    """Run a campaign and print its row. Returns None if it failed."""
+    name = f"{campaign.name}, {campaign.faults} faults ({network_for(campaign.network)})"
+    row = runner.attempt(name, partial(run, campaign))
+    if row is None:
         return None
-    shutil.rmtree(place)
-    print(
-        "    " + ", ".join(f"{name}: {cell}" for name, cell in zip(HEAD[1:], row.cells()[1:], strict=True)), flush=True
-    )
+    print_row(HEAD[1:], row.cells()[1:])
     print(f"    {dict(row.kinds)}", flush=True)
     for wait in row.exceeded:
         print(f"    exceeded: {wait}", flush=True)
@@ -44,21 +35,24 @@ def main() -> int:
     parser.add_argument("words", nargs="*", help="only what has all of these in its name")
     parser.add_argument("--quick", action="store_true", help="only the short campaign, and short measurements")
     options = parser.parse_args()
-    chosen = [one for one in campaigns(not options.quick) if all(word in one.name for word in options.words)]
-    rows = [attempt(campaign) for campaign in chosen]
-    measured = [one for one in measurements.ALL if all(word in one.name for word in options.words)]
-    lines, failed = measurements.measure_all(measured, quick=options.quick)
+    runner = Runner("locks")
+    chosen = [one for one in campaigns(not options.quick) if matches(one.name, options.words)]
+    rows = [row for one in chosen if (row := attempt(runner, one))]
+    lines = []
+    for one in measurements.ALL:
+        if matches(one.name, options.words):
+            for line in runner.attempt(one.name, partial(measurements.run, one, options.quick)) or []:
+                print("    " + ": ".join(line), flush=True)
+                lines.append(line)
     if rows:
-        print(measurements.table(HEAD, [row.cells() for row in rows if row is not None]))
+        print(table(HEAD, [row.cells() for row in rows]))
     if lines:
-        print(measurements.table(measurements.HEAD, lines))
-    well = [row for row in rows if row is not None]
+        print(table(measurements.HEAD, lines))
     print(
-        f"{sum(sum(row.kinds.values()) for row in well)} faults, {sum(row.hit for row in well)} of a holder at work; "
-        f"{sum(len(row.exceeded) for row in well)} waited too long; {len(rows) - len(well)} groups and {failed} "
-        "measurements failed"
+        f"{sum(sum(row.kinds.values()) for row in rows)} faults, {sum(row.hit for row in rows)} of a holder at work; "
+        f"{sum(len(row.exceeded) for row in rows)} waited too long"
     )
-    return int(len(well) < len(rows) or failed > 0)
+    return runner.finish()
 
 
 if __name__ == "__main__":

@@ -6,8 +6,6 @@ Counts are asserted here. Durations are returned for the caller to assess.
 from __future__ import annotations
 
 import contextlib
-import tempfile
-import traceback
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import pairwise
@@ -41,28 +39,10 @@ class Measurement(NamedTuple):
     measure: Callable[[LockHarness, bool], Results]
 
 
-def table(head: list[str], rows: list[list[str]]) -> str:
-    """The rows as Markdown."""
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in [head, ["---"] * len(head), *rows])
-
-
-def measure_all(chosen: list[Measurement], *, quick: bool) -> tuple[list[list[str]], int]:
-    """Their lines, and how many failed."""
-    lines, failed = [], 0
-    for one in chosen:
-        print(f"... {one.name}", flush=True)
-        with tempfile.TemporaryDirectory(prefix="coord-locks-") as place:
-            try:
-                with group(Path(place)) as harness:
-                    results = one.measure(harness, quick)
-            except Exception:
-                traceback.print_exc()
-                failed += 1
-                continue
-        for line in results.lines:
-            print("    " + ": ".join(line), flush=True)
-        lines += results.lines
-    return lines, failed
+def run(one: Measurement, quick: bool, directory: Path) -> list[list[str]]:
+    """Run a measurement on a new group, and return its rows of the table."""
+    with group(directory) as harness:
+        return one.measure(harness, quick).lines
 
 
 @contextlib.contextmanager

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -92,8 +92,3 @@ def finish(one: Campaign, harness: MembershipHarness, began: float) -> Row:
     gap = service.longest_gap((call.returned for call in recorded.acknowledged()), harness.actions)
     notes = [*harness.notes, f"state {next(iter(hashes.values()))} on {', '.join(sorted(hashes))}"]
     return Row(one.name, time.monotonic() - began, outcomes, checked, gap, notes)
-
-
-def table(head: list[str], rows: Iterable[list[str]]) -> str:
-    """The rows as Markdown."""
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in [head, ["---"] * len(head), *rows])

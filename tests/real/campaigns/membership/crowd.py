@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from campaigns.command import print_row
 from campaigns.membership import checker, service
 from campaigns.membership.harness import Action, ClientProcess, MembershipHarness, usage
 from coord._platform.clock import clock
@@ -169,8 +170,7 @@ def _be(crowd: Crowd, harness: MembershipHarness) -> list[list[str]]:
         elif at >= row_due:
             row_due += crowd.row_seconds
             rows.append(meter.row(since, meanwhile))
-            told = (f"{title}: {cell}" for title, cell in zip(HEAD, rows[-1], strict=True))
-            print("    " + ", ".join(told), flush=True)
+            print_row(HEAD, rows[-1])
             meanwhile = []
         harness.hold(0.1)
     rows.append(meter.row(since, meanwhile))

@@ -7,15 +7,10 @@ from __future__ import annotations
 
 import argparse
 import sys
-import tempfile
-import traceback
-from pathlib import Path
+from functools import partial
 
+from campaigns.command import Runner, matches, table
 from campaigns.scale.measurements import ALL, FULL, HEAD, SMALL, Lines
-
-
-def table(lines: Lines) -> str:
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in [HEAD, ["---"] * len(HEAD), *lines])
 
 
 def main() -> int:
@@ -28,23 +23,14 @@ def main() -> int:
     if options.keys:
         scale = scale._replace(keys=options.keys)
     lines: Lines = []
-    failed = 0
+    runner = Runner("scale")
     for one in ALL:
-        if not all(word in one.name for word in options.words):
-            continue
-        print(f"... {one.name}", flush=True)
-        with tempfile.TemporaryDirectory(prefix="coord-scale-") as place:
-            try:
-                found = one.measure(Path(place), scale)
-            except Exception:
-                traceback.print_exc()
-                failed += 1
-                continue
-        for line in found:
-            print("    " + ": ".join(line), flush=True)
-        lines += found
-    print(table(lines))
-    return int(failed > 0)
+        if matches(one.name, options.words):
+            for line in runner.attempt(one.name, partial(one.measure, scale=scale)) or []:
+                print("    " + ": ".join(line), flush=True)
+                lines.append(line)
+    print(table(HEAD, lines))
+    return runner.finish()
 
 
 if __name__ == "__main__":

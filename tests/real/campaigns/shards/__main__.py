@@ -7,16 +7,14 @@ from __future__ import annotations
 
 import argparse
 import os
-import shutil
 import signal
 import sys
-import tempfile
-import traceback
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from campaigns.command import Runner
 from campaigns.shards import scenarios
 from campaigns.shards.fleet import ShardedFleet
 from campaigns.shards.scenarios import Results, start
@@ -105,20 +103,10 @@ def main() -> int:
     options = parser.parse_args()
     if unknown := set(options.scenarios) - set(SCENARIOS):
         parser.error(f"unknown scenario {min(unknown)!r}. Choose from {', '.join(SCENARIOS)}.")
-    failed = False
+    runner = Runner("shards", keep=options.keep)
     for name in options.scenarios or SCENARIOS:
-        directory = Path(tempfile.mkdtemp(prefix="coord-shards-"))
-        print(f"{name}: {SCENARIOS[name].description}; in {directory}", flush=True)
-        try:
-            run(SCENARIOS[name], directory)
-        except AssertionError:
-            traceback.print_exc()
-            print(f"FAILED: {name}. The logs and the journal are in {directory}.", flush=True)
-            failed = True
-        else:
-            if not options.keep:
-                shutil.rmtree(directory)
-    return int(failed)
+        runner.attempt(f"{name}: {SCENARIOS[name].description}", partial(run, SCENARIOS[name]))
+    return runner.finish()
 
 
 if __name__ == "__main__":

@@ -10,6 +10,7 @@ import argparse
 import tempfile
 from pathlib import Path
 
+from campaigns.command import matches, table, table_row
 from campaigns.starved.campaign import HEAD, LOADS, MODES, run
 
 
@@ -20,13 +21,13 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=5, help="into how many parts that is divided")
     parser.add_argument("--mode", choices=MODES)
     chosen = parser.parse_args()
-    print(f"| {' | '.join(HEAD)} |\n| {' | '.join(['---'] * len(HEAD))} |", flush=True)
+    print(table(HEAD, []), flush=True)
     for load in LOADS:
         for mode in [chosen.mode] if chosen.mode else MODES:
-            if all(word in load for word in chosen.words):
+            if matches(load, chosen.words):
                 with tempfile.TemporaryDirectory(prefix="coord-") as place:
                     outcome = run(Path(place), mode, load, chosen.seconds, chosen.turns)
-                print(f"| {' | '.join(outcome.cells())} |", flush=True)
+                print(table_row(outcome.cells()), flush=True)
 
 
 if __name__ == "__main__":

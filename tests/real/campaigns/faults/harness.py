@@ -14,6 +14,7 @@ import coord
 from campaigns.faults.checker import Alone
 from campaigns.faults.network import Namespaces, Network, Plain, Proxies
 from campaigns.faults.record import Recorded, read_records
+from campaigns.parent import call_all
 from coord._platform.clock import clock
 from processes.harness import Group, MemberGone, MemberProcess
 from support.safety import check_states, never
@@ -60,12 +61,15 @@ class FaultMember(MemberProcess):
 class Harness(Group):
     """A group under test. Use it in a `with` statement: at its end nothing is left, whatever happened."""
 
-    def __init__(self, directory: Path, network: str, names: str = "abc", **options: Any) -> None:
+    member_type = FaultMember
+
+    def __init__(self, directory: Path, network: str | Network, names: str = "abc", **options: Any) -> None:
         self.directory = directory
         self.names = names
-        self.network = {"plain": Plain, "proxies": Proxies, "namespaces": Namespaces}[network](names)
-        self.members: dict[str, FaultMember] = {}
-        self.members = {name: FaultMember(name, self.network, directory, options) for name in names}
+        if isinstance(network, str):
+            network = {"plain": Plain, "proxies": Proxies, "namespaces": Namespaces}[network](names)
+        self.network = network
+        self.members = {name: self.member_type(name, network, directory, options) for name in names}
         #: Those that are not expected to answer: paused, refused, or their disk has failed.
         self.out: set[str] = set()
         self.clients: dict[str, Any] = {"pace": 0.01, "value_bytes": 0, "writers": 2, "readers": 2}
@@ -194,12 +198,9 @@ class Harness(Group):
 
     def finish(self) -> tuple[Recorded, list[dict[str, list[Any]]]]:
         """End the clients, let all members come to the same index, and collect what they recorded and hold."""
-        asked = [member.ask("end_clients", timeout=HANGS_SECONDS) for member in self.alive]
-        for answer in asked:
-            answer.result(MAX_WAIT)
+        call_all(self.alive, "end_clients", timeout=HANGS_SECONDS)
         # What a member asked for before, and was never answered, comes before this or not at all.
-        marks = [member.ask("mark") for member in self.alive]
-        newest = max(mark.result(MAX_WAIT) for mark in marks)
+        newest = max(call_all(self.alive, "mark"))
         check_states(self.settled())
         everything = [member.call("everything", timeout=MAX_WAIT) for member in self.alive]
         for member in self.alive:

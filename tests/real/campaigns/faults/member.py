@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import json
 import logging
-import os
-import sys
 import threading
 import time
+from functools import partial
 from typing import Any
 
 import coord
+from campaigns.child import run_child
 from campaigns.faults.clients import Clients
 from campaigns.faults.disk import FaultyDisk
 from campaigns.faults.record import Recorder
 from coord._backends.member import MemberBackend, _mint
 from coord._consensus.storage.directory import DataDirectory, open_directory
 from coord._member.joining import Joining, others
-from processes.member import Served, say, serve
+from processes.member import Served
 
 
 class FaultyMember(MemberBackend):
@@ -139,22 +138,23 @@ class FaultyServed(Served):
         return self._node.config.get(key)
 
 
-def main() -> None:
-    settings = json.loads(sys.argv[1])
-    logging.basicConfig(level=logging.INFO, format="%(created).4f %(name)s %(message)s")
-    options = coord.Options(**settings.pop("options"))
-    record, process = settings.pop("record"), settings.pop("process")
-    disk = FaultyDisk(settings.pop("journal"))
-    if settings.pop("proxied", False):
+def start(
+    serving: type[FaultyServed],
+    record: str,
+    process: str,
+    journal: str,
+    proxied: bool,
+    slow: float = 0.0,
+    **settings: Any,
+) -> FaultyServed:
+    """Start a member on a faulty disk. `slow`: seconds that are added to each sync from the start."""
+    disk = FaultyDisk(journal)
+    if slow:
+        disk.be("slow", slow)
+    if proxied:
         keep_to_proxies()
-    try:
-        node = FaultyNode(**settings, disk=disk, options=options, registry=None).start()
-    except coord.CoordError as error:
-        say(error=type(error).__name__, text=str(error))
-        return
-    say(started=os.getpid())
-    serve(FaultyServed(node, disk, record, process))
+    return serving(FaultyNode(**settings, disk=disk, registry=None).start(), disk, record, process)
 
 
 if __name__ == "__main__":
-    main()
+    run_child(partial(start, FaultyServed))

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from campaigns.parent import ScriptProcess
 from coord._consensus.security.keys import generate
 from processes.harness import Group, MemberProcess
 from support.waiting import MAX_WAIT
@@ -92,15 +93,8 @@ class AttackedGroup(Group):
             super().__enter__()
             self.leader()
             for name, address in self.peers.items():
-                client = MemberProcess(f"honest-{name}", {f"honest-{name}": ""}, self._directory, {})
-                client.script = PROCESS
-                client.forked = True
-                client.settings = {
-                    "name": client.name,
-                    "address": address,
-                    "keys": self._keys("honest"),
-                    "options": {},
-                }
+                keys = self._keys("honest")
+                client = ScriptProcess(PROCESS, f"honest-{name}", self._directory, address=address, keys=keys)
                 self.clients.append(client)
                 client.start()
                 client.call("begin", threads=THREADS, every=EVERY)

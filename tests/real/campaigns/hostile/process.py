@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import json
-import logging
 import os
 import resource
-import sys
 import threading
 from pathlib import Path
 from typing import Any
 
 import coord
+from campaigns.child import run_child
 from coord._platform.clock import clock
-from processes.member import Served, say, serve
+from processes.member import Served
 
 #: What most systems allow a process.
 DESCRIPTORS = 1024
@@ -80,21 +78,14 @@ class Honest:
         return {"took": took, "errors": errors}
 
 
-def main() -> None:
-    settings = json.loads(sys.argv[1])
-    logging.basicConfig(level=logging.INFO, format="%(created).4f %(name)s %(message)s")
-    keys = coord.Keys.load(*settings.pop("keys"))
-    options = coord.Options(**settings.pop("options"))
-    served: Any
-    if "address" in settings:
-        client = coord.connect([settings["address"]], name=settings["name"], keys=keys, options=options)
-        served = Honest(client)
-    else:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (DESCRIPTORS, DESCRIPTORS))
-        served = HostileServed(coord.Node(**settings, keys=keys, options=options, registry=None).start())
-    say(started=os.getpid())
-    serve(served)
+def start(keys: list[str], address: str = "", **settings: Any) -> Honest | HostileServed:
+    """Start a client of the member at `address`, or a member if no address is given."""
+    settings["keys"] = coord.Keys.load(*keys)
+    if address:
+        return Honest(coord.connect([address], **settings))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (DESCRIPTORS, DESCRIPTORS))
+    return HostileServed(coord.Node(**settings, registry=None).start())
 
 
 if __name__ == "__main__":
-    main()
+    run_child(start)

@@ -10,6 +10,7 @@ from typing import Any
 import coord
 from campaigns.faults.harness import HANGS_SECONDS, Harness
 from campaigns.locks.contenders import LOCK, RESOURCE, create
+from campaigns.parent import call_all
 from coord._consensus.raft.batch import Batch, read_batch
 from coord._platform.clock import clock
 from support.safety import check_states
@@ -142,9 +143,7 @@ class LockHarness(Harness):
 
     def collect_outcome(self, name: str = LOCK) -> Outcome:
         """End the contenders, let all members come to one index, and collect the log."""
-        asked = [member.ask("end_clients", timeout=3 * HANGS_SECONDS) for member in self.alive]
-        for answer in asked:
-            answer.result(MAX_WAIT)
+        call_all(self.alive, "end_clients", timeout=3 * HANGS_SECONDS)
         # Who gave up may yet be granted it, and hand it back.
         self.until(lambda: not any(self.alive[0].call("lock", name=name).values()), "nobody has the lock or waits")
         settled = self.settled()

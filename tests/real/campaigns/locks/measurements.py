@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 from campaigns.locks.checker import check_order, check_replayed, percentile
 from campaigns.locks.harness import LockHarness
 from campaigns.locks.truth import replay
+from campaigns.parent import call_all
 from processes.harness import MemberProcess
-from support.waiting import MAX_WAIT
 
 #: `acquire(timeout=1)` returns within so many seconds.
 TIMEOUT, PUNCTUAL = 1.0, 1.1
@@ -144,9 +144,7 @@ def hand_over(harness: LockHarness, quick: bool) -> Results:
     first = harness["a"].call("status")["applied_index"]
     harness.hold(seconds)
     last = harness["a"].call("status")["applied_index"]
-    ending = [harness[name].ask("end_cycles") for name in harness.names]
-    for answer in ending:
-        answer.result(MAX_WAIT)
+    call_all(harness.members.values(), "end_cycles")
     outcome = harness.collect_outcome(NAME)
     truth = replay(outcome.batches, NAME)
     check_replayed(truth, outcome.state_hash)

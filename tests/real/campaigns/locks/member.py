@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-import json
-import logging
-import os
-import sys
 import threading
 import time
 from collections.abc import Callable
 from typing import Any
 
 import coord
+from campaigns.child import run_child
 from campaigns.faults.member import keep_to_proxies
 from campaigns.faults.record import Recorder
 from campaigns.locks.contenders import LOCK, Contenders
 from coord._platform.clock import clock
-from processes.member import Served, say, serve
+from processes.member import Served
 
 
 class LockServed(Served):
@@ -192,23 +189,13 @@ def _together(targets: list[Callable[[], None]]) -> None:
         assert not thread.is_alive(), "an acquire hangs"
 
 
-def main() -> None:
-    settings = json.loads(sys.argv[1])
-    logging.basicConfig(level=logging.INFO, format="%(created).4f %(name)s %(message)s")
-    options = coord.Options(**settings.pop("options"))
-    record, process = settings.pop("record"), settings.pop("process")
-    for unused in ("journal", "lies"):
-        settings.pop(unused)
-    if settings.pop("proxied", False):
+def start(record: str, process: str, proxied: bool, **settings: Any) -> LockServed:
+    # This member has an ordinary disk.
+    del settings["journal"], settings["lies"]
+    if proxied:
         keep_to_proxies()
-    try:
-        node = coord.Node(**settings, options=options, registry=None).start()
-    except coord.CoordError as error:
-        say(error=type(error).__name__, text=str(error))
-        return
-    say(started=os.getpid())
-    serve(LockServed(node, record, process))
+    return LockServed(coord.Node(**settings, registry=None).start(), record, process)
 
 
 if __name__ == "__main__":
-    main()
+    run_child(start)

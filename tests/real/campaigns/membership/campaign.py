@@ -16,6 +16,7 @@ from campaigns.locks.campaign import CROWDED
 from campaigns.membership import service
 from campaigns.membership.harness import CALM, MembershipHarness
 from campaigns.membership.service import Gap
+from campaigns.parent import call_all
 from support.waiting import MAX_WAIT
 
 #: Many processes on few processors; and a log that is cut short often, so that who joins needs a snapshot.
@@ -78,9 +79,7 @@ def run(one: Campaign, directory: Path) -> Row:
 
 def finish(one: Campaign, harness: MembershipHarness, began: float) -> Row:
     """End the load, and hold everything against everything."""
-    ending = [worker.ask("end_loads", timeout=HANGS_SECONDS) for worker in harness.workers.values()]
-    for answer in ending:
-        answer.result(MAX_WAIT)
+    call_all(harness.workers.values(), "end_loads", timeout=HANGS_SECONDS)
     recorded, everything = harness.finish()
     everything += [worker.call("everything", timeout=MAX_WAIT) for worker in harness.workers.values()]
     hashes = harness.hashes()

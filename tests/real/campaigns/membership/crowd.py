@@ -5,12 +5,14 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from campaigns.command import print_row
 from campaigns.membership import checker, service
-from campaigns.membership.harness import Action, ClientProcess, MembershipHarness, usage
+from campaigns.membership.harness import Action, MembershipHarness, usage
+from campaigns.parent import ScriptProcess, call_all
 from coord._platform.clock import clock
 
 HEAD = [
@@ -125,11 +127,6 @@ def _shares(count: int, parts: int) -> Iterator[tuple[int, int]]:
         first += size
 
 
-def _all(workers: list[ClientProcess], do: str, **arguments: Any) -> list[Any]:
-    asked = [worker.ask(do, **arguments) for worker in workers]
-    return [answer.result(LONG) for answer in asked]
-
-
 def run(crowd: Crowd, directory: Path) -> Outcome:
     """Raises AssertionError at the first thing that must not be."""
     with MembershipHarness(directory, "abc", **crowd.options) as harness:
@@ -177,13 +174,14 @@ def _be(crowd: Crowd, harness: MembershipHarness) -> list[list[str]]:
     return rows
 
 
-def _check_outcome(crowd: Crowd, harness: MembershipHarness, workers: list[ClientProcess]) -> list[str]:
+def _check_outcome(crowd: Crowd, harness: MembershipHarness, workers: list[ScriptProcess]) -> list[str]:
     """End what writes, wait until all have been told everything, and look what they have."""
-    _all(workers, "end_crowd", timeout=60.0)
+    call_workers = partial(call_all, workers, wait=LONG)
+    call_workers("end_crowd", timeout=60.0)
     fed = workers[0].call("fed")
     last = fed["last"]
-    harness.until(lambda: min(_all(workers, "newest")) >= last, f"all watches at {last}")
-    reports = [report for reports in _all(workers, "reports") for report in reports]
+    harness.until(lambda: min(call_workers("newest")) >= last, f"all watches at {last}")
+    reports = [report for reports in call_workers("reports") for report in reports]
     hashes = harness.hashes()
     holders: dict[str, Any] = harness[harness.others(harness.leads())[0]].call(
         "holders", prefix="crowd/", count=crowd.clients
@@ -198,7 +196,7 @@ def _check_outcome(crowd: Crowd, harness: MembershipHarness, workers: list[Clien
     homes: dict[str, int] = {}
     for report in reports:
         homes[report["home"]] = homes.get(report["home"], 0) + 1
-    _all(workers, "close", timeout=5.0)
+    call_workers("close", timeout=5.0)
     return [
         f"{last} values written, outcomes {outcomes}, {seen['events']} events told, none left out",
         f"counter {counted}",

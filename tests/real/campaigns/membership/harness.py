@@ -13,6 +13,7 @@ from typing import Any
 import coord
 from campaigns.faults.harness import HANGS_SECONDS, FaultMember, Harness
 from campaigns.faults.network import Plain
+from campaigns.parent import ScriptProcess
 from coord._platform.clock import clock
 from processes.harness import MemberGone, MemberProcess
 from support.ports import free_addresses
@@ -74,40 +75,17 @@ class CampaignMember(FaultMember):
         self.starts_on_directory = 0
 
 
-class ClientProcess(MemberProcess):
-    """A process of clients; it is asked and killed like a member."""
-
-    def __init__(self, name: str, addresses: list[str], directory: Path, options: dict[str, Any]) -> None:
-        super().__init__(name, {name: ""}, directory, options)
-        self.script = Path(__file__).with_name("worker.py")
-        self.forked = True
-        self.settings = {
-            "name": name,
-            "addresses": addresses,
-            "group": GROUP,
-            "options": options,
-            "directory": str(directory),
-        }
-
-
 class MembershipHarness(Harness):
     """Use it in a `with` statement: at its end nothing is left, whatever happened."""
 
     network: Growing
+    member_type = CampaignMember
 
     def __init__(self, directory: Path, names: str = "abc", **options: Any) -> None:
-        self.directory = directory
-        self.names = names
+        super().__init__(directory, Growing(names), names, **options)
         self.options = options
-        self.network = Growing(names)
-        self.members = {name: CampaignMember(name, self.network, directory, options) for name in names}
-        self.out: set[str] = set()
         self.clients = dict(CALM)
-        self.fault_began = self.fault_ended = 0.0
-        self.notes: list[str] = []
-        self.alone = []
-        self.cleanup = contextlib.ExitStack()
-        self.workers: dict[str, ClientProcess] = {}
+        self.workers: dict[str, ScriptProcess] = {}
         self.actions: list[Action] = []
         #: Names of members that were removed: what is asked of those may be refused.
         self.gone: set[str] = set()
@@ -239,9 +217,11 @@ class MembershipHarness(Harness):
 
     # -- Processes of clients
 
-    def worker(self, name: str) -> ClientProcess:
+    def worker(self, name: str) -> ScriptProcess:
         """Start a process for clients; there are none in it yet."""
-        worker = ClientProcess(name, list(self.network.addresses.values()), self.directory, self.options)
+        addresses = list(self.network.addresses.values())
+        settings = {"addresses": addresses, "group": GROUP, "options": self.options, "directory": str(self.directory)}
+        worker = ScriptProcess(Path(__file__).with_name("worker.py"), name, self.directory, **settings)
         self.workers[name] = worker
         worker.start()
         return worker

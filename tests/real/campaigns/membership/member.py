@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import json
-import logging
-import os
-import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import coord
+from campaigns.child import run_child
 from campaigns.faults.disk import FaultyDisk
-from campaigns.faults.member import FaultyNode, FaultyServed
+from campaigns.faults.member import FaultyServed, start
 from campaigns.faults.record import Recorder
 from campaigns.membership.load import Load
 from coord._member.leader_tasks import LeaderTasks
-from processes.member import say, serve
 
 
 class CampaignServed(FaultyServed):
@@ -23,25 +20,12 @@ class CampaignServed(FaultyServed):
 
     def __init__(self, node: coord.Node, disk: FaultyDisk, record: str, process: str) -> None:
         super().__init__(node, disk, record, process)
-        self._load: Load | None = None
         self._renewals = Renewals()
 
     def begin_clients(self, **settings: Any) -> None:
         recorder = Recorder(self._record, self._process)
         self._recorder = recorder
-        self._load = Load(self._node, recorder, self._record + ".errors", seed=self._process, **settings)
-
-    def end_clients(self, timeout: float) -> None:
-        if self._load is not None:
-            self._load.stop(timeout)
-
-    def mark(self) -> int:
-        assert self._load is not None
-        return self._load.mark()
-
-    def told(self) -> int:
-        assert self._load is not None
-        return self._load.told
+        self._clients = Load(self._node, recorder, self._record + ".errors", seed=self._process, **settings)
 
     def status(self) -> dict[str, Any]:
         status = self._node.status()
@@ -107,24 +91,5 @@ class Renewals:
         LeaderTasks.renew_all = count_all
 
 
-def main() -> None:
-    settings = json.loads(sys.argv[1])
-    logging.basicConfig(level=logging.INFO, format="%(created).4f %(name)s %(message)s")
-    options = coord.Options(**settings.pop("options"))
-    record, process = settings.pop("record"), settings.pop("process")
-    disk = FaultyDisk(settings.pop("journal"))
-    settings.pop("proxied", False)
-    slow = settings.pop("slow", 0.0)
-    if slow:
-        disk.be("slow", slow)
-    try:
-        node = FaultyNode(**settings, disk=disk, options=options, registry=None).start()
-    except coord.CoordError as error:
-        say(error=type(error).__name__, text=str(error))
-        return
-    say(started=os.getpid())
-    serve(CampaignServed(node, disk, record, process))
-
-
 if __name__ == "__main__":
-    main()
+    run_child(partial(start, CampaignServed))

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import json
-import logging
 import os
 import resource
-import sys
 import threading
 from collections import Counter as Tally
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import coord
+from campaigns.child import run_child
 from campaigns.faults.record import Recorder
 from campaigns.membership.load import ClientLoad
 from coord._platform.clock import clock
-from processes.member import say, serve
+from processes.member import Served
 
 #: What each client of a crowd watches: numbered values of one key.
 FEED = "feed/"
@@ -84,7 +82,7 @@ class Crowd:
 
     def __init__(self, settings: dict[str, Any]) -> None:
         self._settings = settings
-        self._options = coord.Options(**settings["options"])
+        self._options = settings["options"]
         self._guests: list[Guest] = []
         self._loads: list[tuple[coord.Client, ClientLoad, Recorder]] = []
         self._ending = threading.Event()
@@ -123,10 +121,7 @@ class Crowd:
 
     def everything(self, timeout: float | None = None) -> dict[str, list[Any]]:
         """Every key's value and revision, read through a client."""
-        config = self._loads[0][0].config
-        config.get("-", linearizable=True, timeout=timeout)
-        entries = ((key, config.entry(key)) for key in config)
-        return {key: [entry.value, entry.revision] for key, entry in entries if entry is not None}
+        return Served(self._loads[0][0]).everything(timeout)
 
     def end_loads(self, timeout: float) -> None:
         for _, load, _ in self._loads:
@@ -233,16 +228,12 @@ class Crowd:
                 pool.submit(guest.client.stop, timeout)
 
 
-def main() -> None:
-    settings = json.loads(sys.argv[1])
+def start(**settings: Any) -> Crowd:
     # Each client has its sockets.
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    logging.basicConfig(level=logging.INFO, format="%(created).4f %(name)s %(message)s")
-    crowd = Crowd(settings)
-    say(started=os.getpid())
-    serve(crowd)
+    return Crowd(settings)
 
 
 if __name__ == "__main__":
-    main()
+    run_child(start)

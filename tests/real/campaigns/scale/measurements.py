@@ -6,22 +6,18 @@ Each measurement asserts that states are equal, and that a snapshot was taken or
 from __future__ import annotations
 
 import gc
-import json
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from types import TracebackType
 from typing import Any, NamedTuple
 
 import coord
+from campaigns.parent import ScriptProcess
 from campaigns.scale.seed import KEYS_MAX, SESSION, STATE_BYTES_MAX, Past, filled, put_command
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import read_state
-from support.checkout import ROOT, search_path
 
 HEAD = ["measured", "result"]
 LOAD_TIMEOUT = 300.0
@@ -46,44 +42,32 @@ class Measurement(NamedTuple):
     measure: Callable[[Path, Scale], Lines]
 
 
-class Running:
-    """A member's process."""
+class Running(ScriptProcess):
+    """A member's process, with timeouts that are long enough for a large state."""
 
     def __init__(self, name: str, directory: Path, addresses: Mapping[str, str], options: dict[str, Any]) -> None:
-        command = [sys.executable, "-m", "campaigns.scale.member", name, str(directory), json.dumps(addresses)]
-        self._process = subprocess.Popen(
-            [*command, json.dumps(options)],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            env={"PYTHONPATH": search_path(ROOT), "PATH": "/usr/bin:/bin"},
-        )
+        settings = {"directory": str(directory), "addresses": addresses, "options": options}
+        # Not forked, because the measurements include the process's start and its memory.
+        super().__init__(Path(__file__).with_name("member.py"), name, directory.parent, forked=False, **settings)
+        self.launch()
         self.begun = time.perf_counter()
-        self.seconds = 0.0
 
     def __enter__(self) -> Running:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.kill()
+    def __exit__(self, *error: object) -> None:
+        self.close()
 
     def wait(self) -> float:
-        """Until it has started; returns how many seconds that took it, without the interpreter's own start."""
-        seconds: float = self._answer()
-        self.seconds = seconds
-        return seconds
+        """Wait until the member has started. Returns the seconds that took, without the interpreter's own start."""
+        self._started.result(LOAD_TIMEOUT)
+        return self.measurements()["started"]
 
-    def ask(self, method: str, *arguments: Any) -> Any:
-        assert self._process.stdin is not None
-        self._process.stdin.write(json.dumps({"do": method, "with": arguments}) + "\n")
-        self._process.stdin.flush()
-        return self._answer()
+    def call(self, do: str, **arguments: Any) -> Any:
+        return self.ask(do, **arguments).result(LOAD_TIMEOUT)
 
     def measurements(self) -> dict[str, Any]:
-        found: dict[str, Any] = self.ask("measurements")
-        return found
+        return self.call("measurements")
 
     def until(self, true: Callable[[dict[str, Any]], bool], what: str) -> tuple[dict[str, Any], float]:
         """Ask for measurements until they are as wanted; returns them and when that was."""
@@ -94,19 +78,6 @@ class Running:
                 return found, time.perf_counter()
             time.sleep(0.05)
         raise AssertionError(f"not {what} within {LOAD_TIMEOUT:g} s: {found}")
-
-    def kill(self) -> None:
-        self._process.kill()
-        self._process.wait()
-        assert self._process.stdin is not None and self._process.stdout is not None
-        self._process.stdin.close()
-        self._process.stdout.close()
-
-    def _answer(self) -> Any:
-        assert self._process.stdout is not None
-        line = self._process.stdout.readline()
-        assert line, "the member has ended"
-        return json.loads(line)["answer"]
 
 
 def options_of(scale: Scale, **others: Any) -> dict[str, Any]:
@@ -130,7 +101,7 @@ def ms(seconds: float) -> str:
 def check_equal(members: list[Running]) -> None:
     """Their states are the same, once all have applied what there is: entries of the group's own come now and then."""
     deadline = time.perf_counter() + LOAD_TIMEOUT
-    while len(hashes := {member.ask("hash") for member in members}) > 1:
+    while len(hashes := {member.call("hash") for member in members}) > 1:
         assert time.perf_counter() < deadline, f"the members' states differ: {hashes}"
 
 
@@ -211,17 +182,17 @@ def taking(place: Path, scale: Scale) -> Lines:
     with Running("a", place / "a", {"a": ""}, options) as member:
         started = member.wait()
         assert member.measurements()["keys"] == scale.keys
-        member.ask("begin")
-        member.ask("write")
+        member.call("begin")
+        member.call("write")
         wanted = 100 if scale.keys > 100_000 else 10
         idle, _ = member.until(lambda found: found["writes"] >= wanted, "written to")
-        member.ask("stop_writing")
-        member.ask("begin")
+        member.call("stop_writing")
+        member.call("begin")
         taken = member.measurements()["taken"]
         begun = time.perf_counter()
-        member.ask("write")
+        member.call("write")
         busy, ended = member.until(lambda found: found["taken"] > taken, "a snapshot taken")
-        member.ask("stop_writing")
+        member.call("stop_writing")
     return [
         ("start with it, to serving", f"{started:.1f} s"),
         ("memory of the process", f"{busy['memory'] / 1e6:.0f} MB"),
@@ -249,16 +220,16 @@ def catching_up(place: Path, scale: Scale) -> Lines:
         found, _ = a.until(lambda found: found["leader"] is not None, "a leader elected")
         if found["leader"] == "b":
             first, other = b, a
-        first.ask("write")
-        first.ask("begin")
+        first.call("write")
+        first.call("begin")
         c = stack.enter_context(Running("c", place / "c", addresses, options))
         begun = c.begun
         c.wait()
-        c.ask("begin")
-        c.ask("watch")
+        c.call("begin")
+        c.call("watch")
         installed, at = c.until(lambda found: found["installed"] > 0, "a snapshot installed")
         told, told_at = c.until(lambda found: found["told"] >= scale.keys, "every key told")
-        first.ask("stop_writing")
+        first.call("stop_writing")
         leading = first.measurements()
         c.until(lambda found: found["applied"] >= leading["applied"], "caught up")
         last = first.measurements()["applied"]
@@ -296,9 +267,7 @@ def restarting(place: Path, scale: Scale) -> Lines:
                 past.write(name, where / name, addresses, coord.Options(**options))
             members = [Running(name, where / name, addresses, options) for name in names]
             try:
-                for member in members:
-                    member.wait()
-                begun = [member.seconds for member in members]
+                begun = [member.wait() for member in members]
                 worked = [member.measurements()["processor"] for member in members]
                 for member in members:
                     found, at = member.until(partial(serves, past.last_index), "serving")

@@ -1,21 +1,16 @@
-"""A member process that times each iteration of its loop.
-
-It reads commands as JSON lines from stdin, writes one response line for each to stdout, and exits when stdin closes.
-"""
+"""A member process that times each iteration of its loop. It is controlled like `processes.member`."""
 
 from __future__ import annotations
 
 import gc
-import json
 import os
-import sys
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import coord
+from campaigns.child import run_child
 from campaigns.scale.seed import key_of, make_node
 from coord._client.loop import Loop
 from coord._member.replica import Replica
@@ -24,7 +19,7 @@ from coord._member.replica import Replica
 class Member:
     """What may be asked: each method is one request."""
 
-    def __init__(self, name: str, directory: str, addresses: dict[str, str], options: dict[str, Any]) -> None:
+    def __init__(self, name: str, directory: str, addresses: dict[str, str], options: coord.Options) -> None:
         self._iterations: list[float] = []
         #: Of each turn, the thread's own time on a processor: what no other process can lengthen.
         self._work: list[float] = []
@@ -36,7 +31,7 @@ class Member:
         self._time_iterations()
         self._time_collections()
         began = time.perf_counter()
-        self._node = make_node(name, Path(directory), addresses, coord.Options(**options))
+        self._node = make_node(name, Path(directory), addresses, options)
         self._node.start(timeout=300)
         self.started = time.perf_counter() - began
 
@@ -145,16 +140,5 @@ class Member:
         return f"{self._replica.machine.state_hash:016x}"
 
 
-def main() -> None:
-    name, directory, addresses, options = sys.argv[1:]
-    member = Member(name, directory, json.loads(addresses), json.loads(options))
-    print(json.dumps({"answer": member.started}), flush=True)
-    for line in sys.stdin:
-        request = json.loads(line)
-        method: Callable[..., Any] = getattr(member, request["do"])
-        print(json.dumps({"answer": method(*request["with"])}), flush=True)
-    os._exit(0)
-
-
 if __name__ == "__main__":
-    main()
+    run_child(Member)

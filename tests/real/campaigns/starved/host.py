@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import ctypes
-import json
-import logging
-import os
-import sys
 import threading
 
 import coord
-from processes.member import Served, say, serve
+from processes.member import Served, main
 
 
 class Host(Served):
@@ -50,14 +46,5 @@ class Host(Served):
             sleep(microseconds)
 
 
-def main() -> None:
-    settings = json.loads(sys.argv[1])
-    logging.basicConfig(level=logging.INFO, format="%(created).4f %(name)s %(message)s")
-    options = coord.Options(**settings.pop("options"))
-    node = coord.Node(**settings, options=options, registry=None).start()
-    say(started=os.getpid())
-    serve(Host(node))
-
-
 if __name__ == "__main__":
-    main()
+    main(serving=Host)

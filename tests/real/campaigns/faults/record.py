@@ -138,21 +138,24 @@ class Recorded:
         return sorted((call for call in self.of(*WRITES) if call.outcome == OK), key=lambda call: call.returned)
 
 
+def read_lines(path: Path) -> Iterator[dict[str, Any]]:
+    """Parse a file of JSON lines, except for an incomplete last line, which a killed process may leave."""
+    return map(json.loads, path.read_bytes().split(b"\n")[:-1])
+
+
 def read_records(paths: Iterable[Path]) -> Recorded:
     recorded = Recorded()
     for path in sorted(paths):
-        _read_process(path.read_bytes(), recorded)
+        _read_process(path, recorded)
     return recorded
 
 
-def _read_process(data: bytes, recorded: Recorded) -> None:
+def _read_process(path: Path, recorded: Recorded) -> None:
     calls: dict[int, Call] = {}
     watches: dict[str, Watched] = {}
     resyncs: set[tuple[str, int]] = set()
     process = ""
-    # What follows the last end of line was being written when the process was killed.
-    for text in data.split(b"\n")[:-1]:
-        line: dict[str, Any] = json.loads(text)
+    for line in read_lines(path):
         if "call" in line:
             number, client, op, at = (line.pop(name) for name in ("call", "client", "op", "at"))
             calls[number] = Call(process, f"{process} {client}", op, at, line)

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from campaigns.measuring import percentile
 from campaigns.parent import ScriptProcess
 from coord._consensus.security.keys import generate
 from processes.harness import Group, MemberProcess
@@ -204,4 +205,4 @@ def _end(process: subprocess.Popen[bytes]) -> bytes:
 
 
 def _p99(took: list[float]) -> float:
-    return sorted(took)[int(len(took) * 0.99)] * 1000 if took else math.nan
+    return 1000 * percentile(took, 0.99, default=math.nan)

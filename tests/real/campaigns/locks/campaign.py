@@ -23,6 +23,7 @@ from campaigns.locks.contenders import LOCK
 from campaigns.locks.harness import LockHarness
 from campaigns.locks.record import read_records
 from campaigns.locks.truth import replay
+from campaigns.measuring import percentile
 
 #: A grant may take so much longer than ttl and lock-delay: an election, and what comes before and after it.
 ALLOWED_SECONDS = 2.0
@@ -210,12 +211,11 @@ class Row:
             f"{self.checked['writes']} / {self.checked['refusals']}",
             str(self.checked["looks"]),
             str(self.checked["stopped"]),
-            f"{checker.percentile(self.told_stopped, 0.5):.2f} / {max(self.told_stopped, default=0.0):.2f}",
-            f"{checker.percentile(self.told_cut, 0.5):.2f} / {max(self.told_cut, default=0.0):.2f}",
-            f"{checker.percentile(after, 0.5):.2f} / {max(after, default=0.0):.2f} / {self.campaign.bound:.1f}",
+            f"{percentile(self.told_stopped, 0.5):.2f} / {max(self.told_stopped, default=0.0):.2f}",
+            f"{percentile(self.told_cut, 0.5):.2f} / {max(self.told_cut, default=0.0):.2f}",
+            f"{percentile(after, 0.5):.2f} / {max(after, default=0.0):.2f} / {self.campaign.bound:.1f}",
             str(len(self.exceeded)),
-            f"{checker.percentile(released, 0.5):.0f} / {checker.percentile(released, 0.99):.0f} / "
-            f"{max(released, default=0.0):.0f}",
+            f"{percentile(released, 0.5):.0f} / {percentile(released, 0.99):.0f} / {max(released, default=0.0):.0f}",
             f"{self.seconds:.0f}",
         ]
 

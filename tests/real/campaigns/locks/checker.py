@@ -12,7 +12,6 @@ from collections.abc import Iterable
 from contextlib import closing
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Any
 
 from campaigns.locks.harness import Fault
 from campaigns.locks.record import Held, Records
@@ -222,9 +221,3 @@ def find_lost(records: Records, faults: list[Fault], kind: str) -> list[float]:
         if held is not None and held.told is not None and fault.kind.startswith(kind):
             found.append(max(0.0, held.told - fault.ended))
     return found
-
-
-def percentile(values: Iterable[float], share: float) -> float:
-    """The value that this share of them does not exceed; 0 if there are none."""
-    ordered: list[Any] = sorted(values)
-    return float(ordered[min(len(ordered) - 1, int(share * len(ordered)))]) if ordered else 0.0

@@ -12,9 +12,10 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from campaigns.locks.checker import check_order, check_replayed, percentile
+from campaigns.locks.checker import check_order, check_replayed
 from campaigns.locks.harness import LockHarness
 from campaigns.locks.truth import replay
+from campaigns.measuring import percentile
 from campaigns.parent import call_all
 from processes.harness import MemberProcess
 

@@ -5,12 +5,13 @@ Times come from `coord._platform.clock`, which all processes of a machine share.
 
 from __future__ import annotations
 
-import json
 from bisect import bisect_left
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+
+from campaigns.faults.record import read_lines
 
 #: A request for a lock, as all members know it: session and number.
 RequestId = tuple[int, int]
@@ -74,17 +75,15 @@ class Records:
 def read_records(paths: Iterable[Path]) -> Records:
     records = Records()
     for path in sorted(paths):
-        _read_process(path.read_bytes(), records)
+        _read_process(path, records)
     return records
 
 
-def _read_process(data: bytes, records: Records) -> None:
+def _read_process(path: Path, records: Records) -> None:
     process = ""
     holds: dict[int, Held] = {}
     steps: list[tuple[int, float]] = []
-    # What follows the last end of line was being written when the process was killed.
-    for text in data.split(b"\n")[:-1]:
-        line: dict[str, Any] = json.loads(text)
+    for line in read_lines(path):
         if "applied" in line:
             steps.append((line["applied"], line["at"]))
         elif "granted" in line:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import shutil
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -13,6 +12,7 @@ from typing import Any
 import coord
 from campaigns.faults.harness import HANGS_SECONDS, FaultMember, Harness
 from campaigns.faults.network import Plain
+from campaigns.measuring import cpu_seconds, resident_bytes
 from campaigns.parent import ScriptProcess
 from coord._platform.clock import clock
 from processes.harness import MemberGone, MemberProcess
@@ -237,10 +237,7 @@ class MembershipHarness(Harness):
 
 def usage(pid: int) -> tuple[float, float]:
     """Processor seconds a process has used, and the MiB of memory it has."""
-    with open(f"/proc/{pid}/stat", encoding="ascii") as file:
-        fields = file.read().rpartition(")")[2].split()
-    ticks = int(fields[11]) + int(fields[12])
-    return ticks / os.sysconf("SC_CLK_TCK"), int(fields[21]) * os.sysconf("SC_PAGE_SIZE") / (1 << 20)
+    return cpu_seconds(pid), resident_bytes(pid) / (1 << 20)
 
 
 def named(error: BaseException) -> str:

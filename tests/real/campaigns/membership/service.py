@@ -5,7 +5,6 @@ A busy machine can cause these failures, so they do not count as safety violatio
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -13,6 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+from campaigns.faults.record import read_lines
 from campaigns.membership.harness import Action
 
 #: Of a member that was removed, or lost its disk: what it is asked has no effect, and it says why.
@@ -47,9 +47,7 @@ def read_failures(paths: Iterable[Path]) -> list[Failure]:
     failures = []
     for path in sorted(paths):
         where = path.name.split("-")[0]
-        # What follows the last end of line was being written when the process was killed.
-        for text in path.read_bytes().split(b"\n")[:-1]:
-            line: dict[str, Any] = json.loads(text)
+        for line in read_lines(path):
             failures.append(Failure(where, line["error"], line["text"], line["began"], line["at"]))
     return failures
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import coord
+from campaigns.measuring import resident_bytes
 from campaigns.parent import ScriptProcess
 from campaigns.scale.seed import KEYS_MAX, SESSION, STATE_BYTES_MAX, Past, filled, put_command
 from coord._consensus.machine.state_machine import Machine
@@ -109,11 +110,6 @@ def longest_iteration(found: dict[str, Any]) -> str:
     return f"{ms(found['turn'])}, of which at work {ms(found['work'])}"
 
 
-def memory() -> int:
-    with open("/proc/self/statm", encoding="ascii") as file:
-        return int(file.read().split()[1]) * 4096
-
-
 # ---------------------------------------------------------------------------------------------------------------------
 
 
@@ -136,12 +132,12 @@ def state(place: Path, scale: Scale) -> Lines:
             collections.append(time.perf_counter() - began)
 
     gc.callbacks.append(note)
-    before = memory()
+    before = resident_bytes()
     try:
         machine = filled(scale.keys, apply)
     finally:
         gc.callbacks.remove(note)
-    each = (memory() - before - 32 * scale.keys) / scale.keys
+    each = (resident_bytes() - before - 32 * scale.keys) / scale.keys
     assert len(machine.store) == scale.keys
     begun = time.perf_counter()
     cut = machine.capture()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import os
 import threading
 import time
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import Any
 
 import coord
 from campaigns.child import run_child
+from campaigns.measuring import percentile, resident_bytes
 from campaigns.scale.seed import key_of, make_node
 from coord._client.loop import Loop
 from coord._member.replica import Replica
@@ -76,15 +76,13 @@ class Member:
 
     def measurements(self) -> dict[str, Any]:
         core, counters = self._replica.core, self._replica.counters
-        with open("/proc/self/statm", encoding="ascii") as file:
-            pages = int(file.read().split()[1])
         return {
             "turn": max(self._iterations, default=0.0),
             "work": max(self._work, default=0.0),
             "processor": time.process_time(),
             "collection": max(self._collections, default=0.0),
             "latency": max(self._latencies, default=0.0),
-            "median": sorted(self._latencies)[len(self._latencies) // 2] if self._latencies else 0.0,
+            "median": percentile(self._latencies, 0.5),
             "writes": len(self._latencies),
             "applied": core.applied,
             "keys": len(self._replica.machine.store),
@@ -92,7 +90,7 @@ class Member:
             "leader": core.leader,
             "taken": counters.snapshots_taken,
             "installed": counters.snapshots_installed,
-            "memory": pages * os.sysconf("SC_PAGE_SIZE"),
+            "memory": resident_bytes(),
             "told": self._told,
             "started": self.started,
         }

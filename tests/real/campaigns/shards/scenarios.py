@@ -10,6 +10,7 @@ import signal
 import statistics
 from collections.abc import Collection
 
+from campaigns.measuring import cpu_seconds
 from campaigns.shards import journal
 from campaigns.shards.application import NAME
 from campaigns.shards.fleet import ShardedFleet, pid_of
@@ -212,8 +213,4 @@ def _last_start(fleet: ShardedFleet, since: float) -> float:
 
 
 def _cpu_seconds(fleet: ShardedFleet) -> float:
-    ticks = 0
-    for pid in fleet.workers():
-        with open(f"/proc/{pid}/stat") as file:
-            ticks += sum(map(int, file.read().rpartition(")")[2].split()[11:13]))
-    return ticks / os.sysconf("SC_CLK_TCK")
+    return sum(map(cpu_seconds, fleet.workers()))

@@ -19,6 +19,7 @@ from campaigns.parent import ScriptProcess
 from campaigns.scale.seed import KEYS_MAX, SESSION, STATE_BYTES_MAX, Past, filled, put_command
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import read_state
+from support.checkout import ROOT, search_path
 
 HEAD = ["measured", "result"]
 LOAD_TIMEOUT = 300.0
@@ -50,6 +51,8 @@ class Running(ScriptProcess):
         settings = {"directory": str(directory), "addresses": addresses, "options": options}
         # Not forked, because the measurements include the process's start and its memory.
         super().__init__(Path(__file__).with_name("member.py"), name, directory.parent, forked=False, **settings)
+        # Variables such as PYTHONDONTWRITEBYTECODE would distort the measurements.
+        self.prefix = ["env", "-i", f"PYTHONPATH={search_path(ROOT)}", "PATH=/usr/bin:/bin"]
         self.launch()
         self.begun = time.perf_counter()
 

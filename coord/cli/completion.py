@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from coord._backends.control.errors import OK
+from coord.cli.parser import actions_of
 from coord.cli.subparsers import Subparsers
 
 _DESCRIPTION = """\
@@ -61,7 +62,7 @@ def places(parser: argparse.ArgumentParser, place: str = "") -> Iterator[tuple[s
     option name (`lock run -`), and the program to run (`lock run --`).
     """
     options, words, names = {}, {}, ""
-    for action in _actions_of(parser):
+    for action in actions_of(parser):
         about = (action.help or "") % {**vars(action), "prog": "coord"}
         choices = dict.fromkeys(map(str, action.choices or ()), "")
         if action.nargs == argparse.PARSER:
@@ -90,13 +91,8 @@ def _groups(parser: argparse.ArgumentParser) -> list[str]:
 
 def _commands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
     """Return the parsers of the subcommands by name."""
-    choices: Any = next((action.choices for action in _actions_of(parser) if action.nargs == argparse.PARSER), {})
+    choices: Any = next((action.choices for action in actions_of(parser) if action.nargs == argparse.PARSER), {})
     return dict(choices)
-
-
-def _actions_of(parser: argparse.ArgumentParser) -> list[argparse.Action]:
-    """Return the arguments of `parser`. argparse has no public API to list them."""
-    return parser._actions
 
 
 def _command_help(subparsers: Any) -> dict[str, str]:

@@ -54,10 +54,10 @@ class Parser(argparse.ArgumentParser):
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
         parsed, rest = super().parse_known_args(args, namespace)
-        positionals = [action.dest for action in self._actions if not action.option_strings]
+        positionals = [action.dest for action in actions_of(self) if not action.option_strings]
         if "command" in positionals:
             parsed.operands = positionals.index("command")
-        for action in self._actions:
+        for action in actions_of(self):
             if action.metavar in _PATHS:
                 if action.required and getattr(parsed, action.dest) == "":
                     self.error(f"{action.metavar} is empty. Pass a path.")
@@ -66,6 +66,11 @@ class Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         super().error(printable(message).replace(printable(_MASK), "--"))
+
+
+def actions_of(parser: argparse.ArgumentParser) -> list[argparse.Action]:
+    """Return the arguments of `parser`. argparse has no public API to list them."""
+    return parser._actions
 
 
 def _unmask(word: str) -> str:

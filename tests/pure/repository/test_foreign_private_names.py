@@ -36,8 +36,8 @@ LISTED = {
         **dict.fromkeys(("_condition", "_done_callbacks", "_exception", "_invoke_callbacks"), "LoopFuture"),
         **dict.fromkeys(("_result", "_state", "_waiters"), "LoopFuture"),
     },
-    "coord/cli/completion.py": {"_actions": "_actions_of", "_choices_actions": "_command_help"},
-    "coord/cli/parser.py": {"_actions": "Parser.parse_known_args"},
+    "coord/cli/completion.py": {"_choices_actions": "_command_help"},
+    "coord/cli/parser.py": {"_actions": "actions_of"},
     "coord/contrib/tooz.py": {
         "_executor": "CoordDriver._begin",
         "_hooks_elected_leader": "CoordDriver._election_hooks",

@@ -13,6 +13,7 @@ import pytest
 
 from coord._platform import scopes, threads
 from coord.cli import completion
+from coord.cli.parser import actions_of
 from support.internals import relies_on
 
 
@@ -20,8 +21,8 @@ def test_argparse():
     parser = argparse.ArgumentParser(add_help=False)
     option, commands = parser.add_argument_group("group").add_argument("--option"), parser.add_subparsers()
     commands.add_parser("run", help="run it")
-    with relies_on("ArgumentParser._actions (also used by coord.cli.parser)", completion._actions_of):
-        assert completion._actions_of(parser) == [option, commands]
+    with relies_on("ArgumentParser._actions", actions_of):
+        assert actions_of(parser) == [option, commands]
     with relies_on("_SubParsersAction._choices_actions", completion._command_help):
         assert completion._command_help(commands) == {"run": "run it"}
 

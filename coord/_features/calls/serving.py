@@ -11,6 +11,7 @@ import math
 import os
 import random
 import sys
+import traceback
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -274,7 +275,13 @@ def _instances(module: str, name: str) -> list[Any]:
         classes = [base]
         for each in classes:
             classes += each.__subclasses__()
-        _found[key] = [weakref.ref(obj) for obj in gc.get_referrers(*classes) if type(obj) in classes]
+        candidates = gc.get_referrers(*classes)
+        # The scan misses objects that were created before a `gc.freeze()`, but their methods are on a stack.
+        for top in sys._current_frames().values():
+            for frame, _ in traceback.walk_stack(top):
+                if str(frame.f_globals.get("__name__")).partition(".")[0] == module.partition(".")[0]:
+                    candidates += frame.f_locals.values()
+        _found[key] = [weakref.ref(obj) for obj in candidates if type(obj) in classes]
     return [obj for reference in _found[key] if (obj := reference()) is not None]
 
 

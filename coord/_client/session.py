@@ -343,14 +343,16 @@ class OwnSession:
     def _log_change(self, lease: Lease, state: str) -> None:
         if lease.confirmed_at == float("-inf"):
             return  # the lease has not started
-        log = _log.info if state == VALID or lease.ended in ("closed", "stopped") else _log.warning
+        is_clean = lease.ended in ("closed", "stopped")
+        log = _log.info if state == VALID or is_clean else _log.warning
         meaning = _MEANINGS.get(lease.ended or state, _MEANINGS[state])
         if lease.late:
             meaning = meaning.replace(_UNANSWERED, _WAS_PAUSED)
         now = self._context.now
         times = (now - lease.confirmed_at, lease.remaining(now))[: meaning.count("%")]
         fields = {"session": f"{lease.session:016x}", "state": state, "reason": lease.ended}
-        log(f"%s: its session is %s: {meaning}", self._context.identity.name, state, *times, **fields)
+        shown = "closed" if is_clean else state
+        log(f"%s: its session is %s: {meaning}", self._context.identity.name, shown, *times, **fields)
 
     def deadline(self) -> float:
         """Return the time of the next renewal, retry, lease state change or release of an idle cached lock."""

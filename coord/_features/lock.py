@@ -542,7 +542,9 @@ def timed_out(lock: Lock, function: str = "") -> LockTimeout:
     failure = f"lock {lock.name!r} was not granted in time" + (f", so {function} was not called" if function else "")
     if notice := gate_notice(lock._caller):
         return LockTimeout(f"{failure}. {notice}")
-    return LockTimeout(failure if function else f"{failure}. Call lock.describe() to see the current holder.")
+    return LockTimeout(
+        failure if function else f"{failure}. Run `coord lock ls` or call lock.describe() to see the current holder."
+    )
 
 
 def gate_notice(caller: Caller) -> str:

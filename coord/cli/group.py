@@ -20,20 +20,24 @@ def add_parser(subparsers: Subparsers) -> None:
     add_node_arguments(parser)
     parser.set_defaults(func=members)
 
-    parser = subparsers.add_parser("leader", help="print the leader's name; exits with 3 if there is no known leader")
+    parser = subparsers.add_parser(
+        "leader", help="print the Raft leader, or exit with 3; for your own elections, use `lock ls`"
+    )
     add_node_arguments(parser)
     parser.set_defaults(func=leader)
 
     parser = subparsers.add_parser(
         "history",
-        help="list the leader changes with their times and reasons",
+        help="list the Raft leader changes with their times and reasons",
         description="List the leaders that this node has a record of, oldest first. The start time is unknown for "
         "leaders that were elected before this node started.",
     )
     add_node_arguments(parser)
     parser.set_defaults(func=history)
 
-    parser = subparsers.add_parser("transfer", help="transfer leadership to another member; must be run on the leader")
+    parser = subparsers.add_parser(
+        "transfer", help="transfer Raft leadership to another member; must be run on the leader"
+    )
     parser.add_argument("to", metavar="NAME", nargs="?", help="the new leader; default: the most up-to-date member")
     add_node_arguments(parser)
     add_timeout(parser)

@@ -149,7 +149,7 @@ def _resume(store: JobStore, args: argparse.Namespace) -> int:
 
 def _run(store: JobStore, args: argparse.Namespace) -> int:
     if find_job(store, args.name).state == PAUSED:
-        store.warn(f"Job {args.name!r} stays paused after this run.")
+        store.warn(f"Job {args.name!r} is paused. This command does not resume it.")
     key, attempt = trigger(store, args.name, _operator(), args.due, args.again, args.timeout)
     result = {"name": args.name, "key": key, "outcome": DONE, "attempt": None}
     if attempt is None:

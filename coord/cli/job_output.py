@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 from coord._consensus.wire.job_pause import Pause
+from coord._consensus.wire.schedule_summary import ScheduleSummary
+from coord._consensus.wire.timetable import Timetable
 from coord._features.jobs.attempts import Attempt
 from coord._features.jobs.listing import JobStatus
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, timestamp
 from coord.cli.output import RED, YELLOW, table
+from coord.errors import ConfigurationError
 
 #: `coord job show` prints this many of the latest attempts, and this many of the latest unsuccessful ones.
 _ATTEMPTS_SHOWN = 5
@@ -32,7 +36,7 @@ def job_table(jobs: dict[str, JobStatus]) -> list[str]:
     rows = []
     for name, job in jobs.items():
         last = next(([_result(one), _local(one.began), _took(one)] for one in job.attempts), ["-"] * 3)
-        schedule = ["-", "-"] if job.schedule is None else [_local(job.schedule.next), str(len(job.workers))]
+        schedule = ["-", "-"] if job.schedule is None else [_next_due(job.schedule, job.state), str(len(job.workers))]
         rows.append([name, job.state, *last, *schedule])
     header = "NAME", "STATE", "RESULT", "STARTED", "TOOK", "NEXT", "WORKERS"
     return table(header, rows, frozenset(("TOOK", "WORKERS")), lambda row: _COLOURS.get(row[1], ""))
@@ -48,8 +52,10 @@ def job_lines(name: str, job: JobStatus) -> Iterator[str]:
     if (schedule := job.schedule) is not None:
         when = f"{schedule.when} ({schedule.tz})" if isinstance(schedule.when, str) else f"every {schedule.when} s"
         yield f"schedule:  {when}"
-        yield f"next:      {_local(schedule.next)}"
+        yield f"next:      {_next_due(schedule, job.state)}"
         yield f"workers:   {', '.join(job.workers) or 'none'}"
+    if job.state == "failing" and (retry_at := job.attempts[0].retry_at) is not None:
+        yield f"retry:     not before {_local(retry_at)}, if the period and its attempts have not run out"
     failed = [attempt for attempt in job.attempts if attempt.state not in (DONE, RUNNING)]
     for attempt in dict.fromkeys(job.attempts[:_ATTEMPTS_SHOWN] + failed[:_ATTEMPTS_SHOWN]):
         yield ""
@@ -65,6 +71,16 @@ def attempt_lines(attempt: Attempt) -> Iterator[str]:
 
 def pause_end(pause: Pause) -> str:
     return "it is resumed" if pause.until is None else _local(pause.until)
+
+
+def _next_due(schedule: ScheduleSummary, state: str) -> str:
+    if state == PAUSED:
+        return "after the pause"
+    # The stored due time advances only when a run succeeds.
+    if state in (RUNNING, "failing"):
+        with suppress(ConfigurationError):  # this machine may lack the time zone
+            return _local(Timetable(schedule.when, schedule.tz).after(timestamp()) or schedule.next)
+    return _local(schedule.next)
 
 
 def _result(attempt: Attempt) -> str:

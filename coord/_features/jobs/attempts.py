@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from coord._consensus.wire.job_summary import INTERRUPTED, RUNNING, summarize, text_in
+from coord._consensus.wire.job_summary import FAILED, INTERRUPTED, RUNNING, number_in, summarize, text_in
 
 #: A record keeps this many earlier attempts, and this many characters from the end of each traceback.
 EARLIER_MAX, TRACEBACK_LENGTH_MAX = 4, 2000
@@ -28,6 +28,8 @@ class Attempt(NamedTuple):
     traceback: str
     #: Who asked for the attempt, or "".
     triggered_by: str
+    #: The end of the retry delay, if this is the latest attempt of its period and has failed.
+    retry_at: float | None = None
 
 
 def attempts_in(path: str, record: object) -> list[Attempt]:
@@ -37,7 +39,11 @@ def attempts_in(path: str, record: object) -> list[Attempt]:
         if (run := summarize(path, fields)) is not None:
             state = INTERRUPTED if run.state == RUNNING and fields is not record else run.state
             details = str(fields.get("traceback", ""))[-TRACEBACK_LENGTH_MAX:], text_in(fields.get("triggered_by"))
-            found.append(Attempt(run.key, run.tries, state, run.by, run.began, run.ended, run.error, *details))
+            delay = number_in(fields.get("retry")) if state == FAILED else None
+            retry_at = None if delay is None or run.ended is None else run.ended + delay
+            found.append(
+                Attempt(run.key, run.tries, state, run.by, run.began, run.ended, run.error, *details, retry_at)
+            )
     return found
 
 

@@ -119,8 +119,11 @@ class ScheduleCheck:
         if obstacle == DONE:
             schedule.complete(self._store, due, ran=False)
             plan.finish()
-        elif is_locked or obstacle == PAUSED:
+        elif is_locked:
             return
+        elif obstacle == PAUSED:
+            if self._timer.is_unreported((schedule.name, PAUSED)):
+                _log.info("Schedule %r is due, but paused. Run `coord job resume` to end the pause.", schedule.name)
         elif obstacle == GIVEN_UP or plan.is_missed():
             reason = "it has no attempts left" if obstacle == GIVEN_UP else "its grace period has passed"
             _log.warning("Schedule %r: the run for %s was abandoned, because %s.", schedule.name, run.key, reason)

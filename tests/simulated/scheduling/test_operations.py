@@ -57,10 +57,12 @@ def test_a_pause_survives_a_restart_and_the_rule_for_missed_runs_follows(site, g
     assert seconds(site) == late and site.overdue() < 5
 
 
-def test_a_pause_ends_by_itself_and_does_not_interrupt_a_run(single):
+def test_a_pause_ends_by_itself_and_does_not_interrupt_a_run(single, caplog):
+    caplog.set_level("INFO", "coord.jobs")
     job = single.declare(5, work=lambda run: len(single.runs) > 1 or job.pause(17))
     single.run_until(NOON + 26)
     assert seconds(single) == [5, 20, 25] and {attempt.state for attempt in attempts(single)} == {"done"}
+    assert logged(caplog).count("is due, but paused") == 1
 
 
 def test_a_pause_between_the_decision_and_its_commit_prevents_the_run(single, monkeypatch):

@@ -1,0 +1,28 @@
+"""The times that `coord job ls` and `coord job show` print."""
+
+import pytest
+
+from coord._consensus.wire.schedule_summary import ScheduleSummary
+from coord._features.jobs.attempts import attempts_in
+from coord._features.jobs.listing import JobStatus
+from coord.cli import job_output
+
+
+@pytest.mark.parametrize(
+    ("state", "tz", "shown"),
+    [
+        ("failing", "UTC", "at 1040"),
+        ("running", "UTC", "at 1040"),
+        ("paused", "UTC", "after the pause"),
+        ("overdue", "UTC", "at 1020"),
+        ("failing", "Unknown/Zone", "at 1020"),
+    ],
+)
+def test_the_next_due_time_and_the_retry(monkeypatch, state, tz, shown):
+    monkeypatch.setattr(job_output, "timestamp", lambda: 1037.0)
+    monkeypatch.setattr(job_output, "_local", "at {:.0f}".format)
+    record = {"state": "failed", "tries": 1, "by": "a", "began": 1030.0, "ended": 1031.0, "retry": 60.0}
+    job = JobStatus(state, ScheduleSummary("j", 10, tz, 1020, 17, 0), attempts=attempts_in("coord/once/j/k", record))
+    text = "\n".join(job_output.job_lines("j", job))
+    assert f"next:      {shown}" in text and shown in job_output.job_table({"j": job})[1]
+    assert ("not before at 1091" in text) == (state == "failing")

@@ -16,7 +16,7 @@ author = "The coord developers"
 release = version = coord.__version__
 
 extensions = ["myst_parser"]
-myst_heading_anchors = 3
+myst_heading_anchors = 4
 
 html_theme = "furo"
 html_title = f"coord {release}"

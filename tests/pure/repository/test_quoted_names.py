@@ -86,6 +86,7 @@ def test_the_manual():
     examples, tests = (
         {*re.findall(r"\w+", " ".join([*some, *map(text, some.values())]))} for some in (EXAMPLES, TESTS)
     )
+    examples.update(re.findall(r"\w+", text(ROOT / "examples/kubernetes/orders.yaml")))
     missing = set()
     for path in (ROOT / "README.md", *PAGES.values()):
         local = examples | set(re.findall(r"\w+", "".join(blocks(text(path), r"\w+"))))

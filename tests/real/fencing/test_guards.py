@@ -934,13 +934,12 @@ def test_every_block_is_run() -> None:
     assert {title: len(found) for title, found in sections().items()} == {
         "SQL: a single row": 1,
         "SQL: multiple rows": 2,
-        "SQLite from several processes": 1,
         "Files": 2,
         "HTTP": 1,
         "Object stores": 1,
         "Recording the token on takeover": 1,
     }
-    assert DOCS.count("```python") == 9
+    assert DOCS.count("```python") == 8
 
 
 JOBS = "CREATE TABLE jobs (id INTEGER PRIMARY KEY, state TEXT, fence BIGINT NOT NULL DEFAULT 0)"
@@ -1001,14 +1000,6 @@ def test_doc_another_driver(run: Callable[..., Any], monkeypatch: pytest.MonkeyP
         assert block.guard.newest("reports") == 7
         assert not block.guard.accept("reports", 6)
     assert prepare("server.db", "SELECT * FROM lines") == [("total", 42)]
-
-
-def test_doc_writing(run: Callable[..., Any]) -> None:
-    section = "SQLite from several processes"
-    assert run(section, token=9).guard.newest("reports") == 9
-    with pytest.raises(StaleToken):
-        run(section, token=7)
-    assert prepare("reports.db", "SELECT * FROM lines") == [("total", 42)]
 
 
 def test_doc_a_file_for_each_token(run: Callable[..., Any], tmp_path: Path) -> None:

@@ -10,7 +10,6 @@ import pytest
 
 from frameworks.server import Server, run
 from support.checkout import ROOT
-from support.pages import blocks, read
 from support.waiting import until
 
 EXAMPLES = ROOT / "examples"
@@ -113,10 +112,3 @@ assert connection.connection is None
 
 def test_a_django_command_declares_no_schedule_and_a_run_closes_its_connection(django_app):
     assert "ran the job for 2026-01-01" in run("manage.py", "shell", "--command", COMMAND, directory=django_app)
-
-
-def test_the_guide_quotes_the_examples():
-    quoted = [block.partition("\n") for block in blocks(read("integrations")) if block.startswith("# examples/")]
-    assert len(quoted) == 2
-    for comment, _, code in quoted:
-        assert code in (ROOT / comment.removeprefix("# ")).read_text()

@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from support.pages import blocks, read
+from support.pages import read
 
 pytest.importorskip("yaml")
 
@@ -17,10 +17,9 @@ from k8s import isolation
 from k8s.guide import BUDGET, CONTAINER, DEPLOYMENT, EXAMPLE, HEADLESS, POD, REPORT_SECONDS, STATEFULSET_MANIFEST, WEB
 
 
-def test_the_page_shows_the_files_that_are_tested() -> None:
-    page = read("kubernetes")
-    assert blocks(page) == [(EXAMPLE / "coordination.py").read_text()]
-    assert blocks(page, "yaml") == [(EXAMPLE / "orders.yaml").read_text()]
+def test_the_page_links_to_the_files_that_are_tested() -> None:
+    for name in ("coordination.py", "orders.yaml"):
+        assert f"(../../examples/{EXAMPLE.name}/{name})" in read("kubernetes")
 
 
 def test_the_manifests_match_the_application_and_the_harness() -> None:

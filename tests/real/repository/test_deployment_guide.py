@@ -15,7 +15,7 @@ import pytest
 
 import coord
 from frameworks.server import Server
-from support.pages import blocks, read, run_shell
+from support.pages import ROOT, blocks, read, run_shell
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
@@ -132,8 +132,8 @@ def test_the_first_container_starts_a_group(workdir: Path) -> None:
 
 def test_the_container_settings_match_the_kubernetes_guide() -> None:
     """That guide's files are tested on a real cluster."""
-    kubernetes = read("kubernetes")
+    example = ROOT / "examples" / "kubernetes"
     argument = re.compile(r"^    (?!data_dir|on_fork)(\w+=\S+),", re.MULTILINE)
-    assert argument.findall(CONTAINER) == argument.findall(blocks(kubernetes)[0]) != []
-    (grace,) = re.findall(r"terminationGracePeriodSeconds: (\d+)", kubernetes)
+    assert argument.findall(CONTAINER) == argument.findall((example / "coordination.py").read_text()) != []
+    (grace,) = re.findall(r"terminationGracePeriodSeconds: (\d+)", (example / "orders.yaml").read_text())
     assert f"allows {grace} s" in PAGE

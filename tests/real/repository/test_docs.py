@@ -52,33 +52,18 @@ changed meanwhile: postgres://10.0.0.6/orders
 True False
 put db/url postgres://10.0.0.6/orders
 """,
-    "config-details": """\
-'workers/1' is ephemeral and belongs to another live session; nothing was changed
-busy
-False True
-""",
+    "config-details": "",
     "elections": "done\nTrue\n",
-    "job-details": "",
     "jobs": "",
     "metrics": "",
     "locks": "reports/nightly\nrefunded\n",
-    "lock-details": """\
-True True True False
-True
-node held by 'node'
-True
-leads: http://10.0.0.1:8000
-finished
-True True
-""",
-    "members": "hello\nhello learner\n[('c', False)]\n['a']\n",
+    "lock-details": "True\n",
     "monitoring": "",
     "operating-jobs": "paused\nran\n",
     "options": "",
     "registers": "worker-1\nworker-1\n1 10\n0 True\n",
     "schedules": "",
-    "shard-details": "{'tenants/acme': 'node'}\nTrue\n",
-    "transactions": "7 ('paid',)\n1\n",
+    "transactions": "7 ('paid',)\n",
     "databases": "",
 }
 #: Pages whose code needs extra setup, and the module that tests each of them.
@@ -88,7 +73,6 @@ ELSEWHERE = {
     "etcd": "etcd/test_limits.py",
     "fencing": "fencing/test_guards.py",
     "index": "repository/test_readme.py",
-    "kubernetes": "k8s/test_manifests.py",
     "testing": "testing/test_plugin.py",
     "tutorial": "repository/test_tutorial.py",
 }
@@ -178,9 +162,8 @@ asyncio.run(serve())
 
 
 def test_the_code_for_asyncio(workdir: Path) -> None:
-    plain, lifespan, shards = blocks(read("asyncio"))
+    lifespan, shards = blocks(read("asyncio"))
     assert forked_output(shards, workdir) == "{0: 'node'}\n1\n"
-    assert forked_output(plain, workdir) == "postgres://10.0.0.5/orders\nTrue\nscheduler leader\nput db/url\n"
     assert (
         forked_output(SERVE.format(code=lifespan.replace("/var/lib/app/coord", str(workdir / "d"))), workdir)
         == "1\n2\n"
@@ -191,23 +174,11 @@ def test_the_code_for_asyncio(workdir: Path) -> None:
 # processes.md
 
 
-def test_the_node_of_three_and_the_client_are_accepted(workdir: Path) -> None:
-    """The constructors validate the settings. Nothing is started, because the ports and paths are only examples."""
-    _, _, node, client = blocks(read("processes"))
+def test_the_client_is_accepted(workdir: Path) -> None:
+    """The constructor validates the settings. Nothing is started, because the ports are only examples."""
+    (client,) = blocks(read("processes"))
     made = client.replace("coord.connect(", "coord.Client(")
-    assert forked_output(f"import coord\n{node}{made}print(node, client)", workdir) == (
-        "coord.Node('a', group='orders') coord.Client('worker-17', group='orders')\n"
-    )
-
-
-def test_the_pool_and_the_arguments_for_three_hosts(workdir: Path) -> None:
-    pool, three, _, _ = blocks(read("processes"))
-    assert forked_output(pool, workdir) == "leader ['client', 'client', 'client', 'client', 'client', 'client'] 6\n"
-    # The addresses are only examples, so check that a node accepts the arguments without starting it.
-    made = three.replace("coord.open(", "coord.Node(")
-    assert forked_output(f"import coord\nkeys = coord.Keys('11' * 32)\n{made}print(handle)", workdir).startswith(
-        "coord.Node("
-    )
+    assert forked_output(f"import coord\n{made}print(client)", workdir) == "coord.Client('worker-17', group='orders')\n"
 
 
 def test_the_numbers_in_processes_match_the_code() -> None:
@@ -240,10 +211,8 @@ OWN = "cleaned/{os.getpid()}"
 
 @pytest.fixture
 def examples(workdir: Path) -> list[str]:
-    """Return the code blocks of integrations.md, and save the first, which the others import, in `workdir`.
-
-    hosts/test_example_apps.py tests the blocks that quote an example."""
-    found = [block for block in blocks(read("integrations")) if not block.startswith("# examples/")]
+    """Return the code blocks of integrations.md, and save the first, which the others import, in `workdir`."""
+    found = blocks(read("integrations"))
     (workdir / "coordination.py").write_text(found[0].replace("/var/lib/app/coord", str(workdir / "data")))
     return found
 

@@ -208,8 +208,8 @@ class ForkedError(PermanentError, RuntimeError):
 class ClosedError(PermanentError, RuntimeError):
     """A node or client was used before it started or after it stopped. Nothing was sent.
 
-    Calls that were in flight during shutdown report their own outcome. A stopped node or client cannot be restarted, so
-    create a new one.
+    Calls that were in flight during shutdown report their own outcome. Only a handle from `coord.open` can be
+    restarted. Otherwise, create a new one.
     """
 
 

@@ -26,9 +26,12 @@ html_show_sphinx = False
 
 
 def _keep_links_inside(app: Sphinx, page: str, source: list[str]) -> None:
-    """Replace links to files outside `docs/` with their text, because those files are not part of the site."""
+    """Replace links to files outside `docs/` with their text, because those files are not part of the site.
+
+    Links to examples stay, and become downloads.
+    """
     outside = re.escape("../" * (page.count("/") + 1))
-    source[0] = re.sub(rf"\[([^\]\n]+)\]\({outside}[^)\s]+\)", r"\1", source[0])
+    source[0] = re.sub(rf"\[([^\]\n]+)\]\({outside}(?!examples/)[^)\s]+\)", r"\1", source[0])
 
 
 def setup(app: Sphinx) -> None:

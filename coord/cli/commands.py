@@ -30,7 +30,7 @@ class _MainParser(Parser):
         for heading, names in _GROUPS.items():
             # Python 3.14 may start the name with a colour code.
             first = rf"(?m)^(?=    (?:\x1b\[[\d;]*m)?{names.split()[0]}\b)"
-            text = re.sub(first, f"    \n    {heading}:\n", text, count=1)
+            text = re.sub(first, f"    --- {heading} ---\n", text, count=1)
         return text
 
 

@@ -194,7 +194,7 @@ async def async_watch(node, fn, called):
 
 
 async def async_on_end(node, fn, called):
-    node.config.watch("k", callback=lambda event: None, on_end=fn)
+    await node.config.watch("k", callback=lambda event: None, on_end=fn)
     await node.stop()
 
 

@@ -155,7 +155,7 @@ def test_under_gevent_the_member_runs_on_greenlets_without_a_helper(directory: P
     "change",
     [
         pytest.param("shutil.rmtree(package)", marks=pytest.mark.slow),
-        "(package / 'raft' / '__init__.py').write_text('# another release')",
+        "(package / '_member' / '__init__.py').write_text('# another release')",
     ],
     ids=["removed", "replaced"],
 )

@@ -15,10 +15,10 @@ SOURCES = {"coord": ROOT / "coord", "coord/transports": ROOT / "transports", "co
 
 
 def expected() -> set[str]:
-    """Return the path in the wheel of every module and HTML page."""
+    """Return the path in the wheel of every module, stub and HTML page."""
     names = {"coord/py.typed"}
     for installed, directory in SOURCES.items():
-        for path in (*directory.rglob("*.py"), *directory.rglob("*.html")):
+        for path in (*directory.rglob("*.py"), *directory.rglob("*.pyi"), *directory.rglob("*.html")):
             names.add(f"{installed}/{path.relative_to(directory).as_posix()}")
     return names
 

@@ -12,14 +12,13 @@ from typing import TYPE_CHECKING
 from coord._consensus.machine.sessions import ending_key
 from coord._consensus.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, is_name
 from coord._features.calls.caller import Caller, HasCaller, caller_of
-from coord._features.calls.status import LeaderChange
+from coord._features.calls.status import LeaderChange, Member
 from coord._features.config_map import ConfigMap
 from coord.errors import ConfigurationError
 from coord.transports.address import parse_peer
 
 if TYPE_CHECKING:
     from coord._client.view import GroupView
-    from coord._features.calls.status import Member
 
 
 #: How long the request to end a session is stored. Each new leader restarts the session's TTL, which can be 300 s.

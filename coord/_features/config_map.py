@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from concurrent.futures import Future
 from types import MappingProxyType, TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from coord._client.watches import Event, Watch
 from coord._consensus.machine import commands
@@ -28,7 +28,7 @@ from coord._features.calls.config_writes import (
     put_arguments,
     renew_arguments,
 )
-from coord._features.hold import give_up, requirement
+from coord._features.hold import Hold, give_up, requirement
 from coord._features.lock import Lock
 from coord._features.watching import watch_keys
 from coord._platform.callbacks import check_result, check_sync
@@ -39,9 +39,6 @@ from coord.errors import (
     CoordError,
     Unavailable,
 )
-
-if TYPE_CHECKING:
-    from coord._features.hold import Hold
 
 _log = blocking_logger("coord.config")
 

@@ -30,7 +30,7 @@ def publish(package: str, values: Iterable[object]) -> None:
     """Make the classes among `values` that are defined inside `package` report it as their module."""
     for value in values:
         if isinstance(value, type) and value.__module__.startswith(f"{package}."):
-            if is_dataclass(value) or issubclass(value, tuple):
+            if value.__annotations__:
                 _resolve_annotations(value)
             if is_dataclass(value):
                 value.__setstate__ = _set_state  # type: ignore[attr-defined]

@@ -6,6 +6,7 @@ An old path imports the very module that has the new path, so classes keep their
 from __future__ import annotations
 
 import sys
+from functools import partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
@@ -67,11 +68,11 @@ def new_path(path: str) -> str | None:
     return f"coord.{MOVED[old]}{inside.removeprefix(old)}" if old else None
 
 
-def moved_module(name: str) -> ModuleType:
-    """Return the module that was `coord.<name>`, or raise AttributeError."""
-    if name not in MOVED:
-        raise AttributeError(f"module 'coord' has no attribute {name!r}")
-    return import_module(f"coord.{name}")
+def moved_module(name: str, package: str = "coord") -> ModuleType:
+    """Return the module that was `<package>.<name>`, or raise AttributeError."""
+    if (path := f"{package}.{name}").removeprefix("coord.") not in MOVED:
+        raise AttributeError(f"module {package!r} has no attribute {name!r}")
+    return import_module(path)
 
 
 class _OldPathImporter:
@@ -85,7 +86,11 @@ class _OldPathImporter:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        sys.modules[module.__name__] = import_module(str(new_path(module.__name__)))
+        old = module.__name__
+        new = sys.modules[old] = import_module(str(new_path(old)))
+        if any(f"coord.{path}".startswith(f"{old}.") for path in MOVED):
+            # For `from old import name`, Python searches only the new package, which some modules have left.
+            vars(new)["__getattr__"] = partial(moved_module, package=old)
 
 
 # It must come first, or Python would find a submodule's file in the new package, and load a second copy.

@@ -1,0 +1,1 @@
+from coord._features.cluster import Cluster as Cluster

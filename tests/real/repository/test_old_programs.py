@@ -1,0 +1,54 @@
+"""The imports and the introspection of programs that were written for earlier releases keep working."""
+
+import inspect
+import os
+import subprocess
+import sys
+import typing
+
+import pytest
+
+import coord
+import coord.aio
+from support.checkout import search_path
+
+EVERY_FORM = """
+import os, sys, coord
+from coord._platform.old_paths import MOVED
+for old, new in [*MOVED.items(), ("api.cluster", "_features.cluster")]:
+    package, _, name = f"coord.{old}".rpartition(".")
+    for form in (
+        f"import coord.{old}; found = coord.{old}",
+        f"import coord.{old} as found",
+        f"from {package} import {name} as found",
+        f"from coord.{old} import __name__ as name; found = sys.modules[name]",
+        f"found = coord.{old}",
+    ):
+        if not os.fork():  # so that one form cannot load the module for the next
+            exec(form)
+            os._exit(found is not sys.modules[f"coord.{new}"])
+        if os.wait()[1]:
+            print(form, flush=True)
+"""
+
+
+def test_every_form_of_import_finds_a_moved_module():
+    environment = {**os.environ, "PYTHONPATH": search_path()}
+    done = subprocess.run([sys.executable, "-c", EVERY_FORM], env=environment, capture_output=True, text=True)
+    assert (done.returncode, done.stdout) == (0, ""), done.stderr
+
+
+@pytest.mark.parametrize("package", [coord, coord.aio], ids=["sync", "aio"])
+def test_all_public_annotations_resolve(package):
+    failures = []
+    for name in package.__all__:
+        value = getattr(package, name)
+        members = inspect.getmembers(value) if isinstance(value, type) else []
+        public = [member for key, member in members if not key.startswith("_")]
+        for each in [value, *(getattr(member, "fget", member) for member in public)]:
+            try:
+                if isinstance(each, type) or inspect.isfunction(each):
+                    typing.get_type_hints(each)
+            except NameError as error:
+                failures.append(f"{each.__qualname__}: {error}")
+    assert not failures

@@ -1,0 +1,100 @@
+"""Ends the lock waits of a job, leader or shard function whose own hold has been lost.
+
+Python cannot stop a thread. Without this, the function would get the lock later, and work beside its successor. Tasks
+need no such check, because they are cancelled.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+
+from coord._features.calls.caller import Caller, caller_of
+from coord._features.calls.steps import Steps, WaitStep
+from coord._features.hold import Hold, why_not_held
+from coord._platform.clock import clock
+from coord._platform.threads import Waiter
+
+#: Seconds between two checks during a wait. A `Waiter` accepts a single response, so a loss cannot wake it.
+_CHECK_SECONDS = 1.0
+
+
+@dataclass(slots=True, eq=False)
+class _Work:
+    #: None after the function has ended. Tasks and threads that it started may keep a copy of its context.
+    hold: Hold | None
+    is_job: bool
+    pid: int
+
+
+_enclosing: ContextVar[tuple[_Work, ...]] = ContextVar("coord.held_work", default=())
+
+
+@contextmanager
+def working_under(hold: Hold, *, is_job: bool = False) -> Iterator[None]:
+    """Make the block's lock waits raise the error of `hold` when it is lost.
+
+    is_job: also reject acquisitions that start after the loss. Other functions may need a lock for their cleanup.
+    """
+    work = _Work(hold, is_job, os.getpid())
+    _enclosing.set((*_enclosing.get(), work))
+    is_cancelled = False
+    try:
+        yield
+    except BaseException as error:
+        is_cancelled = not isinstance(error, Exception) and hold.lost.is_set()
+        raise
+    finally:
+        # Not `reset`, which fails if the garbage collector ends a coroutine in another context.
+        _enclosing.set(tuple(other for other in _enclosing.get() if other is not work))
+        if not is_cancelled:  # a cancelled task leaves its call of `asyncio.to_thread` running
+            work.hold = None
+
+
+def guarded(caller: Caller, steps: Steps) -> Steps:
+    """Wrap the steps of a thread's lock acquisition, so that they raise if an enclosing function loses its hold."""
+    if not (enclosing := _enclosing.get()):
+        return steps
+    holds = [
+        hold
+        for work in enclosing
+        if (hold := work.hold) is not None
+        and caller_of(hold) is caller
+        and work.pid == os.getpid()
+        and (work.is_job or not hold.lost.is_set())
+    ]
+    return _run_checked(holds, steps) if holds else steps
+
+
+def _run_checked(holds: list[Hold], steps: Steps) -> Steps:
+    result = None
+    with closing(steps):
+        _check(holds)
+        while True:
+            try:
+                step = steps.send(result)
+            except StopIteration:
+                break
+            # A wait in virtual time stays whole, so that the simulation can detect a deadlock.
+            if type(step) is WaitStep and type(step.waiter) is Waiter:
+                result = _wait(holds, step.waiter, clock() + step.seconds)
+            else:
+                result = yield step
+    _check(holds)
+
+
+def _wait(holds: list[Hold], waiter: Waiter, deadline: float) -> bool:
+    while not waiter.wait(min(deadline - clock(), _CHECK_SECONDS)):
+        _check(holds)
+        if clock() >= deadline:
+            return False
+    return True
+
+
+def _check(holds: list[Hold]) -> None:
+    for hold in holds:
+        if hold.lost.is_set():
+            raise why_not_held(hold)

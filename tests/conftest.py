@@ -17,10 +17,9 @@ from hypothesis import HealthCheck, settings
 
 from coord._platform import logs
 from coord.transports.zeromq import ZeroMQTransport
-from support import leaks, retries
+from support import depth, leaks, skips
 from support.checkout import TESTS
 from support.parallelism import pytest_xdist_auto_num_workers, pytest_xdist_make_scheduler  # noqa: F401  # hooks
-from support.retries import pytest_runtest_makereport  # noqa: F401  # a hook
 from support.sample_sizes import EXAMPLES, USUAL_EXAMPLES, examples
 from support.waiting import MAX_WAIT
 
@@ -40,7 +39,8 @@ for _name, _count in (("coord", 20), ("properties", USUAL_EXAMPLES), ("slow prop
 settings.load_profile("coord")
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.register(depth)
     parser.addoption("--rewrite", action="store_true", help="rewrite the golden files; review the diff afterwards")
 
 
@@ -59,7 +59,7 @@ os.environ["COORD_SINGLE_MACHINE"] = "1"
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    retries.pytest_configure(config)
+    config.pluginmanager.register(skips)
     leaks.register(config)
 
 

@@ -29,6 +29,8 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int | None:
     everything = {ROOT, TESTS, TESTS / "real"}
     if everything.isdisjoint(Path(config.invocation_params.dir, argument).resolve() for argument in config.args):
         return None
+    if config.getoption("depth") == "quick":  # mostly CPU-bound, and each worker has to collect the tests
+        return (os.cpu_count() or 1) + 1
     return 3 * (os.cpu_count() or 1)
 
 

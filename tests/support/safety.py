@@ -1,7 +1,4 @@
-"""Safety assertions for tests without a checker of their own. They must hold however busy the machine is.
-
-A test that fails one of them is not retried (see `support.retries`).
-"""
+"""Safety assertions for tests without a checker of their own. They must hold however busy the machine is."""
 
 from __future__ import annotations
 

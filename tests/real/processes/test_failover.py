@@ -15,8 +15,6 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from processes.harness import Group, MemberProcess
 from support.safety import check_states
 from support.waiting import MAX_WAIT
@@ -75,7 +73,6 @@ def fail_over(group: Group, way: Callable[[MemberProcess], None], key: str) -> f
     return gap
 
 
-@pytest.mark.slow
 def test_writes_resume_after_the_leader_is_killed_paused_or_stopped(tmp_path: Path) -> None:
     with Group(tmp_path, forked=True) as group:
         for way in (kill, pause, stop):

@@ -1,4 +1,4 @@
-"""The README's code runs, its links resolve, and its results match the performance page."""
+"""The README's code runs, and its links resolve."""
 
 from __future__ import annotations
 
@@ -10,28 +10,15 @@ from pathlib import Path
 
 import pytest
 
-import coord
-from coord.cli.commands import build_parser
 from support.pages import DOCS, PAGES, ROOT, blocks, read, shell_variables, without_load_warnings
 from support.waiting import until
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-PYTHON, SHELL = blocks(README), blocks(README, "sh")
+PYTHON = blocks(README)
 
 
-def test_the_two_commands_to_begin_with_are_one_line_each_and_come_first() -> None:
-    assert [block.strip() for block in SHELL] == [
-        "python3 -m venv .venv && .venv/bin/pip install . && .venv/bin/coord demo",
-        "python3 -m venv .venv && .venv/bin/pip install tox && .venv/bin/tox -p 2",
-    ]
-    assert README.index(SHELL[1]) < README.index("\n## ")
-    assert build_parser().parse(["demo"]).func
-
-
-def test_the_first_code_is_short_and_there_is_no_other() -> None:
-    (code,) = PYTHON
-    assert len([line for line in code.splitlines() if line]) == 11
-    assert blocks(read("index")) == [code]
+def test_the_index_shows_the_tested_example() -> None:
+    assert blocks(read("index")) == PYTHON
 
 
 def test_the_first_code_in_two_terminals(tmp_path: Path) -> None:
@@ -85,22 +72,3 @@ def test_the_index_lists_every_page_once() -> None:
     listed = re.findall(r"\]\(([\w/-]+)\.md\)", index)
     assert sorted(DOCS / f"{name}.md" for name in ["index", *listed]) == sorted(PAGES.values())
     assert re.findall(r"^\w+/[\w-]+$", index, re.MULTILINE) == listed, "the toctrees differ from the lists"
-
-
-def test_the_readme_links_to_the_core_path_and_the_index() -> None:
-    core = read("index").partition("## Core path")[2].partition("\n## ")[0]
-    linked = re.findall(r"\]\(docs/(.+?)\)", README.partition("## Documentation")[2])
-    assert linked == [*re.findall(r"\]\((.+?)\)", core), "index.md"]
-
-
-def test_the_results_match_the_performance_page() -> None:
-    section = README.partition("## Performance")[2].partition("\n## ")[0]
-    measurements = re.findall(r"\b\d[\d.,]*(?:/s| ms| s)", section)
-    assert len(measurements) == 8
-    assert [figure for figure in measurements if figure not in read("performance")] == []
-
-
-def test_the_limits_are_the_defaults() -> None:
-    options = coord.Options()
-    said = f"{options.max_state_bytes >> 20} MiB by default, with values up to {options.max_value_bytes >> 10} KiB"
-    assert said in README

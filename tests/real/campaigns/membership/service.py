@@ -1,7 +1,4 @@
-"""Availability checks: which calls failed and why, the longest gap between writes, and lost sessions or locks.
-
-A busy machine can cause these failures, so they do not count as safety violations (see `support.retries`).
-"""
+"""Availability checks: which calls failed and why, the longest gap between writes, and lost sessions or locks."""
 
 from __future__ import annotations
 

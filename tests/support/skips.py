@@ -1,0 +1,34 @@
+"""With `COORD_REQUIRE_ALL=1`, which `.ci/run` sets, a skipped test fails.
+
+Otherwise a missing server, interpreter or module would silently remove its tests. A test may still skip for a reason
+that no installation can fix, such as the kernel, the user or the Python version. Start that reason with "platform: ".
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+_REQUIRE_ALL = os.environ.get("COORD_REQUIRE_ALL") == "1"
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport() -> Iterator[Any]:
+    return _checked((yield))
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report() -> Iterator[Any]:
+    return _checked((yield))
+
+
+def _checked(report: pytest.TestReport | pytest.CollectReport) -> pytest.TestReport | pytest.CollectReport:
+    if _REQUIRE_ALL and report.skipped and not hasattr(report, "wasxfail"):
+        path, line, message = report.longrepr
+        if not message.removeprefix("Skipped: ").startswith("platform: "):
+            report.outcome = "failed"
+            report.longrepr = f"{message} ({path}:{line}). COORD_REQUIRE_ALL=1 forbids this. Install the requirement."
+    return report

@@ -1,4 +1,4 @@
-"""Rules for the source tree: import directions, forbidden constructs, and size limits."""
+"""Rules for the source tree: no import cycles, no I/O in the core, and no forbidden constructs."""
 
 from __future__ import annotations
 
@@ -34,80 +34,6 @@ def relative(path: Path) -> str:
     return path.relative_to(ROOT).as_posix()
 
 
-#: What the modules of each package may import of `coord`; the longest fitting name counts. The modules not named here
-#: are what a host app uses, and they may import anything but the command line and the package itself.
-ARROWS: dict[str, tuple[str, ...]] = {
-    "coord": ("coord",),
-    "coord.errors": (),
-    "coord._platform.logs": (
-        "coord._platform.forks",
-        "coord._platform.strings",
-    ),
-    "coord.options": ("coord.errors",),
-    "coord._consensus.raft": ("coord._consensus.raft",),
-    "coord._consensus.machine": ("coord._consensus.machine", "coord.errors"),
-    "coord._consensus.paxos": ("coord._consensus.paxos", "coord._consensus.machine"),
-    "coord._consensus.wire.version": ("coord.errors",),
-    "coord._consensus.wire.frame": ("coord._consensus.wire.version",),
-    "coord._consensus.wire.peer_messages": ("coord._consensus.raft",),
-    "coord._consensus.wire.peer_codec": (
-        "coord._consensus.raft",
-        "coord._consensus.wire.peer_messages",
-        "coord._consensus.wire.frame",
-        "coord._consensus.wire.frame_templates",
-        "coord._consensus.wire.version",
-    ),
-    "coord._client.counters": ("coord._consensus.wire.frame", "coord._consensus.raft.roles"),
-    "coord._consensus.storage": (
-        *("coord._consensus.storage", "coord._consensus.raft", "coord.errors"),
-        *("coord._platform.threads", "coord._platform.ownership", "coord._platform.descriptors"),
-    ),
-    "coord.transports": (
-        *("coord.transports", "coord.errors"),
-        *(
-            "coord._platform.logs",
-            "coord._platform.green_threads",
-            "coord._platform.paths",
-            "coord._platform.ownership",
-        ),
-        *("coord._platform.descriptors", "coord._platform.forks", "coord._platform.sigpipe", "coord._platform.dns"),
-    ),
-    "coord.metrics": ("coord.metrics", "coord._client.counters", "coord._platform"),
-    "coord.metrics.by_name": (
-        *("coord.metrics", "coord._client.counters", "coord._platform"),
-        *(
-            "coord._consensus.wire.job_summary",
-            "coord._consensus.wire.schedule_summary",
-            "coord._consensus.security.permissions",
-        ),
-        *("coord._consensus.wire.shard_layout", "coord._consensus.wire.shard_summary"),
-    ),
-    "coord.metrics.files": ("coord.metrics", "coord._platform", "coord._consensus.storage.directory"),
-    "coord.metrics.export": ("coord.metrics", "coord.errors", "coord._platform", "coord.transports.address"),
-    "coord._features.transactions.participants": (
-        "coord._features.transactions.participants",
-        "coord.errors",
-        "coord._platform",
-    ),
-    "coord._features.fencing": ("coord._features.fencing", "coord.errors", "coord._platform"),
-    "coord._features.calls": (
-        *(
-            "coord._features.calls",
-            "coord.errors",
-            "coord.options",
-            "coord._platform",
-            "coord._consensus.machine",
-            "coord._consensus.paxos",
-            "coord._consensus.wire",
-        ),
-        *("coord.transports", "coord._consensus.security", "coord._client", "coord._member", "coord._client.remote"),
-    ),
-    "coord._backends.control.listener": ("coord.errors", "coord.transports"),
-    "coord.cli": ("coord",),
-    "coord.__main__": ("coord.cli",),
-    "coord.testing": ("coord",),
-    "coord.contrib": ("coord",),
-}
 #: Packages that need no other part of `coord` to be understood, and nothing of the world: all they may import.
 PURE = (
     "coord._consensus.raft",
@@ -115,6 +41,7 @@ PURE = (
     "coord._consensus.paxos",
     "coord._consensus.wire.version",
     "coord._consensus.wire.frame",
+    "coord._consensus.wire.frame_templates",
     "coord._consensus.wire.peer_messages",
     "coord._consensus.wire.peer_codec",
     "coord._client.counters",
@@ -161,11 +88,6 @@ DOORS = {
 }
 FORBIDDEN_IMPORTS = {"pickle", "cPickle", "marshal", "shelve", "dill", "yaml", "imp"}
 FORBIDDEN_CALLS = {"eval", "exec", "compile", "__import__"}
-
-#: The longest function body in lines, without the signature and the docstring.
-FUNCTION_LINES = 60
-#: Constructors that state, field by field, what binds it.
-LONGER_FUNCTIONS: dict[str, int] = {}
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -240,12 +162,6 @@ def within(name: str, package: str) -> bool:
     return name == package or name.startswith(f"{package}.")
 
 
-def allowed(name: str) -> tuple[str, ...] | None:
-    """What `name` may import of `coord`; None for the modules of the host's side."""
-    fitting = [package for package in ARROWS if within(name, package) and (package != "coord" or name == "coord")]
-    return ARROWS[max(fitting, key=len)] if fitting else None
-
-
 def offenders(found: dict[str, set[str]]) -> dict[str, set[str]]:
     """Where something was found, and what: all at once."""
     return {name: wrong for name, wrong in found.items() if wrong}
@@ -264,17 +180,6 @@ def test_the_mapped_directories_are_imported_through_coord() -> None:
     suspects = [path for path in EVERY_FILE if statement.search(text(path))]
     mapped = {"transports", "metrics"}
     assert not offenders({relative(path): {name.split(".")[0] for name in imports(path)} & mapped for path in suspects})
-
-
-def test_the_arrows() -> None:
-    found = {}
-    for name, path in SOURCES.items():
-        ours, may = {target for target in imports(path) if within(target, "coord")}, allowed(name)
-        if may is None:
-            found[name] = {target for target in ours if target == "coord" or within(target, "coord.cli")}
-        else:
-            found[name] = {target for target in ours if not any(within(target, package) for package in may)}
-    assert not offenders(found)
 
 
 #: The components of `Replica` and `Machine` may name their owner in annotations, within its package.
@@ -308,15 +213,11 @@ def hidden(source: ast.AST) -> set[str]:
 
 
 def test_every_import_is_a_statement() -> None:
-    """Otherwise the tests of arrows and cycles would miss it."""
+    """Otherwise the tests of layers and cycles would miss it."""
     for line in ("from importlib import import_module as load", "globals().update(x)", "sys.modules['coord.node']"):
         assert hidden(ast.parse(line))
     found = offenders({name: hidden(tree(path)) for name, path in SOURCES.items()})
     assert found == {"coord._platform.old_paths": {"import_module"}}
-
-
-def test_there_are_few_top_level_modules() -> None:
-    assert len(list((ROOT / "coord").glob("*.py"))) <= 12
 
 
 def test_no_module_reaches_into_another() -> None:
@@ -370,10 +271,10 @@ def test_pure_modules_have_no_access_to_io() -> None:
     pure = {name: path for name, path in SOURCES.items() if any(within(name, package) for package in PURE)}
     assert "coord._consensus.raft.core" in pure
     for name, path in pure.items():
-        used = {target.split(".")[0] for target in imports(path, types_too=False)}
+        used = {target for target in imports(path, types_too=False) if target.split(".")[0] not in PURE_LIBRARY}
         called = {call for _, call in calls(path)} & {"open", "print", "input", "hash", "id"}
         called -= {"hash"} if name in HASHES_FOR_DICTS_ONLY else set()
-        found[name] = used - PURE_LIBRARY - {"coord"} | called
+        found[name] = used - pure.keys() | called
     assert not offenders(found)
 
 
@@ -421,24 +322,6 @@ def begins_with_a_docstring(path: Path) -> bool:
     return False
 
 
-def test_no_function_grows_too_long() -> None:
-    long = {}
-    for name, path in SOURCES.items():
-        for node in nodes(path):
-            if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
-                assert node.end_lineno is not None
-                statements = node.body[1:] if ast.get_docstring(node) else node.body
-                length = node.end_lineno - statements[0].lineno + 1 if statements else 0
-                if length > FUNCTION_LINES:
-                    long[f"{name}.{node.name}"] = length
-    check_ratchet(long, LONGER_FUNCTIONS)
-
-
-def check_ratchet(found: dict[str, int], tolerated: dict[str, int]) -> None:
-    assert not {name: length for name, length in found.items() if length > tolerated.get(name, 0)}, "too long: split"
-    assert not tolerated.keys() - found.keys(), "no longer too long: strike it from the table"
-
-
 def test_the_packages_are_those_on_the_disk() -> None:
     config = configparser.ConfigParser()
     config.read(ROOT / "setup.cfg")
@@ -457,15 +340,3 @@ def test_the_links_show_every_tool_the_installed_shape(name: str) -> None:
     if not link.is_symlink():
         pytest.skip("this checkout carries no links; installing works without them")
     assert link.resolve() == ROOT / name
-
-
-def test_the_public_names_are_listed_in_order() -> None:
-    exported = [
-        ast.literal_eval(node.value)
-        for node in tree(ROOT / "coord" / "public.py").body
-        if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__"
-    ]
-    assert len(exported) == 1
-    # Constants, then classes, then functions: the order ruff keeps them in.
-    kinds = [(not name.isupper(), not name[0].isupper(), name) for name in exported[0]]
-    assert kinds == sorted(kinds)

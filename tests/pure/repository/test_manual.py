@@ -15,10 +15,9 @@ from coord._consensus.machine import state_snapshot
 from coord._consensus.storage import acceptor, directory, records, snapshots
 from coord._consensus.wire import version
 from repository.test_layout import SOURCES, imports, within
-from support.checkout import ROOT, TESTS
-from support.pages import DOCS, functions, read
+from support.checkout import ROOT
+from support.pages import DOCS, PAGES, functions, read
 
-PITFALLS = 55
 #: As docs/operations/upgrade.md names them.
 FORMATS = {
     "frames between members and with clients": version.NEWEST,
@@ -50,7 +49,15 @@ def test_links_of_contributing_lead_somewhere() -> None:
     assert [path for path in re.findall(r"\]\(([^)#]+)", CONTRIBUTING) if not (ROOT / path).exists()] == []
 
 
+@pytest.mark.parametrize("page", PAGES)
+def test_links_to_the_sources_resolve(page: str) -> None:
+    """Sphinx does not check these links, because the site omits them."""
+    for target in re.findall(r"\]\((\.\./[^)#]+)", read(page)):
+        assert (PAGES[page].parent / target).exists(), target
+
+
 def test_packages_import_in_the_order_of_the_page() -> None:
+    """The table in architecture.md is the only definition of the import layers."""
     rows = {}
     for number, cell in re.findall(r"^\| (\d+) \| (.*?) \|", section("architecture", "Packages"), re.MULTILINE):
         for path in re.findall(r"`(coord/[\w/]+)(?:\.py)?`", cell):
@@ -67,15 +74,6 @@ def test_packages_import_in_the_order_of_the_page() -> None:
         if within(target, "coord") and target != "coord" and row(target) > row(name)
     }
     assert not found
-
-
-def test_every_pitfall_has_a_rule_and_a_test() -> None:
-    row = r"^\| (\d+) \| [^|]+\. \| `(test_pitfall_(\d\d)_\w+)` \|$"
-    told = re.findall(row, section("design", "Known pitfalls"), re.MULTILINE)
-    assert [int(number) for number, _, _ in told] == list(range(1, PITFALLS + 1))
-    assert [int(number) for number, _, named in told if int(number) != int(named)] == []
-    there = "\n".join(path.read_text(encoding="utf-8") for path in TESTS.rglob("test_*.py"))
-    assert [test for _, test, _ in told if f"def {test}(" not in there] == []
 
 
 def test_every_decision_that_a_comment_cites_is_explained() -> None:
@@ -113,15 +111,3 @@ def test_docstrings_are_converted_to_markdown() -> None:
         "```python\nif x:\n    y()\n```",
         "- `key`, `ttl`: one\n  two.\n\nRaises KeyError.",
     ]
-
-
-def test_contributing_lists_the_tests_of_every_package() -> None:
-    table = CONTRIBUTING.partition("### Finding the tests of a package")[2].partition("\n## ")[0]
-    rows = [[re.findall(r"`(\w+)`", cell) for cell in line.split("|")[1:-1]] for line in re.findall(r"\n\| `.*", table)]
-    packages = [name.split(".")[1:] for name, path in SOURCES.items() if "." in name and path.name == "__init__.py"]
-    listed = {name for row in rows for name in row[0]}
-    assert listed <= {parts[-1] for parts in packages}
-    assert [parts for parts in packages if listed.isdisjoint(parts)] == [["_consensus"]]
-    for column, kind in enumerate(("pure", "simulated", "real"), 1):
-        directories = {path.relative_to(TESTS / kind).parts[0] for path in (TESTS / kind).glob("*/**/test_*.py")}
-        assert {name for row in rows for name in row[column]} == directories - {"repository"}

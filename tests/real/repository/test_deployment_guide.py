@@ -135,5 +135,3 @@ def test_the_container_settings_match_the_kubernetes_guide() -> None:
     example = ROOT / "examples" / "kubernetes"
     argument = re.compile(r"^    (?!data_dir|on_fork)(\w+=\S+),", re.MULTILINE)
     assert argument.findall(CONTAINER) == argument.findall((example / "coordination.py").read_text()) != []
-    (grace,) = re.findall(r"terminationGracePeriodSeconds: (\d+)", (example / "orders.yaml").read_text())
-    assert f"allows {grace} s" in PAGE

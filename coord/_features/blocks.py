@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from types import FrameType
 from typing import Any
+from weakref import WeakValueDictionary
 
 from coord._platform.scopes import Scope
 
@@ -24,38 +25,63 @@ class LockBlock:
     #: The coordinator's `Caller`, and the name of the lock.
     lock: tuple[object, str]
     scope: Scope
+    #: Releases a hold in the background.
+    give_up: Callable[[Any], None]
     #: The `Hold`; None while the block waits for the lock.
     hold: Any = None
     pid: int = field(default_factory=os.getpid)
 
+    def abandon(self) -> None:
+        """Unregister the block, and release its hold in the background. Idempotent."""
+        remove(self)
+        if self.hold is not None:
+            self.give_up(self.hold)
 
+
+#: The open blocks in ordered sets, oldest first, by a hash of their lock. A set for each lock would have to be deleted
+#: when it is empty, and without a mutex that could lose a block that another thread is adding.
+_open: dict[int, dict[LockBlock, None]] = {}
+_BUCKETS = 4093
+#: The open blocks that belong to exit stacks, and how many of them were not released when they were last checked.
+_stacked: dict[LockBlock, None] = {}
+_unreleased = 0
 #: The number of blocks in exit stacks that may wait for their `__exit__` after their holds were released.
 _RELEASED_MAX = 256
-#: An ordered set, oldest first.
-_open: dict[LockBlock, None] = {}
-#: The holds of open `async with` blocks, each with its `LockBlock.lock`, and a function that returns whether it is
-#: called on the block's event loop. `coord.aio.blocks` maintains it.
-in_tasks: dict[Any, tuple[tuple[object, str], Callable[[], bool]]] = {}
+#: The `coord.aio.blocks.OpenBlocks` of each lock. They are referenced weakly, so that an abandoned task is collected.
+in_tasks: WeakValueDictionary[tuple[object, str], Any] = WeakValueDictionary()
+
+
+def _bucket(lock: tuple[object, str]) -> dict[LockBlock, None]:
+    return _open.setdefault(hash(lock) % _BUCKETS, {})
 
 
 def add(block: LockBlock, is_released: Callable[[Any], bool]) -> None:
     """Register a block. `is_released` is a function that returns whether the application has released a lock."""
-    if block.scope.exit_stack is not None and len(_open) > _RELEASED_MAX:
+    global _unreleased
+    if block.scope.exit_stack is not None:
         # After `ExitStack.pop_all()` and `release()`, the `__exit__` of a block may never come.
-        released = [old for old in _open.copy() if old.scope.exit_stack is not None and is_released(old.hold)]
-        for old in released[:-_RELEASED_MAX]:
-            remove(old)
-    _open[block] = None
+        if len(_stacked) > _RELEASED_MAX + 2 * _unreleased:
+            released = [old for old in _stacked.copy() if is_released(old.hold)]
+            _unreleased = len(_stacked) - len(released)
+            for old in released[:-_RELEASED_MAX]:
+                remove(old)
+        _stacked[block] = None
+    _bucket(block.lock)[block] = None
 
 
 def remove(block: LockBlock) -> None:
     """Unregister a block. Idempotent."""
-    _open.pop(block, None)
+    _bucket(block.lock).pop(block, None)
+    _stacked.pop(block, None)
+
+
+def is_open(block: LockBlock | None) -> bool:
+    return block is not None and block in _bucket(block.lock)
 
 
 def of_lock(lock: tuple[object, str]) -> list[LockBlock]:
     """Return the open blocks of a lock across all handles, excluding blocks inherited from a parent process."""
-    return [block for block in _open.copy() if block.lock == lock and block.pid == os.getpid()]
+    return [block for block in _bucket(lock).copy() if block.lock == lock and block.pid == os.getpid()]
 
 
 def held_on_this_event_loop(lock: tuple[object, str]) -> list[Any]:
@@ -63,20 +89,20 @@ def held_on_this_event_loop(lock: tuple[object, str]) -> list[Any]:
 
     These blocks cannot end while the caller is blocking that event loop.
     """
-    return [hold for hold, (held, is_on_its_loop) in in_tasks.copy().items() if held == lock and is_on_its_loop()]
+    found = in_tasks.get(lock) if in_tasks else None
+    return [block.hold for block in found[:] if block.is_on_this_event_loop()] if found else []
 
 
-def of_handle(handle: object) -> list[LockBlock]:
-    """Return the blocks of a handle that have acquired the lock."""
-    return [block for block in _open.copy() if block.handle is handle and block.hold is not None]
+def of_handle(handle: object, lock: tuple[object, str]) -> list[LockBlock]:
+    """Return the blocks of a handle that have acquired `lock`."""
+    return [block for block in _bucket(lock).copy() if block.handle is handle and block.hold is not None]
 
 
-def ending(handle: object, caller: FrameType, acquired: bool) -> LockBlock | None:
-    """Return the block that this `handle.__exit__` call closes. Return None if there is no unambiguous match.
+def ending(blocks: list[LockBlock], caller: FrameType, acquired: bool) -> LockBlock | None:
+    """Return which of a handle's blocks an `__exit__` call closes. Return None if there is no unambiguous match.
 
     acquired: the handle also has a hold from `acquire`, which the call may refer to.
     """
-    blocks = of_handle(handle)
     for block in reversed(blocks):
         if block.scope.is_left_by(caller):
             return block

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from types import TracebackType
+from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any
 
 from coord._client.lease import REVOKED, TTL, HoldLease
@@ -25,6 +25,7 @@ from coord._features.checks import FOREVER, check_ttl
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
 from coord._platform.scopes import Scope, calling_frame
+from coord._platform.statements import attach, with_backstop
 from coord._platform.threads import BRIEF_WAIT_SECONDS, copy_error, is_awaited
 from coord.errors import (
     AlreadyHeld,
@@ -141,12 +142,14 @@ class Hold:
         return is_valid and os.getpid() == self._pid
 
     def remaining(self) -> float:
-        """Return how many seconds the lock would remain held if the group stopped responding now.
+        """Return for how many more seconds this hold is certain to exclude others, or 0 if the lock is not held.
 
-        Returns 0 if the lock is not held.
+        The result is the rest of the lease, and has the same guarantee as `check(min_remaining=...)`.
         """
         now = self._loop.clock()
-        return max(0.0, min(self._lease().remaining(now), self._request.until - now)) if self.held() else 0.0
+        if seconds := self._seconds_left(now):
+            self._request.promise(now + seconds)
+        return seconds if self.held() else 0.0
 
     def renew(self, ttl: float | None = None) -> None:
         """Make the lock expire `ttl` seconds from now, unless the session ends first. None reuses the current TTL.
@@ -176,7 +179,7 @@ class Hold:
         if answer is None:
             raise OutcomeUnknown(
                 f"The renewal of {self._kind} {self.name!r} timed out. The lease is still valid for "
-                f"{self.remaining():.2f} s. Try again."
+                f"{self._seconds_left(loop.clock()):.2f} s. Try again."
             )
         if isinstance(answer, CoordError):
             raise copy_error(answer)
@@ -186,15 +189,26 @@ class Hold:
             raise refusal(request, answer)
 
     def check(self, min_remaining: float = 0.0) -> None:
-        """Raise LockLost unless the lock stays held for at least another `min_remaining` seconds. Never blocks."""
+        """Raise LockLost unless the lock is held and excludes others for another `min_remaining` seconds. Never blocks.
+
+        If an operator or a job's `time_limit` ends the hold sooner, `held()` becomes False, but the next holder still
+        waits that long. Releasing the lock, shortening its TTL or stopping the coordinator ends the guarantee.
+        """
+        if min_remaining > 0:
+            now = self._loop.clock()
+            if (seconds := self._seconds_left(now)) >= min_remaining:
+                self._request.promise(now + min_remaining)
+            elif self.held():
+                raise self._lost_error(
+                    f"{self._kind} {self.name!r} is valid for only {seconds:.2f} s, less than min_remaining="
+                    f"{min_remaining:g}. The group has not acknowledged a recent renewal. Do not start work that would "
+                    "outlast the lease."
+                )
+            else:
+                raise self._why_not_held()
+        # This comes after the promise, so that a concurrent revocation either sees the promise or fails this check.
         if not self.held():
             raise self._why_not_held()
-        if self.remaining() < min_remaining:
-            raise self._lost_error(
-                f"{self._kind} {self.name!r} is valid for only {self.remaining():.2f} s, less than min_remaining="
-                f"{min_remaining:g}. The group has not acknowledged a recent renewal. Do not start work that would "
-                "outlast the lease."
-            )
 
     def on_lost(self, fn: Callable[[str], object]) -> Callable[[str], object]:
         """Call `fn(reason)` when the lock is lost, or immediately if it is already lost. A release does not call `fn`.
@@ -217,6 +231,7 @@ class Hold:
         the hold has ended and the release continues in the background.
         """
         self._check_process()
+        self._request.promises.clear()
         if is_awaited():
             # The garbage collector is running a finalizer on a thread that must not block.
             give_up(self)
@@ -283,21 +298,26 @@ class Hold:
         return token
 
     def __enter__(self) -> Hold:
+        caller = calling_frame()
+        block = blocks.LockBlock(self, (self._caller, self._request.name), Scope(caller), give_up, self)
+        attach(self, caller, block)
         check_granted(self)
-        blocks.add(
-            blocks.LockBlock(self, (self._caller, self._request.name), Scope(calling_frame()), self), is_released
-        )
+        blocks.add(block, is_released)
         return self
 
+    def _exit(self, block: blocks.LockBlock | None, caller: FrameType | None, error: BaseException | None) -> None:
+        try:
+            # All blocks on this object have the same hold, so it does not matter which one ends.
+            for ending in [block] if block else blocks.of_handle(self, (self._caller, self._request.name))[-1:]:
+                blocks.remove(ending)
+        finally:
+            leave(self, error)
+
+    @with_backstop(_exit)
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        try:
-            # All blocks on this object have the same hold, so it does not matter which one ends.
-            for block in blocks.of_handle(self)[-1:]:
-                blocks.remove(block)
-        finally:
-            leave(self, error)
+        self._exit(None, None, error)
 
     def __repr__(self) -> str:
         mode = "shared" if self.shared else "exclusive"
@@ -305,6 +325,9 @@ class Hold:
         return f"<coord.{type(self).__name__} {self.name!r}, {mode}, {state}>"
 
     # -- internal
+
+    def _seconds_left(self, now: float) -> float:
+        return max(0.0, min(self._lease().remaining(now), self._request.until - now)) if self.held() else 0.0
 
     def _send(self, what: str, begin: Callable[[LockRequest, Callable[[Any], None]], None]) -> Any:
         """Call `begin` with the request on the loop's thread, and return the reply, or None on timeout."""
@@ -438,7 +461,11 @@ def requirement(hold: Hold) -> commands.Command:
 
 def give_up(hold: Hold) -> None:
     """Withdraw the lock request in the background, or release the lock if it was already granted. Idempotent."""
+    if hold._pid != os.getpid():
+        return  # the hold belongs to the parent process
     hold._mark_ended(GIVEN_UP)
+    if hold._ended != LOST:  # a job that has exceeded its time limit is still running
+        hold._request.promises.clear()
     if hold._request.state != OVER:
         hold._loop.post(partial(hold._loop.engine.requests.abandon, hold._request))
 
@@ -484,6 +511,7 @@ def leave(hold: Hold, error: BaseException | None) -> None:
     """
     held = False
     try:
+        hold._request.promises.clear()
         held = hold.held()
         if hold._ended == LOST:
             raise hold._why_not_held()

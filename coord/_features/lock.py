@@ -10,9 +10,10 @@ import os
 import re
 import threading
 from collections.abc import Callable, Generator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from types import TracebackType
+from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import ref
 
@@ -29,16 +30,19 @@ from coord._features.calls.inline_caller import send_acquire
 from coord._features.calls.recall import facts_in_use
 from coord._features.calls.steps import W, WaitStep, run
 from coord._features.checks import FOREVER, check_name, check_number, check_ttl, timeout_seconds
+from coord._features.held_work import guarded
 from coord._features.hold import GIVEN_UP, check_granted, end_of, give_up, is_released, lease_of, leave, request_of
 from coord._features.hold import Hold as Hold
 from coord._platform.clock import clock
 from coord._platform.scopes import Scope, calling_frame
+from coord._platform.statements import attach, with_backstop
 from coord._platform.threads import Waiter, copy_error
 from coord.errors import (
     AlreadyHeld,
     ConfigurationError,
     LockTimeout,
     NotHeld,
+    Unavailable,
 )
 
 if TYPE_CHECKING:
@@ -48,6 +52,8 @@ T = TypeVar("T")
 
 #: The longest lock-delay, in seconds.
 DELAY_SECONDS_MAX = 60.0
+#: How long a shared request waits before it checks whether it is waiting for its own caller.
+_NESTED_CHECK_SECONDS = 0.25
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -159,6 +165,7 @@ class Lock:
         self._cached = bool(cached)
         self._reclaim = bool(reclaim)
         self._caller = caller_of(coordinator)
+        self._key = self._caller, name
         self._mutex = threading.RLock()
         self._pid = os.getpid()
         #: The latest hold, which may not be granted yet, and the thread or task that requested it (None for a `with`
@@ -183,10 +190,10 @@ class Lock:
         return self._acquire(Acquisition(self, blocking, timeout, ref(threading.current_thread())))
 
     def _acquire(self, acquisition: Acquisition) -> Hold | None:
-        if blocks.in_tasks and acquisition.waits_forever:
+        if acquisition.waits_forever:
             self._check_event_loop()
         try:
-            run(acquisition.steps(lambda loop: loop.waiter()))
+            run(guarded(self._caller, acquisition.steps(lambda loop: loop.waiter(), self._is_nested)))
             return acquisition.hold
         except BaseException:
             # Includes KeyboardInterrupt, which can be raised on any line.
@@ -221,10 +228,11 @@ class Lock:
         return _describe(facts_in_use(self._caller, self.name), self, self._caller.view.pins(self.name))
 
     def __enter__(self) -> Hold:
-        block = blocks.LockBlock(self, (self._caller, self.name), Scope(calling_frame()))
-        hold = None
+        caller = calling_frame()
+        block = blocks.LockBlock(self, self._key, Scope(caller), give_up)
+        attach(self, caller, block)
+        acquisition = Acquisition(self, True, self.timeout, None, in_block=True)
         try:
-            acquisition = Acquisition(self, True, self.timeout, None, in_block=True)
             self._check_not_reentered()
             blocks.add(block, is_released)
             hold = self._acquire(acquisition)
@@ -235,32 +243,40 @@ class Lock:
             return hold
         except BaseException:
             blocks.remove(block)
-            if hold is not None:
-                give_up(hold)
+            acquisition.give_up()
             raise
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        acquired, block = self._user is not None and self._hold is not None and not end_of(self._hold), None
+    def _exit(self, block: blocks.LockBlock | None, caller: FrameType, error: BaseException | None) -> None:
+        """End a block. `block` is known if the caller is a `with` statement."""
+        if not blocks.is_open(block):
+            block = None
         try:
-            block = blocks.ending(self, calling_frame(), acquired)
+            block = block or self._ending(caller)
         finally:
             # Search again if a KeyboardInterrupt interrupted the first search.
-            block = block or blocks.ending(self, calling_frame(), acquired)
+            block = block or self._ending(caller)
             if block is not None:
-                blocks.remove(block)
                 try:
+                    blocks.remove(block)
                     leave(block.hold, error)
+                except BaseException:
+                    block.abandon()
+                    raise
                 finally:
                     if self._unmatched_exits:
                         self._settle_unmatched(0)
-            elif not acquired and blocks.of_handle(self):
+            elif not self._is_acquired() and blocks.of_handle(self, self._key):
                 self._settle_unmatched(1)
             else:
                 # `acquire()` followed by `ExitStack.push(lock)`.
                 assert self._hold is not None, "__exit__ was called without a matching __enter__"
                 leave(self._hold, error)
+
+    @with_backstop(_exit)
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._exit(None, calling_frame(), error)
 
     def __repr__(self) -> str:
         hold = self._current_hold()
@@ -302,6 +318,13 @@ class Lock:
         block = blocks.innermost([block for block in self._active_blocks() if block.handle is self and block.hold])
         return self._hold if block is None else block.hold
 
+    def _is_acquired(self) -> bool:
+        """Return whether this handle has a hold from `acquire`."""
+        return self._user is not None and self._hold is not None and not end_of(self._hold)
+
+    def _ending(self, caller: FrameType) -> blocks.LockBlock | None:
+        return blocks.ending(blocks.of_handle(self, self._key), caller, self._is_acquired())
+
     def _settle_unmatched(self, more: int) -> None:
         """Add `more` to the count of unmatched `__exit__` calls. A call is unmatched if its block is unknown.
 
@@ -309,12 +332,11 @@ class Lock:
         """
         with self._mutex:
             self._unmatched_exits += more
-            remaining = [block for block in blocks.of_handle(self) if block.pid == os.getpid()]
+            remaining = [block for block in blocks.of_handle(self, self._key) if block.pid == os.getpid()]
             if self._unmatched_exits >= len(remaining):
                 self._unmatched_exits = 0
                 for block in remaining:
-                    blocks.remove(block)
-                    give_up(block.hold)
+                    block.abandon()
 
     def _occupy(self, hold: Hold, user: ref[Any] | None, in_block: bool) -> None:
         """Mark this handle as busy until `hold` has ended. Raises AlreadyHeld if the handle is already busy.
@@ -348,7 +370,7 @@ class Lock:
 
     def _active_blocks(self) -> list[blocks.LockBlock]:
         """Return the `with` blocks, across all handles, that are holding or waiting for this lock."""
-        found = blocks.of_lock((self._caller, self.name))
+        found = blocks.of_lock(self._key)
         return [block for block in found if block.hold is None or not end_of(block.hold)]
 
     def _check_not_reentered(self) -> None:
@@ -377,10 +399,16 @@ class Lock:
                 "are not re-entrant, and a shared lock cannot be upgraded. Exit the block first, or use a timeout."
             )
 
+    def _is_nested(self) -> bool:
+        """Return whether the lock is held by a block that cannot exit while this thread waits."""
+        return any(block.hold and block.scope.needs_this_thread() for block in self._active_blocks()) or any(
+            not end_of(hold) for hold in blocks.held_on_this_event_loop(self._key)
+        )
+
     def _check_event_loop(self) -> None:
         """Raise AlreadyHeld if waiting would deadlock, because tasks on this thread's event loop hold all permits."""
-        holds = blocks.held_on_this_event_loop((self._caller, self.name))
-        if sum(not end_of(hold) and not (self.shared and hold.shared) for hold in holds) >= self.permits:
+        holds = blocks.held_on_this_event_loop(self._key)
+        if holds and sum(not end_of(hold) and not (self.shared and hold.shared) for hold in holds) >= self.permits:
             raise AlreadyHeld(
                 f"A task on this thread's event loop holds lock {self.name!r}, and cannot release it while this call "
                 "blocks the loop. Use coord.aio, or make the call on another thread."
@@ -407,12 +435,14 @@ class Acquisition:
         #: The hold being acquired. After the last step it is held, or is None if it was not granted in time.
         self.hold: Hold | None = None
 
-    def steps(self, new_waiter: Callable[[Loop], W]) -> Generator[WaitStep[W] | Callable[[], Any], Any, None]:
+    def steps(
+        self, new_waiter: Callable[[Loop], W], is_nested: Callable[[], bool] | None = None
+    ) -> Generator[WaitStep[W] | Callable[[], Any], Any, None]:
         """Yield the actions to perform, and receive their results.
 
         The result of a `WaitStep` is whether the response arrived in time. The result of a function, which may block,
         is its return value. `new_waiter` creates the waiter for each `WaitStep`. Call `give_up` unless the steps run to
-        completion.
+        completion. `is_nested` returns whether the lock is held by a block that cannot exit while the caller waits.
         """
         lock, seconds = self._lock, self.seconds
         if lock._caller.is_deferred and (seconds := (yield partial(self._await_start, clock() + seconds))) is None:
@@ -439,6 +469,10 @@ class Acquisition:
             else:  # an inline call would block the event loop
                 loop.post(partial(loop.engine.requests.acquire, request))
             lost = False
+            while lock.shared and self.waits_forever and is_nested and not request.notified:
+                if (yield WaitStep(waiter, _NESTED_CHECK_SECONDS)) or not is_nested():
+                    break
+                yield partial(_check_not_behind_writer, lock, hold)
             if not request.notified and not (yield WaitStep(waiter, deadline - loop.clock())) and request.give_up():
                 if (refusal := loop.engine.own.refusal) is not None:
                     raise copy_error(refusal)
@@ -477,6 +511,19 @@ class Acquisition:
             self.hold = None
 
 
+def _check_not_behind_writer(lock: Lock, hold: Hold) -> None:
+    """Raise AlreadyHeld if a nested shared request is queued behind a writer, which waits for the outer block."""
+    request = request_of(hold)
+    with suppress(Unavailable):
+        queue = lock._caller.view.lock(lock.name).queue if request.state == WAITING else ()
+        if queue and not queue[0].shared and request.state == WAITING:
+            raise AlreadyHeld(
+                f"Cannot acquire shared lock {lock.name!r} again inside a block that holds it. An exclusive request "
+                "is waiting for that block, and this request is queued behind it. Locks are not re-entrant. Acquire "
+                "the lock only in the outer block."
+            )
+
+
 def _wait_for_lease(loop: Loop, hold: Hold, deadline: float) -> bool:
     """Block until the lease of a granted lock becomes valid again or ends. Return False on timeout."""
     lease = lease_of(hold)
@@ -502,13 +549,17 @@ def locked(
 
         def call(*arguments: Any, **keywords: Any) -> Any:
             lock = Lock(caller, decorated.prepare(arguments, keywords), **options)
-            hold = lock.acquire(blocking=on_busy == "wait" or timeout != -1, timeout=timeout)
-            if hold is None:
-                if on_busy == "skip":
-                    return None
-                raise timed_out(lock, decorated.label)
-            with hold:
-                return decorated.call(arguments, keywords, hold=hold)
+            try:
+                hold = lock.acquire(blocking=on_busy == "wait" or timeout != -1, timeout=timeout)
+                if hold is None:
+                    if on_busy == "skip":
+                        return None
+                    raise timed_out(lock, decorated.label)
+                with hold:
+                    return decorated.call(arguments, keywords, hold=hold)
+            except BaseException:
+                abandon(lock)
+                raise
 
         wrapper: Callable[..., T | None] = decorated.wrap(call)
         return wrapper
@@ -535,6 +586,16 @@ def check_sequencer(caller: Caller, text: str, *, linearizable: bool = True, tim
 
 # ---------------------------------------------------------------------------------------------------------------------
 # Checks and small helpers, which elections use too.
+
+
+def abandon(lock: Lock) -> None:
+    """Give up the latest request or hold of a handle that has only one user. Idempotent, and never blocks.
+
+    Call this in an `except BaseException` clause around both `acquire` and the normal release. A signal handler may
+    raise before the result of `acquire` is stored, or before the release starts.
+    """
+    if lock._hold is not None:
+        give_up(lock._hold)
 
 
 def timed_out(lock: Lock, function: str = "") -> LockTimeout:

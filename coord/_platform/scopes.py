@@ -21,8 +21,10 @@ from types import FrameType
 from typing import Any, NamedTuple
 from weakref import ref
 
-#: The scopes that were entered in this context, or in the context that it was copied from.
-_entered: ContextVar[tuple[ref[Scope], ...]] = ContextVar("coord.scopes", default=())
+#: The scopes that were entered in this context, or in the context that it was copied from. The value is a linked list
+#: of (weak reference, rest) pairs, and the number of additions until its dead references are removed.
+_entered: ContextVar[tuple[Any, int]] = ContextVar("coord.scopes", default=(None, 0))
+_RESUMABLE = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
 _DELEGATING = ("__enter__", "__exit__", "__aenter__", "__aexit__")
 
 
@@ -52,7 +54,7 @@ class Scope:
         self.is_wrapped = in_generator and _module(frame.f_back) == "contextlib"
         # A generator loses its callers when it is suspended, so record them now. An ordinary function keeps them.
         self._callers = _callers(frame) if in_generator or _module(frame) == "contextlib" else None
-        _entered.set((*[scope for scope in _entered.get() if scope() is not None], ref(self)))
+        _add_to_context(self)
 
     def is_left_by(self, caller: FrameType) -> bool:
         """Return whether `caller` is exiting this block's own `with` statement.
@@ -72,6 +74,9 @@ class Scope:
 
     def is_on_stack(self) -> bool:
         """Return whether the block is on the current call stack. A generator that keeps the block open also counts."""
+        can_move = self._callers is not None or self._frame.f_code.co_flags & _RESUMABLE
+        if not can_move and self.thread is not threading.current_thread():
+            return False
         generators = () if self._callers is None else self._callers.generators
         return any(self._is_statement(frame) or frame in generators for frame in _stack(sys._getframe()))
 
@@ -79,7 +84,7 @@ class Scope:
         """Return whether the current code is running inside the block, or in the task that entered the block."""
         return self.is_on_stack() or (
             self.thread is threading.current_thread()
-            and ref(self) in _entered.get()
+            and self in _in_context()
             and (self._callers or _callers(self._frame)).job == _callers(sys._getframe()).job
         )
 
@@ -124,6 +129,24 @@ def statement_frame(frame: FrameType) -> FrameType:
     while frame.f_code.co_name in _DELEGATING and frame.f_back and exit_stack_of(frame) is None:
         frame = frame.f_back
     return frame
+
+
+def _add_to_context(scope: Scope) -> None:
+    """Add `scope` to the current context in amortized constant time."""
+    link, additions = _entered.get()
+    if not additions:
+        link, additions = None, 16
+        for other in _in_context():
+            link, additions = (ref(other), link), additions + 1
+    _entered.set(((ref(scope), link), additions - 1))
+
+
+def _in_context() -> Iterator[Scope]:
+    link = _entered.get()[0]
+    while link is not None:
+        reference, link = link
+        if (scope := reference()) is not None:
+            yield scope
 
 
 def _callers(innermost: FrameType) -> _CallContext:

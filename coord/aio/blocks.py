@@ -8,13 +8,13 @@ stored, so that an abandoned coroutine or generator can still be garbage-collect
 from __future__ import annotations
 
 import sys
-import weakref
+from contextlib import suppress
 from inspect import CO_ASYNC_GENERATOR
 from types import FrameType
 
 from coord._features.blocks import in_tasks
 from coord._features.calls.caller import Caller
-from coord._features.hold import Hold, end_of
+from coord._features.hold import Hold, end_of, give_up
 from coord._platform.event_loops import Interruption, running_event_loop
 from coord._platform.scopes import exit_stack_of, statement_frame
 
@@ -25,9 +25,14 @@ _DELEGATING = ("__aenter__", "__aexit__", "enter_async_context")
 class AsyncLockBlock:
     """An open `async with` block of a lock. The task that entered the block is cancelled if the lock is lost."""
 
-    def __init__(self, handle: object, coordinator: Caller, hold: Hold, caller: FrameType) -> None:
-        """Open a block. `caller` is the frame that awaited `__aenter__`."""
-        self.handle, self.hold, self.interruption = handle, hold, Interruption(hold.lost)
+    #: Both are set by `open`.
+    hold: Hold
+    interruption: Interruption
+
+    def __init__(self, handle: object, siblings: OpenBlocks, caller: FrameType) -> None:
+        """Prepare a block. `caller` is the frame that awaited `__aenter__`."""
+        self.handle, self._siblings = handle, siblings
+        self._is_opened = self._is_interruptible = False
         owner = _owner(caller)
         self._owner = id(owner)
         #: Keeps the id from being reused.
@@ -38,16 +43,31 @@ class AsyncLockBlock:
         self._is_movable = in_generator or caller.f_code.co_name in _DELEGATING
         #: The block is in a generator that is not an `@asynccontextmanager`, so it does not enclose its consumer.
         self._is_suspendable = in_generator and _module(caller.f_back) != "contextlib"
-        loop = self.interruption.loop
-        in_tasks[hold] = (coordinator, hold.name), lambda: running_event_loop() is loop
+
+    def open(self, hold: Hold) -> None:
+        """Start the block, once the lock is held."""
+        self.hold, self.interruption = hold, Interruption(hold.lost)
+        self._is_opened = self._is_interruptible = True
+        self._siblings.append(self)
+
+    def abandon(self) -> None:
+        """Close the block, and release its hold in the background. Idempotent."""
+        if self._is_opened:
+            give_up(self.hold)
+            self.end(None)
 
     def end(self, error: BaseException | None) -> bool:
         """Close the block. `error` is the exception that it raised, if any.
 
         Return True if that exception is a cancellation caused only by the loss of the lock.
         """
-        del in_tasks[self.hold]
-        return self.interruption.end(error)
+        with suppress(ValueError):
+            self._siblings.remove(self)
+        was_interruptible, self._is_interruptible = self._is_interruptible, False
+        return was_interruptible and self.interruption.end(error)
+
+    def is_on_this_event_loop(self) -> bool:
+        return running_event_loop() is self.interruption.loop
 
     def is_left_by(self, caller: FrameType) -> bool:
         """Return whether an `__aexit__` call comes from the `async with` statement that entered this block.
@@ -76,13 +96,11 @@ class OpenBlocks(list[AsyncLockBlock]):
         return [block for block in self[:] if not end_of(block.hold) and block.encloses_caller()]
 
 
-_open: weakref.WeakValueDictionary[tuple[Caller, str], OpenBlocks] = weakref.WeakValueDictionary()
-
-
 def of_lock(caller: Caller, name: str) -> OpenBlocks:
     """Return the open blocks of a lock. The caller must keep a reference to the list while any of its blocks is
     open."""
-    return _open.setdefault((caller, name), OpenBlocks())
+    found: OpenBlocks = in_tasks.setdefault((caller, name), OpenBlocks())
+    return found
 
 
 def ending(blocks: list[AsyncLockBlock], caller: FrameType) -> AsyncLockBlock | None:

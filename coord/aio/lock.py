@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import sys
 import weakref
-from collections.abc import Callable
-from types import TracebackType
+from collections.abc import Awaitable, Callable
+from functools import partial
+from types import FrameType, TracebackType
 from typing import Any
 
 from coord._features import lock as locks
+from coord._features.blocks import of_lock as sync_blocks
 from coord._features.callables import Decorated
 from coord._features.hold import Hold, end_of, give_up, leave, release_if_borrowed
 from coord._features.lock import LockInfo, timed_out
 from coord._platform.event_loops import TaskWaiter, this_task
 from coord._platform.scopes import calling_frame
+from coord._platform.statements import attach, with_backstop
 from coord.aio import blocks
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.errors import AlreadyHeld
@@ -91,22 +94,31 @@ class Lock:
             )
         # Only a hold from `acquire` belongs to a task. The blocks of this handle wait for each other.
         user = weakref.ref(this_task()) if self._acquired is not None and not end_of(self._acquired) else None
-        hold = await _acquire(self._bridge, self.sync, True, self.timeout, user, True)
-        if hold is None:
-            raise timed_out(self.sync)
-        self._blocks.append(blocks.AsyncLockBlock(self, self._bridge.caller, hold, calling_frame()))
-        return hold
+        block = blocks.AsyncLockBlock(self, self._blocks, calling_frame())
+        attach(self, calling_frame(), block)
+        acquisition = locks.Acquisition(self.sync, True, self.timeout, user, in_block=True)
+        try:
+            hold = await _acquire(self._bridge, self.sync, acquisition)
+            if hold is None:
+                raise timed_out(self.sync)
+            block.open(hold)
+            return hold
+        except BaseException:
+            acquisition.give_up()
+            block.abandon()
+            raise
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        own = [block for block in self._blocks[:] if block.handle is self]
+    async def _exit(self, block: blocks.AsyncLockBlock | None, caller: FrameType, error: BaseException | None) -> None:
+        """End a block. `block` is known if the caller is an `async with` statement."""
+        own = [other for other in self._blocks[:] if other.handle is self]
         if not own:
             # `acquire()` followed by `AsyncExitStack.push_async_exit(lock)`.
             assert self._acquired is not None, "__aexit__ was called without a matching __aenter__"
             await self._bridge.finish(leave, self._acquired, error)
             return
-        block = blocks.ending(own, calling_frame())
+        if block not in own:
+            block = blocks.ending(own, caller)
+        del caller  # a reference cycle would delay the end of an abandoned coroutine
         if block is None:
             self._unmatched_exits += 1
         else:
@@ -115,11 +127,15 @@ class Lock:
         if self._unmatched_exits >= len(own):
             self._unmatched_exits = 0
             for other in own:
-                self._blocks.remove(other)
-                other.end(None)
-                give_up(other.hold)
+                other.abandon()
         if block is not None:
-            await _leave(self._bridge, self._blocks, block, error)
+            await _leave(self._bridge, block, error)
+
+    @with_backstop(_exit)
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._exit(None, calling_frame(), error)
 
     def _enclosing_hold(self) -> Hold | None:
         return next((block.hold for block in reversed(self._blocks.enclosing()) if block.handle is self), None)
@@ -133,43 +149,48 @@ class Lock:
 
 async def acquire(bridge: Bridge, lock: locks.Lock, blocking: bool, timeout: float | None) -> Hold | None:
     """Acquire `lock` in the current task, like `coord.Lock.acquire`."""
-    return await _acquire(bridge, lock, blocking, timeout, weakref.ref(this_task()), False)
+    return await _acquire(bridge, lock, locks.Acquisition(lock, blocking, timeout, weakref.ref(this_task())))
 
 
-async def _acquire(
-    bridge: Bridge,
-    lock: locks.Lock,
-    blocking: bool,
-    timeout: float | None,
-    user: weakref.ref[Any] | None,
-    in_block: bool,
-) -> Hold | None:
-    if blocking and timeout == -1 and lock.permits == 1:
+async def _acquire(bridge: Bridge, lock: locks.Lock, acquisition: locks.Acquisition) -> Hold | None:
+    def is_nested() -> bool:
+        return bool(blocks.of_lock(bridge.caller, lock.name).enclosing()) or any(
+            block.hold and not end_of(block.hold) and block.scope.is_on_stack()
+            for block in sync_blocks((bridge.caller, lock.name))
+        )
+
+    if acquisition.waits_forever and lock.permits == 1:
         inside = blocks.of_lock(bridge.caller, lock.name).enclosing()
         if any(not (lock.shared and block.hold.shared) for block in inside):
             raise AlreadyHeld(
                 f"This task is inside a block that holds lock {lock.name!r}, and would wait for itself. Locks are not "
                 "re-entrant, and a shared lock cannot be made exclusive. Leave the block first, or use a timeout."
             )
-    acquisition = locks.Acquisition(lock, blocking, timeout, user, in_block=in_block)
     try:
-        await bridge.run(acquisition.steps(lambda loop: TaskWaiter()), acquisition.seconds)
+        await bridge.run(acquisition.steps(lambda loop: TaskWaiter(), is_nested), acquisition.seconds)
         return acquisition.hold
     except BaseException:
         acquisition.give_up()
         raise
 
 
-async def _leave(
-    bridge: Bridge, siblings: blocks.OpenBlocks, block: blocks.AsyncLockBlock, error: BaseException | None
-) -> None:
+async def _leave(bridge: Bridge, block: blocks.AsyncLockBlock, error: BaseException | None) -> None:
     """Release the block's lock. Raises LockLost if the lock was lost, unless the block raised its own exception."""
-    siblings.remove(block)
     interrupted = block.end(error)
     if block.interruption.loop.is_closed() and isinstance(error, GeneratorExit):
         give_up(block.hold)  # the block's coroutine is being garbage-collected, and cannot await
     elif not release_if_borrowed(block.hold):
         await bridge.finish(leave, block.hold, None if interrupted else error)
+
+
+async def _run_block(bridge: Bridge, block: blocks.AsyncLockBlock, body: Callable[[], Awaitable[Any]]) -> Any:
+    try:
+        result = await body()
+    except BaseException as error:
+        await _leave(bridge, block, error)
+        raise
+    await _leave(bridge, block, None)
+    return result
 
 
 def locked(
@@ -184,21 +205,19 @@ def locked(
 
         async def call(*arguments: Any, **keywords: Any) -> Any:
             lock = bridge.sync.lock(function.prepare(arguments, keywords), **options)
-            hold = await acquire(bridge, lock, on_busy == "wait" or timeout != -1, timeout)
-            if hold is None:
-                if on_busy == "skip":
-                    return None
-                raise timed_out(lock, function.label)
-            siblings = blocks.of_lock(bridge.caller, lock.name)
-            block = blocks.AsyncLockBlock(lock, bridge.caller, hold, sys._getframe())
-            siblings.append(block)
+            block = blocks.AsyncLockBlock(lock, blocks.of_lock(bridge.caller, lock.name), sys._getframe())
             try:
-                result = await function.call_async(arguments, keywords, hold=hold)
-            except BaseException as error:
-                await _leave(bridge, siblings, block, error)
+                hold = await acquire(bridge, lock, on_busy == "wait" or timeout != -1, timeout)
+                if hold is None:
+                    if on_busy == "skip":
+                        return None
+                    raise timed_out(lock, function.label)
+                block.open(hold)
+                return await _run_block(bridge, block, partial(function.call_async, arguments, keywords, hold=hold))
+            except BaseException:
+                locks.abandon(lock)
+                block.abandon()
                 raise
-            await _leave(bridge, siblings, block, None)
-            return result
 
         return function.wrap(call)
 

@@ -173,7 +173,7 @@ def test_a_block_may_end_on_another_thread(here, name):
     assert not hold.held()
     with lock as again:
         assert again.held()
-    assert idle(here, name) and blocks.of_handle(lock) == []
+    assert idle(here, name) and not any(block.handle is lock for each in blocks._open.values() for block in each)
 
 
 def test_many_threads_are_never_inside_together(here, name, size):

@@ -280,14 +280,15 @@ def test_resign_inside_lead_does_not_wait_for_itself_on_another_thread(alone: co
 
 def test_blocks_that_were_popped_from_their_stack_and_released_do_not_accumulate(alone, monkeypatch):
     monkeypatch.setattr(blocks, "_RELEASED_MAX", 5)
-    monkeypatch.setattr(blocks, "_open", {})
+    monkeypatch.setattr(blocks, "_stacked", {})
+    monkeypatch.setattr(blocks, "_unreleased", 0)
     lock = alone.lock("lock")
     for _ in range(20):
         with ExitStack() as stack:
             stack.enter_context(lock)
             stack.pop_all()
         lock.release()
-    assert len(blocks.of_handle(lock)) <= 6
+    assert len(blocks.of_handle(lock, lock._key)) <= 6
 
 
 @pytest.mark.parametrize("wrap", [lambda lock: lock, Delegate])

@@ -1,0 +1,176 @@
+"""Ends a block whose `with` statement is gone, although its `__exit__` did not run to completion.
+
+A signal handler can raise at the first instruction of `__exit__`, where no `try` applies. However, a `with` statement
+looks up `__exit__` before it calls `__enter__`, and keeps the result on the interpreter's stack exactly until it ends.
+Each statement therefore gets a callable of its own, and a weak reference reports when the interpreter drops it.
+Tracebacks do not keep that callable alive, and a suspended generator does.
+
+An `ExitStack` or a direct caller gets the plain method, because it may drop the method and keep the block open.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Coroutine, Generator
+from contextlib import contextmanager
+from functools import partial, wraps
+from inspect import iscoroutinefunction
+from opcode import opmap
+from operator import attrgetter
+from types import FrameType, MethodType
+from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast
+from weakref import ref
+
+from coord._platform.scopes import calling_frame
+
+F = TypeVar("F", bound=Callable[..., Any])
+P = ParamSpec("P")
+T = TypeVar("T")
+
+#: The instructions with which Python 3.10 to 3.14 look up the exit method of a statement.
+_LOOKUPS = {opmap.get(name) for name in ("SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")}
+
+
+class Block(Protocol):
+    def abandon(self) -> None:
+        """End the block without waiting. Must be idempotent."""
+
+
+def with_backstop(leave: Callable[[Any, Any, FrameType, BaseException | None], Any]) -> Callable[[F], F]:
+    """Decorate `__exit__` or `__aexit__`, so that a statement calls `leave(manager, block, frame, error)` instead.
+
+    `block` is the argument of `attach`, or None. It is abandoned at the end of the statement unless `leave` returned.
+    """
+    return lambda method: cast(F, _ExitMethod(method, leave))
+
+
+def attach(manager: object, caller: FrameType, block: Block) -> None:
+    """Tie `block` to the statement that is entering `manager` in the frame `caller`, if there is such a statement."""
+    if (statement := _entering.pop((id(manager), id(caller)), None)) is not None:
+        statement.block = block
+
+
+class _Statement:
+    """One execution of a `with` or `async with` statement.
+
+    While the block runs, only the statement's callable may refer to this object. The garbage collector then discards
+    the weak reference together with an unreachable generator, and does not call back. Otherwise, the block would be
+    abandoned before the generator has run the `finally` clauses inside it.
+    """
+
+    __slots__ = ("_key", "_leave", "_manager", "_reference", "block")
+
+    def __init__(self, manager: object, caller: FrameType, leave: Callable[..., Any]) -> None:
+        self._manager, self._leave, self._key = manager, leave, (id(manager), id(caller))
+        self._reference: object = None
+        self.block: Block | None = None
+
+    def begin(self, is_async: bool) -> Callable[..., Any]:
+        call: Callable[..., Any] = partial(self._begin_async_exit if is_async else self._exit)
+        self._reference = ref(call, self._on_dropped)
+        try:
+            _entering[self._key] = self
+            return call
+        except BaseException:
+            self._forget()  # the traceback keeps `call` alive, and a later block must not be tied to it
+            raise
+
+    def _exit(self, kind: object, error: BaseException | None, trace: object) -> None:
+        self._leave(self._manager, self.block, calling_frame(), error)
+        self._forget()
+
+    def _begin_async_exit(self, kind: object, error: BaseException | None, trace: object) -> Coroutine[Any, Any, None]:
+        # The interpreter drops the callable before it awaits the result, so the coroutine takes the callable's place.
+        coroutine = self._async_exit(error)
+        try:
+            self._reference = ref(coroutine, self._on_dropped)
+            return coroutine
+        except BaseException:
+            coroutine.close()
+            self._on_dropped(None)
+            raise
+
+    async def _async_exit(self, error: BaseException | None) -> None:
+        await self._leave(self._manager, self.block, calling_frame(), error)
+        self._forget()
+
+    def _on_dropped(self, reference: object) -> None:
+        if self.block is not None:
+            self.block.abandon()
+        self._forget()
+
+    def _forget(self) -> None:
+        """Cancel the callback, in which Python would discard a signal handler's exception."""
+        self._reference = None
+        if self.block is None and _entering.get(self._key) is self:
+            del _entering[self._key]
+
+
+#: The statements that have no block yet, by the ids of their context manager and frame.
+_entering: dict[tuple[int, int], _Statement] = {}
+
+
+class _ExitMethod:
+    def __init__(self, method: Callable[..., Any], leave: Callable[..., Any]) -> None:
+        self._method, self._leave, self._is_async = method, leave, iscoroutinefunction(method)
+
+    def __get__(self, manager: object, owner: type | None = None) -> Callable[..., Any]:
+        if manager is None:
+            return self._method
+        caller = calling_frame()
+        if caller.f_code.co_code[caller.f_lasti] not in _LOOKUPS:
+            return MethodType(self._method, manager)
+        return _Statement(manager, caller, self._leave).begin(self._is_async)
+
+
+class GeneratorBlock(Generic[T]):
+    """The result of a `contextmanager_with_backstop` function. It can also decorate a function."""
+
+    def __init__(self, make: Callable[[], Generator[T, None, None]]) -> None:
+        self._make = make
+        generator = self._generator = make()
+        self._manager = contextmanager(lambda: generator)()
+
+    def __enter__(self) -> T:
+        attach(self, calling_frame(), self)
+        return self._manager.__enter__()
+
+    def _exit(self, block: object, caller: object, error: BaseException | None) -> None:
+        if error is None:
+            self._manager.__exit__(None, None, None)
+        else:
+            self._manager.__exit__(type(error), error, error.__traceback__)
+
+    @with_backstop(_exit)
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        self._exit(None, None, error)
+
+    def abandon(self) -> None:
+        self._generator.close()
+
+    def __call__(self, function: F) -> F:
+        return contextmanager(self._make)()(function)
+
+
+def contextmanager_with_backstop(function: Callable[P, Generator[T, None, None]]) -> Callable[P, GeneratorBlock[T]]:
+    """Like `contextmanager`, but close the generator when the statement is gone, even if a traceback refers to it.
+
+    The generator must not suppress the block's exception.
+    """
+
+    @wraps(function)
+    def make(*arguments: P.args, **keywords: P.kwargs) -> GeneratorBlock[T]:
+        return GeneratorBlock(partial(function, *arguments, **keywords))
+
+    return make
+
+
+class InterruptSafeCondition(threading.Condition):
+    """A condition whose `with` statement runs no Python code, in which a signal handler could leak the mutex."""
+
+    def __init__(self) -> None:
+        self._mutex = threading.RLock()
+        super().__init__(self._mutex)
+
+    __enter__: Any = property(attrgetter("_mutex.__enter__"))
+    __exit__: Any = property(attrgetter("_mutex.__exit__"))

@@ -16,10 +16,11 @@ from coord._backends.metric_readers import ClientReader
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._client.remote.member_selector import MemberSelector
-from coord._consensus.raft.membership import is_name
+from coord._consensus.raft.membership import is_long, is_name
 from coord._consensus.security.keys import Keys, check_keys
 from coord._consensus.wire.client_messages import CLIENT_NAME_BYTES_MAX, owner_of
 from coord._consensus.wire.frame import Identity, sender_name
+from coord._consensus.wire.owner_names import tagged
 from coord._features import finishing
 from coord._features.calls.caller import caller_of
 from coord._features.calls.lifecycle import Lifecycle
@@ -74,9 +75,9 @@ class ClientBackend:
     ) -> None:
         """Create the backend. `addresses` comes from `check_addresses`. See `coord.Client` for the other arguments."""
         self._caller = caller_of(coordinator)
+        self._keys = check_keys(keys, None)
         self._take_name(name)
         check_group(self._caller.group)
-        self._keys = check_keys(keys, None)
         if home not in ("any", "leader"):
             raise ConfigurationError(f'home={home!r}: expected "any" or "leader"')
         self._addresses, self._cache, self._member_choice = tuple(addresses), _check_cache(cache), home
@@ -86,7 +87,16 @@ class ClientBackend:
         """Name the client, with a new instance number that distinguishes it from other clients of the same name."""
         own = check_name(name)
         self._instance = random.SystemRandom().getrandbits(32)
-        self._caller.rename(own, owner_of(own, self._instance))
+        self._caller.rename(own, self._owner_of(own))
+
+    def _owner_of(self, name: str) -> str:
+        """Return the owner string for this client's sessions, with a tag that keeps other CURVE keys from using it."""
+        plain = owner_of(name, self._instance)
+        if self._keys is not None:
+            return tagged(plain, self._keys.public)
+        # A member with keys also serves local clients without a key. A long name would require protocol version 2.
+        owner = tagged(plain, b"")
+        return plain if is_long(owner) else owner
 
     def make_restartable(self, *, lazy: bool, attach: bool, timeout: float = 30.0) -> None:
         """Make the coordinator restartable, as `coord.open` requires. See `Lifecycle` for the arguments."""

@@ -19,7 +19,7 @@ from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._consensus.raft.membership import NAME_BYTES_MAX
 from coord._consensus.storage.liveness import LivenessLock
-from coord._consensus.wire.client_messages import CLIENT_NAME_BYTES_MAX, owner_of
+from coord._consensus.wire.client_messages import CLIENT_NAME_BYTES_MAX
 from coord._consensus.wire.version import NEWEST
 from coord._features.calls.status import Status
 from coord._features.coordinator import Coordinator
@@ -105,8 +105,8 @@ class SharedBackend(ClientBackend):
     def take_name_of_member(self) -> None:
         """Give the client the member's name. Use this only if no other process shares the data directory."""
         self._has_name_of_member = True
-        room = NAME_BYTES_MAX - len(owner_of("", self._instance))
-        self._caller.rename(self._member_name, owner_of(self._member_name[:room], self._instance))
+        room = NAME_BYTES_MAX - len(self._owner_of(""))
+        self._caller.rename(self._member_name, self._owner_of(self._member_name[:room]))
 
     def status(self) -> Status:
         self._caller.running_loop().check()

@@ -41,6 +41,7 @@ class AttachedClient:
         "accepted_by_stream",
         "taken_at",
         "unacked_bytes",
+        "unchecked",
         "version",
         "awaits_window",
         "watches",
@@ -71,6 +72,8 @@ class AttachedClient:
         self.seen_open = False
         #: An `Attach` that is still pending, because this member's state is behind what the client has seen.
         self.attach: Attach | None = None
+        #: An `Attach` for a session that this member does not know, and that may belong to another client.
+        self.unchecked: Attach | None = None
         #: The log index of the last lock update sent to the client.
         self.lock_update_index = 0
         #: The number of entries accepted from each of the client's command streams, by stream ID.

@@ -14,8 +14,10 @@ frames are sent through `reply`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from coord._client.reads import Read
 from coord._consensus.machine import command_checks, commands, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import BadCommand
@@ -59,6 +61,7 @@ from coord._consensus.wire.client_messages import (
     WatchRequest,
 )
 from coord._consensus.wire.frame import BadFrame, Identity, group_hash
+from coord._consensus.wire.owner_names import is_tagged_for_other
 from coord._consensus.wire.peer_messages import AnyMessage, KeepaliveResponses, Keepalives, MemberAlive
 from coord._consensus.wire.version import features
 from coord._member.clients.connections import AttachedClient
@@ -129,6 +132,8 @@ class Service:
         self._installed = 0
         self._silence_due = 0.0
         self._full_logged = False
+        #: Whether the read of `_check_owners` is in flight.
+        self._is_checking_owners = False
 
     def is_busy(self) -> bool:
         """Return whether any work is waiting for `housekeep` or for a later `Renewals.flush`."""
@@ -223,11 +228,13 @@ class Service:
     def _admit(self, sender: Identity, key: bytes, size: int) -> bool:
         """Return whether a client may attach on a new connection, and drop its record for any previous connection."""
         namesakes = [client for client in self.clients.values() if client.name == sender.name]
-        # The name gives access to a session and its replies, and two keys may be allowed to use the same names. Only a
-        # key with full access may replace another: a worker has no key on its host's socket, but needs one on TCP.
-        if any(other.key != key for other in namesakes) and self.permissions_of(key, sender.name) is not None:
+        # The name gives access to a session and its replies, and two keys may be allowed to use the same names. A name
+        # from an earlier release has no tag, so it is protected only while attached here. Only a key with full access
+        # may replace another: a worker has no key on its host's socket, but needs one on TCP.
+        is_taken = any(other.key != key for other in namesakes) and self.permissions_of(key, sender.name) is not None
+        if is_taken or (key and is_tagged_for_other(sender.name, key)):
             _log.warning(
-                "%s: rejected client %s, whose name is in use with another key",
+                "%s: rejected client %s, whose name belongs to another key",
                 self._replica.identity.name,
                 sender.name,
             )
@@ -291,6 +298,8 @@ class Service:
 
     def _submit(self, client: AttachedClient, message: Submit) -> None:
         """Accept the client's entries in order and without gaps, as a leader does for a member."""
+        if client.unchecked is not None:
+            return  # the client resends entries that were not acknowledged
         if not client.session:
             self.send(client, Busy(FRAME, 0, HELLO))  # its Attach was lost
             return
@@ -391,14 +400,26 @@ class Service:
     # ----------------------------------------------------------------------------------------------------------------
     # Sessions.
 
-    def _attach(self, client: AttachedClient, message: Attach) -> None:
-        live = self._replica.machine.sessions.get(message.session)
+    def _attach(self, client: AttachedClient, message: Attach, *, is_current: bool = False) -> None:
+        """Attach the client to a session that is its own or is not open.
+
+        `is_current` means that this member has applied all that was committed when the client first named the session.
+        """
+        replica, client.unchecked = self._replica, None
+        live, index = replica.machine.sessions.get(message.session), replica.machine.applied_index
         if live is not None and live.owner != client.name:
             # The session belongs to another client, so report it to this client as ended.
-            self.send(client, AttachResponse(message.session, self._replica.machine.applied_index, OVER, [], []))
+            self.send(client, AttachResponse(message.session, index, OVER, [], []))
             return
         if client.session != message.session:
             self._detach(client)
+            if live is None and client.permissions is not None and not is_current:
+                client.unchecked = message
+                self._check_owners()
+                if replica.core.leader is None and index >= message.applied_index:
+                    # The check needs a leader. Until then, let the client connect and read this member's copy.
+                    self.send(client, AttachResponse(message.session, index, OVER, [], []))
+                return
             client.session = message.session
             other = self.sessions.get(message.session)
             if other is not None:
@@ -407,13 +428,33 @@ class Service:
         client.attach = message
         self.reports.answer_attach(client)
 
+    def _check_owners(self) -> None:
+        """Catch up with the leader, and then handle the `Attach` messages for sessions that this member did not know.
+
+        A session ID is random, and other clients can read it only once the session is open. An ID that is still unknown
+        after a linearizable read therefore does not belong to another client's open session.
+        """
+        if self._is_checking_owners:
+            return
+        if named := {client: client.unchecked.session for client in self.clients.values() if client.unchecked}:
+            self._is_checking_owners = True
+            self._replica.reads.add([Read(partial(self._on_caught_up, named))])
+
+    def _on_caught_up(self, named: dict[AttachedClient, int], error: object) -> None:
+        self._is_checking_owners = False
+        if error is None:
+            for client, session in named.items():
+                if client.unchecked is not None and client.unchecked.session == session:
+                    self._attach(client, client.unchecked, is_current=True)
+            self._check_owners()
+
     def _detach(self, client: AttachedClient) -> None:
         if self.sessions.get(client.session) is client:
             del self.sessions[client.session]
         self._reject_inline_call(client)
         # The client's entries stay in the outbox, and `_bytes` counts them until `housekeep` finds them gone.
         client.session = client.bytes = client.lock_update_index = 0
-        client.attach, client.seen_open = None, False
+        client.attach, client.unchecked, client.seen_open = None, None, False
         client.accepted_by_stream.clear()
         client.in_flight.clear()
         client.outcomes.clear()

@@ -38,7 +38,9 @@ from coord._consensus.wire.peer_messages import (
     PaxosMessages,
     RecoveryMessage,
     SeedMessage,
+    SeekResponse,
 )
+from coord._member.referrals import REFERRAL
 from coord._platform.logs import Log
 from coord.transports.base import Arrival
 
@@ -149,6 +151,9 @@ class Inbox:
             replica.own.answered(message.session, message.number, message.alive)
         elif isinstance(message, Introduction):
             replica.joining.introduced(sender, message)
+            replica.referrals.answer(sender, message)
+        elif isinstance(message, SeekResponse) and message.seed == REFERRAL:
+            replica.referrals.on_referral(sender, message)
         elif isinstance(message, SeedMessage):
             replica.discovery.step(sender, message)
         elif isinstance(message, ChangeRequest):

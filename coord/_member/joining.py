@@ -6,7 +6,7 @@ to ask.
 
 The address that a member reports for itself takes precedence, and a member keeps introducing itself while it has no
 leader. Next comes the address in `peers`, because a user who edits that setting expects it to be used. The address in
-the log comes last.
+the log comes last. See `coord._member.referrals` for members that have no current address for each other.
 """
 
 from __future__ import annotations

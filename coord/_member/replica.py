@@ -75,6 +75,7 @@ from coord._member.leader_tasks import LeaderTasks
 from coord._member.long_log import load_log
 from coord._member.membership_requests import MembershipRequests
 from coord._member.peer_monitor import PeerMonitor
+from coord._member.referrals import Referrals
 from coord._member.refusals import Refusals
 from coord._member.registers import Registers
 from coord._member.schedules import ScheduleIndex
@@ -185,6 +186,7 @@ class Replica(EngineBase):
         self.registers = Registers(self, recovered, background, volatile)
         self.membership_requests, self.service = MembershipRequests(self, self.registers.changes), Service(self, group)
         self.joining = Joining(self, group, addresses, volatile)
+        self.referrals = Referrals(self)
         discovery = ElasticDiscovery if self.seeds.voters else Discovery
         address = addresses.get(identity.name, "")
         self.discovery, self.temporary_demotion = discovery(self, group, address, seeds), TemporaryDemotion(self)
@@ -383,6 +385,7 @@ class Replica(EngineBase):
             if self.leader_tasks is not None:
                 self.leader_tasks.when_due()
             self.joining.when_due()
+            self.referrals.when_due()
             self.discovery.when_due()
             if self.elastic is not None:
                 self.elastic.when_due()
@@ -584,7 +587,7 @@ class Replica(EngineBase):
 
     def connect(self) -> None:
         self.inbox.forget_headers()
-        addresses = self.peers() | self.discovery.dialled
+        addresses = self.peers() | self.discovery.dialled | self.referrals.dialled
         if self.elastic is not None:
             addresses |= self.elastic.recovery.dialled
         self.peer_monitor.set_peers(addresses)
